@@ -57,6 +57,8 @@ class Peer:
     def receive(self, peer: Hello, lane: Lane, items: list[Envelope]) -> None:
         self.on_frame(peer, lane, items)
 
+    has_room = True
+
     async def wait_room(self) -> None:
         pass
 

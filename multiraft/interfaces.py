@@ -472,6 +472,10 @@ class Receiver(Protocol):
     def receive(self, peer: Hello, lane: Lane, items: list[Envelope]) -> None:
         """A frame arrived. It is queued here; the next pass handles it."""
 
+    @property
+    def has_room(self) -> bool:
+        """Whether another frame may be received now."""
+
     async def wait_room(self) -> None:
         """Return when the inbox has room; called after each frame, so that the stream's flow
         control pushes back on a sender that is faster than we are."""

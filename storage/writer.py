@@ -21,7 +21,7 @@ Job = Any
 """Made by the log and given back to it; opaque to writers."""
 
 Deliver = Callable[[Callable[[], None]], None]
-"""Runs a call in the host's own thread, soon; `trio.lowlevel.TrioToken.run_sync_soon` is one."""
+"""Runs a call in the host's own thread, soon; `Poller.deliver` is one."""
 
 
 class Work(Protocol):

@@ -8,10 +8,13 @@ task reads the socket, and hypercorn waits for frames that are not the lane's DA
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import trio
 
+from multiraft.poller import Standby
 from multiraft.transport.entrance import Stream
 from multiraft.transport.http2 import Receiving
 
@@ -38,7 +41,7 @@ class UnreadStream:
 
 
 class AcceptedStream:
-    """Everything but `receive_some` is the stream's own.
+    """Everything but `receive_some` and `aclose` is the stream's own.
 
     Args:
         frame_bytes: The largest frame that the other side may send.
@@ -59,6 +62,7 @@ class AcceptedStream:
         self._left: trio.Event | None = None
         """Set once hypercorn has left the socket to the lane."""
         self._news = trio.Event()
+        self._standby: Standby | None = None
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
@@ -80,6 +84,12 @@ class AcceptedStream:
                         self._left.set()
         others, self._others = self._others, b""
         return others
+
+    async def aclose(self) -> None:
+        """Close the stream. The lane ends with it."""
+        if self._standby is not None:
+            self._standby.resume(trio.ClosedResourceError())
+        await self._stream.aclose()
 
     def _put(self, data: bytes | bytearray) -> None:
         if data:
@@ -105,30 +115,41 @@ class AcceptedStream:
             self._reading.cancel()
         return True
 
-    async def read_data(self) -> bytes:
-        """The next bytes of the lane. No bytes: the lane is over, and hypercorn knows why."""
-        while not self._data and self._receiving.stream:
-            if self._left is not None:
-                await self._left.wait()
-                self._left = None
-                continue  # its last read may have brought something of the lane
+    async def read_data(self, offer: Callable[[bytes], bool]) -> bytes | None:
+        """The next bytes of the lane. None: the lane is over, and hypercorn knows why.
+
+        Args:
+            offer: Gets bytes of a cleartext lane as they come, while the task sleeps on (poller.py). Returns
+                whether the task has something to do. Then, or when a `grant` is due, no bytes are returned.
+        """
+        if self._left is not None:
+            await self._left.wait()  # its last read may bring something of the lane
+            self._left = None
+        if not self._data and self._receiving.stream:
             try:
-                data = await self._read()
+                if self._socket is None:
+                    self._put(await self._stream.receive_some(READ_BYTES))
+                elif self._socket.fileno() < 0:
+                    self._put(b"")
+                else:
+                    self._standby = Standby(partial(self._read, self._socket.fileno(), offer))
+                    await self._standby.read(self._socket.fileno())
             except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
-                data = b""
-            self._put(data)
-            if self._others or self._ended or not self._receiving.stream:
+                self._put(b"")
+            if self._others or not self._receiving.stream:
                 self._news.set()
+        elif not self._data:
+            return None
         data, self._data = self._data, b""
         return data
 
-    async def _read(self) -> bytes | bytearray:
-        socket = self._socket
-        if socket is None:
-            return await self._stream.receive_some(READ_BYTES)
-        # trio's own method tries, then waits, and then tries once more.
-        await trio.lowlevel.wait_readable(socket)
-        return os.read(socket.fileno(), READ_BYTES)
+    def _read(self, file: int, offer: Callable[[bytes], bool]) -> bool:
+        """A step: the socket can be read."""
+        self._put(os.read(file, READ_BYTES))
+        if self._others or not self._receiving.stream:
+            return True
+        data, self._data = self._data, b""
+        return offer(data) or self._receiving.owes
 
     def grant(self) -> bytes:
         """What to send once everything that came is handled: an update of the window, or nothing."""

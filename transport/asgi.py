@@ -210,9 +210,13 @@ class LaneBody:
 
     Where that cannot be (another server, HTTP/1.1, several requests on the connection), they
     deliver all of it.
+
+    Args:
+        offer: As for `AcceptedStream.read_data`.
     """
 
-    def __init__(self, body: Body) -> None:
+    def __init__(self, body: Body, offer: Callable[[bytes], bool]) -> None:
+        self._offer = offer
         self._body = body
         self._heard = 0
         self._server = _connection.get(None)
@@ -223,13 +227,13 @@ class LaneBody:
         return self
 
     async def __anext__(self) -> bytes:
-        """The next bytes. Raises: Disconnected before the body's end."""
+        """The next bytes that were not offered; perhaps none. Raises: Disconnected before the body's end."""
         accepted = self._accepted
         if accepted is not None and accepted.take(self._heard):
             if granted := accepted.grant():
                 assert self._server is not None
                 await self._server.protocol_send(RawData(data=granted))
-            if data := await accepted.read_data():
+            if (data := await accepted.read_data(self._offer)) is not None:
                 return data
         chunk = await anext(self._body)
         self._heard += len(chunk)

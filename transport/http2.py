@@ -313,10 +313,15 @@ class Receiving:
         self.stream = 0
         self._plain = b""
 
+    @property
+    def owes(self) -> bool:
+        """Whether enough was taken to be worth a `grant`."""
+        return self._unread >= self._window_bytes // 2
+
     def grant(self) -> bytes:
         """Allow the other side as much again as was taken, if that is worth a frame. Else nothing."""
         size = self._unread
-        if not self.stream or size < self._window_bytes // 2:
+        if not self.stream or not self.owes:
             return b""
         self._unread = 0
         return window_update(0, size) + window_update(self.stream, size)

@@ -8,10 +8,10 @@ frame of an old session is received after one of a new session.
 
 from __future__ import annotations
 
-import math
 import secrets
 from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from types import TracebackType
 
 import structlog
@@ -274,7 +274,7 @@ class Server:
             if hello.epoch < older.hello.epoch:
                 return self.refuse(409, f"epoch {hello.epoch} of {hello.address} is over")
             older.end(handshake.REPLACED)
-        session = ServerSession(key, hello, _LaneReader(self, lane))
+        session = ServerSession(key, hello, _LaneReader(self, hello, lane))
         self.met(hello.address)
         return self.open_session(session, _nothing)
 
@@ -294,20 +294,30 @@ class Server:
 class _LaneReader:
     """Takes the frames of one lane's stream."""
 
-    def __init__(self, server: Server, lane: Lane) -> None:
+    def __init__(self, server: Server, hello: Hello, lane: Lane) -> None:
         self._server = server
+        self._hello = hello
         self._lane = lane
+        self._splitter = FrameSplitter()
+        self._frames: deque[bytes] = deque()
+        """Of the last read, while the receiver has no room for them."""
+        self._stopped = False
+        """No further frame may be handed on now."""
+        self._crashed = False
 
     async def __call__(self, session: ServerSession, body: Body) -> None:
-        splitter = FrameSplitter()
-        lane = LaneBody(body)
+        lane = LaneBody(body, partial(self._take, session))
         try:
             async for chunk in lane:
-                for frame in splitter.feed(chunk):
-                    # `wait_room` need not be a checkpoint, so cancellation may come late.
+                if not self._stopped:  # else by a step, and there are no bytes
+                    self._take(session, chunk)
+                while self._stopped:
                     if session.ended is not None:
                         return
-                    await self._receive(session.hello, frame)
+                    if self._crashed:  # the host is going down; there is nothing left to do on this stream
+                        await trio.sleep_forever()
+                    await self._server.receiver.wait_room()
+                    self._take(session, b"")
             session.end("the stream ended")
         except WireError as error:
             reason = f"{self._server.hello.address} cannot read a frame of {session.hello.address}: {error}"
@@ -318,18 +328,23 @@ class _LaneReader:
         finally:
             lane.close()
 
-    async def _receive(self, hello: Hello, frame: bytes) -> None:
-        items = decode(frame)
-        if len(items) == 1 and type(word := items[0][2]) is Question and word.topic in self._server.hears:
-            self._server.hears[word.topic](hello, word.body)
-            return
-        try:
-            self._server.receiver.receive(hello, self._lane, items)
-            await self._server.receiver.wait_room()
-        except Exception as error:
-            self._server.crash(error)
-            # The host is going down; there is nothing left to do on this stream.
-            await trio.sleep(math.inf)
+    def _take(self, session: ServerSession, chunk: bytes) -> bool:
+        """Hand on the frames that are whole. True: no more may be read now. Raises: WireError."""
+        frames, server = self._frames, self._server
+        frames += self._splitter.feed(chunk)
+        self._stopped = session.ended is not None  # cancellation may come late
+        while frames and not self._stopped:
+            items = decode(frames.popleft())
+            if len(items) == 1 and type(word := items[0][2]) is Question and word.topic in server.hears:
+                server.hears[word.topic](self._hello, word.body)
+                continue
+            try:
+                server.receiver.receive(self._hello, self._lane, items)
+            except Exception as error:
+                self._crashed = True
+                server.crash(error)
+            self._stopped = self._crashed or not server.receiver.has_room
+        return self._stopped
 
 
 async def _nothing(_: ServerSession) -> None:

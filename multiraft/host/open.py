@@ -56,6 +56,7 @@ from multiraft.interfaces import Executor, Files, MachineFactory, Tracer
 from multiraft.logs import default_to_stdlib
 from multiraft.messages import Hello
 from multiraft.peers.peer import FRAME_BYTES_MAX
+from multiraft.poller import current_poller
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.files import OsFiles
 from multiraft.storage.importer import Importer
@@ -126,7 +127,7 @@ class _Opening:
         self._stack = stack
         self._data_dir = os.path.abspath(config.data_dir)
         self._settings = HostSettings.of(config)
-        self._deliver = trio.lowlevel.current_trio_token().run_sync_soon
+        self._deliver = current_poller().deliver
         self._random = random.Random(random.SystemRandom().getrandbits(64)).randrange
         self._receiver = Receiver()
         self._runner = Runner(self._receiver)

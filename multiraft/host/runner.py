@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
-import outcome
 import structlog
 import trio
 
@@ -17,6 +17,7 @@ from multiraft.host.process import Young
 from multiraft.host.sync_watch import SyncWatch
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
 from multiraft.messages import Envelope, Hello, Lane
+from multiraft.poller import Standby
 from multiraft.scheduler.scheduler import Scheduler
 
 STILL_S: Final = 1.0
@@ -47,8 +48,12 @@ class Receiver:
         if self.scheduler is not None:
             self.scheduler.receive(peer, lane, items)
 
+    @property
+    def has_room(self) -> bool:
+        return self.scheduler is None or self.scheduler.has_room
+
     async def wait_room(self) -> None:
-        while self.scheduler is not None and not self.scheduler.has_room:
+        while not self.has_room:
             await self.room.park()
 
     def peer_up(self, peer: Hello, lane: Lane) -> None:
@@ -86,46 +91,47 @@ class Runner:
 
     def __init__(self, receiver: Receiver) -> None:
         self._receiver = receiver
-        self._parked: trio.lowlevel.Task | None = None
+        self._standby: Standby | None = None
         self._failure: MultiraftError | None = None
         self.idle = trio.Event()
         """Set once the scheduler is closing and nobody waits for anything."""
 
     def wake(self) -> None:
-        if (task := self._parked) is not None:
-            self._parked = None
-            trio.lowlevel.reschedule(task, outcome.Value(None))
+        if self._standby is not None:
+            self._standby.wake()
 
     def fail(self, error: MultiraftError) -> None:
         self._failure = error
         self.wake()
 
     async def run(self, scheduler: Scheduler, log: Log, young: Young) -> None:
-        room = self._receiver.room
+        """Run passes. Where frames or finished writes call for one, it is a step of the poller's turn."""
+        run_pass = partial(self._run_pass, scheduler, log, young)
+        self._standby = Standby(run_pass)
         young.look(log.records)  # what loading the groups made, before a pass rather than within one
         while True:
-            more = scheduler.run_pass()
-            young.look(log.records)
-            if self._failure is not None:
-                raise self._failure
-            if scheduler.closing and not scheduler.pending:
-                self.idle.set()
-            if scheduler.has_room and room:
-                room.unpark_all()
-            if more:
+            if run_pass():
                 # Tasks that were woken, and the sockets, have their turn between two passes.
                 await trio.lowlevel.checkpoint()
-                if scheduler.crowded:
-                    # trio runs the tasks of a batch in any order. Wait for all of them, or a pass would see a
-                    # part of what they want.
-                    await trio.lowlevel.checkpoint()
             else:
-                self._parked = trio.lowlevel.current_task()
-                await trio.lowlevel.wait_task_rescheduled(self._abort)
+                await self._standby.wait()
+            if scheduler.crowded:
+                # trio runs the tasks of a batch in any order. Wait for all of them, or a pass would see a
+                # part of what they want.
+                await trio.lowlevel.checkpoint()
 
-    def _abort(self, _: object) -> trio.lowlevel.Abort:
-        self._parked = None
-        return trio.lowlevel.Abort.SUCCEEDED
+    @trio.lowlevel.disable_ki_protection  # as in any task: Ctrl-C ends a state machine that never returns
+    def _run_pass(self, scheduler: Scheduler, log: Log, young: Young) -> bool:
+        """True: there is more."""
+        more = scheduler.run_pass()
+        young.look(log.records)
+        if self._failure is not None:
+            raise self._failure
+        if scheduler.closing and not scheduler.pending:
+            self.idle.set()
+        if self._receiver.room and scheduler.has_room:
+            self._receiver.room.unpark_all()
+        return more
 
     async def tick(
         self, scheduler: Scheduler, clock: HostClock, watch: SyncWatch, disk_watch: DiskWatch

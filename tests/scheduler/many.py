@@ -74,6 +74,7 @@ class _Door(Receiver):
     """What the transport calls while the scheduler behind it comes and goes."""
 
     scheduler: Scheduler
+    has_room = True
 
     def receive(self, peer: Hello, lane: Lane, items: list[Envelope]) -> None:
         self.scheduler.receive(peer, lane, items)

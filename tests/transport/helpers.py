@@ -89,6 +89,10 @@ class Recorder:
         self.frames.append((peer, lane, items))
         self._wake()
 
+    @property
+    def has_room(self) -> bool:
+        return self.room is None or self.room.is_set()
+
     async def wait_room(self) -> None:
         if self.room is not None:
             await self.room.wait()

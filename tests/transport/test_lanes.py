@@ -206,7 +206,7 @@ async def test_what_the_library_read_last_is_not_lost() -> None:
         assert accepted.take(0)
         raw.over.set()
         with trio.fail_after(2):
-            assert await accepted.read_data() == b"x"
+            assert await accepted.read_data(lambda _: True) == b"x"
         nursery.cancel_scope.cancel()
 
 

@@ -28,6 +28,7 @@ from multiraft.kv.redis.session import Session
 from multiraft.kv.redis.together import Gathered
 from multiraft.kv.redis.wire import error
 from multiraft.kv.store import Store
+from multiraft.poller import Standby
 
 CLIENTS_MAX: Final = 10_000
 OPEN_MAX: Final = 256
@@ -96,7 +97,7 @@ class Port:
         self._closing = False
         self._ready: list[Connection] = []
         """Clients with replies to send, or commands to go on with."""
-        self._waiting = trio.lowlevel.ParkingLot()
+        self._writer = Standby(self._write_all)
 
     def start(self, job: Callable[[], Awaitable[None]]) -> None:
         self._nursery.start_soon(job)
@@ -104,14 +105,14 @@ class Port:
     # --- the tasks ----------------------------------------------------------------------------
 
     async def read(self) -> None:
-        while True:
-            await trio.lowlevel.wait_readable(self._epoll.fileno())
-            self._read_all()
+        await Standby(self._read_all).read(self._epoll.fileno())
 
-    def _read_all(self) -> None:
+    def _read_all(self) -> bool:
+        """A step, after which the task sleeps on."""
         with self.store.turn():
             self._read()
             self.gathered.submit()
+        return False
 
     def _read(self) -> None:
         end = perf_counter() + TURN_S
@@ -132,12 +133,17 @@ class Port:
 
     async def write(self) -> None:
         while True:
-            if not self._ready:
-                await self._waiting.park()
-            with self.store.turn():
-                self._write()
-                self.gathered.submit()
-            await trio.lowlevel.checkpoint()
+            if self._write_all():
+                await trio.lowlevel.checkpoint()
+            else:
+                await self._writer.wait()
+
+    def _write_all(self) -> bool:
+        """True: there is more."""
+        with self.store.turn():
+            self._write()
+            self.gathered.submit()
+        return bool(self._ready)
 
     def _write(self) -> None:
         ready, self._ready = self._ready, []
@@ -235,8 +241,7 @@ class Port:
         if not client.queued:
             client.queued = True
             self._ready.append(client)
-            if self._waiting:
-                self._waiting.unpark()
+            self._writer.wake()
 
     def _go_on(self, client: Connection) -> None:
         """Begin commands of a client, as many as may go on."""

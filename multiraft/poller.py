@@ -1,0 +1,170 @@
+"""Short steps that are made for waiting tasks, all within one turn of trio's loop.
+
+A frame is read, a pass handles it, and a client gets its reply. As three tasks that wake each other this
+takes three turns of the loop, and the turns cost a host nearly as much as the passes. So such a task waits
+with a *step*, a plain function, and the poller calls that in its place: first the steps of all files that can
+be read, then those that were asked for meanwhile.
+
+A step still belongs to its task. It runs in the task's context, what it raises is raised in the task, and it
+is not called once the task is cancelled. There is one poller for each `trio.run`.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import weakref
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import outcome
+import trio
+
+_CURRENT: Final = trio.lowlevel.RunVar["Poller | None"]("multiraft poller")
+
+
+class Standby:
+    """Where one task waits while its steps are made for it.
+
+    Args:
+        step: Does a bounded piece of work. Returns whether the task is to go on itself.
+    """
+
+    __slots__ = ("_due", "_goes_on", "_poller", "_step", "_stepping", "_task")
+
+    def __init__(self, step: Callable[[], bool]) -> None:
+        self._step = step
+        self._poller = current_poller()
+        self._task: trio.lowlevel.Task | None = None
+        self._due = False
+        """A step follows within this turn."""
+        self._stepping = False
+        self._goes_on = False
+        """The step under way has resumed or cancelled its own task. That waits, as the step may yet raise."""
+
+    async def wait(self) -> None:
+        """Return when the task is to go on itself. Raises: What a step raised."""
+        assert self._task is None, "one task waits here"
+        self._task = trio.lowlevel.current_task()
+        await trio.lowlevel.wait_task_rescheduled(self._abort)
+        if self._goes_on:
+            self._goes_on = False
+            await trio.lowlevel.checkpoint_if_cancelled()
+
+    async def read(self, file: int) -> None:
+        """As `wait`, with a step whenever `file` can be read. Whoever closes the file calls `resume`."""
+        self._poller.add(file, self)
+        try:
+            await self.wait()
+        finally:
+            self._poller.remove(file, self)
+
+    def wake(self) -> None:
+        """There is work. Within the poller's turn a step follows; else the task goes on, if it waits."""
+        if self._task is None or self._due:
+            return
+        due = self._poller.due
+        if due is None or self in due:  # one step a turn: two that wake each other would never end it
+            self.resume()
+        else:
+            self._due = True
+            due.append(self)
+
+    def resume(self, error: BaseException | None = None) -> None:
+        """Have the task go on itself, if it waits; with `error`, by raising that."""
+        if self._stepping:
+            self._goes_on = True
+        elif (task := self._task) is not None:
+            self._task = None
+            trio.lowlevel.reschedule(task, outcome.Value(None) if error is None else outcome.Error(error))
+
+    def make_step(self) -> None:
+        """Called by the poller."""
+        self._due = False
+        if self._task is None:
+            return
+        self._stepping = True
+        try:
+            goes_on = self._task.context.run(self._step)
+        except BaseException as error:
+            self._stepping = False
+            self.resume(error)
+        else:
+            self._stepping = False
+            if goes_on or self._goes_on:
+                self.resume()
+
+    def _abort(self, _: object) -> trio.lowlevel.Abort:
+        if self._stepping:
+            self._goes_on = True
+            return trio.lowlevel.Abort.FAILED
+        self._task = None
+        return trio.lowlevel.Abort.SUCCEEDED
+
+
+class Poller:
+    """The files that steps wait for, and calls from other threads.
+
+    Attributes:
+        due: Whose steps this turn makes after those of the files, in order. None: there is no turn.
+    """
+
+    def __init__(self) -> None:
+        self.due: list[Standby] | None = None
+        self._epoll = select.epoll()
+        self._readers: dict[int, Standby] = {}
+        self._delivered: deque[Callable[[], object]] = deque()
+        self._bell = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        # Not closed when the run ends: a thread that rings late would write to whatever has the number then.
+        weakref.finalize(self, os.close, self._bell).atexit = False
+        # Each ring is an edge, so the bell is never read.
+        self._epoll.register(self._bell, select.EPOLLIN | select.EPOLLET)
+
+    def deliver(self, call: Callable[[], object]) -> None:
+        """Have `call` made in trio's thread, soon and in order. Any thread may ask; `call` must not raise."""
+        self._delivered.append(call)
+        os.eventfd_write(self._bell, 1)
+
+    def add(self, file: int, reader: Standby) -> None:
+        """See `Standby.read`."""
+        self._epoll.register(file, select.EPOLLIN)
+        self._readers[file] = reader
+
+    def remove(self, file: int, reader: Standby) -> None:
+        """Take back `add`. The file may be closed, and its number another one's by now."""
+        if self._readers.get(file) is reader:
+            del self._readers[file]
+            with suppress(OSError):
+                self._epoll.unregister(file)
+
+    async def run(self) -> None:
+        """One turn after the other, until trio's run ends."""
+        with self._epoll:
+            number = self._epoll.fileno()
+            while True:
+                await trio.lowlevel.wait_readable(number)
+                self._turn()
+
+    def _turn(self) -> None:
+        due = self.due = []
+        readers, delivered = self._readers, self._delivered
+        for file, _ in self._epoll.poll(0, len(readers) + 1):
+            if file in readers:
+                readers[file].make_step()
+        for _ in range(len(delivered)):
+            delivered.popleft()()
+        for each in due:  # it grows meanwhile
+            each.make_step()
+        self.due = None
+
+
+def current_poller() -> Poller:
+    """That of this `trio.run`. The first call starts it."""
+    poller = _CURRENT.get(None)
+    if poller is None:
+        poller = Poller()
+        _CURRENT.set(poller)
+        trio.lowlevel.spawn_system_task(poller.run)
+    return poller
