@@ -10,7 +10,7 @@ import cbor2
 import trio
 
 from multiraft import interfaces
-from multiraft.cluster.table import GroupRow, HostState, Refusal, Table
+from multiraft.cluster.table import LIST, GroupRow, HostState, Refusal, Table
 from multiraft.errors import LaterVersion, ProposalDropped, SnapshotInvalid
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.types import DIRECTORY as DIRECTORY  # all of the package has it from here
@@ -20,8 +20,6 @@ FORMAT: Final = 1
 """Of proposals, in the directory and in programs' groups."""
 MOVE: Final = "move"
 """The directory's command for a known host that comes to the address of another one."""
-LIST: Final = 4
-"""CBOR's major type. A list of less than 24 has its length in the same byte."""
 
 WRITTEN_KEYS: Final = 512
 """Keys written last that a machine remembers, to be divided between them (splitter.py)."""
@@ -135,7 +133,7 @@ class Directory(StateMachine):
         raise TypeError(f"the directory's table is looked at where it is: {request!r}")
 
     def snapshot(self) -> Iterable[bytes]:
-        return [self.table.encode()]
+        return map(Table.encode, [self.table.copy()])  # encoded when the worker asks for it
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         try:

@@ -9,7 +9,8 @@ from __future__ import annotations
 import enum
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
+from functools import cached_property
 from typing import Any, Final, cast
 
 import attrs
@@ -24,6 +25,8 @@ from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 FORMAT: Final = 1
 FORMAT_UNITED: Final = 2
 """With groups that were taken into others."""
+LIST: Final = 4
+"""CBOR's major type. A list of less than 24 has its length in the same byte."""
 UNITED_MAX: Final = 10_000
 """Groups that are remembered as taken into others. What leads to earlier ones has long been forgotten."""
 ROW_BYTES: Final = 64
@@ -120,6 +123,11 @@ class GroupRow:
             list(self.target),
         ]
 
+    @cached_property
+    def packed(self) -> bytes:
+        """`encoded`, as CBOR. The table is saved again and again while copies move, and most rows stay."""
+        return cbor2.dumps(self.encoded())
+
     @classmethod
     def decoded(cls, row: Sequence[Any]) -> GroupRow:
         """Raises: TypeError, ValueError."""
@@ -156,10 +164,13 @@ class Table:
         self._places: dict[str, int] | None = None
         self._left: Set[str] | None = None
         self._arriving: Counter[int] | None = None
+        self._carried: Counter[int] | None = None
 
     def copy(self) -> Table:
         """One that stays as it is."""
-        return Table(self.hosts.values(), self.groups.values(), self.last_number, self.settings, self.united)
+        table = Table(self.hosts.values(), (), self.last_number, self.settings, self.united)
+        table.groups, table._order = self.groups.copy(), self._ordered()
+        return table
 
     # --- looking ------------------------------------------------------------------------------------
 
@@ -244,11 +255,10 @@ class Table:
 
     def carried_by(self, number: int) -> int:
         """How many groups have a copy on a host, or are to have one."""
-        places = self.places()
-        return sum(
-            number in row.target or any(places.get(each.address) == number for each in row.members)
-            for row in self.groups.values()
-        )
+        if self._carried is None:
+            places = self.places()
+            self._carried = Counter(host for row in self.groups.values() for host in _carriers(row, places))
+        return self._carried[number]
 
     def lists(self, row: GroupRow, host: HostRow) -> bool:
         """Whether nobody has moved the group yet, and a member of it is on that host.
@@ -304,7 +314,7 @@ class Table:
             for row in [each for each in self.groups.values() if before.number in each.target]:
                 target = [known.number if each == before.number else each for each in row.target]
                 self.groups[row.id] = attrs.evolve(row, target=tuple(dict.fromkeys(target)))
-        self._places = self._left = self._arriving = None
+        self._places = self._left = self._arriving = self._carried = None
         return known.number
 
     def expect(self, addresses: Iterable[str]) -> None:
@@ -313,7 +323,7 @@ class Table:
             if address not in self.places():
                 self.last_number += 1
                 self.hosts[self.last_number] = HostRow(self.last_number, 0, address)
-                self._places = None
+                self._places = self._arriving = self._carried = None
 
     def mark(self, number: int, state: HostState) -> None:
         """Say what is to become of a host's copies. Raises: Refusal."""
@@ -326,7 +336,7 @@ class Table:
         if carried:
             raise Refusal(f"host {number} still has copies of {count(carried, 'group')}: drain it first")
         del self.hosts[number]
-        self._places = self._left = self._arriving = None
+        self._places = self._left = self._arriving = self._carried = None
 
     def configure(self, changes: Mapping[str, object]) -> None:
         """Change settings. Raises: Refusal, naming the one that is wrong."""
@@ -348,7 +358,8 @@ class Table:
         known = self.groups.get(row.id)
         if known is None or row.stamp > known.stamp or (row.stamp == known.stamp and row != known):
             self._put(attrs.evolve(row, target=() if known is None else known.target))
-            self._order = None
+            if known is None or known.key_range.start != row.key_range.start:
+                self._order = None
 
     def unite(self, group: GroupId, into: GroupRow) -> None:
         """A group was taken into another one, of which this is known since."""
@@ -357,7 +368,7 @@ class Table:
             if len(self.united) > UNITED_MAX:
                 del self.united[next(iter(self.united))]
             self.groups.pop(group, None)
-            self._order = self._arriving = None
+            self._order = self._arriving = self._carried = None
         self.report(into)
 
     def aim(self, group: GroupId, target: Sequence[int]) -> None:
@@ -402,11 +413,13 @@ class Table:
 
     def _put(self, row: GroupRow) -> None:
         """Have a row in the place of the one before."""
-        if self._arriving is not None:
-            places, before = self.places(), self.groups.get(row.id)
-            if before is not None:
-                self._arriving.subtract(coming(before, places))
-            self._arriving.update(coming(row, places))
+        places, before = self.places(), self.groups.get(row.id)
+        for counted, hosts_of in ((self._arriving, coming), (self._carried, _carriers)):
+            if counted is not None:
+                for host in () if before is None else hosts_of(before, places):
+                    counted[host] -= 1
+                for host in hosts_of(row, places):
+                    counted[host] += 1
         self.groups[row.id] = row
 
     def _known(self, number: int) -> HostRow:
@@ -423,10 +436,11 @@ class Table:
                 FORMAT_UNITED if self.united else FORMAT,
                 self.last_number,
                 [each.encoded() for each in self.hosts.values()],
-                [each.encoded() for each in self.groups.values()],
+                self.groups.values(),
                 None if self.settings is None else attrs.asdict(self.settings),
                 *([self.united] if self.united else []),
-            ]
+            ],
+            default=_write_rows,
         )
 
     @classmethod
@@ -446,6 +460,16 @@ class Table:
             )
         except (cbor2.CBORDecodeError, ConfigError, TypeError, ValueError) as error:
             raise ValueError(f"not a cluster's table: {error}") from None
+
+
+def _write_rows(encoder: cbor2.CBOREncoder, rows: Collection[GroupRow]) -> None:
+    encoder.encode_length(LIST, len(rows))
+    encoder.write(b"".join([each.packed for each in rows]))
+
+
+def _carriers(row: GroupRow, places: Mapping[str, int]) -> list[int]:
+    """Hosts that have a copy, or are to have one."""
+    return [*{*row.target, *(places[each.address] for each in row.members if each.address in places)}]
 
 
 def coming(row: GroupRow, places: Mapping[str, int]) -> list[int]:
