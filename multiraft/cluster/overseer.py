@@ -30,7 +30,7 @@ from multiraft.cluster.reconciler import Reconciler, propose
 from multiraft.cluster.router import Router
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.standing import leads
-from multiraft.cluster.status import ClusterStatus, status_of
+from multiraft.cluster.status import ClusterStatus, Judged, status_of
 from multiraft.cluster.table import GroupRow, HostState, Table
 from multiraft.cluster.uniter import Uniter
 from multiraft.cluster.views import Views, host_views, small_neighbours
@@ -105,6 +105,7 @@ class Overseer:
         self._presence: Presence | None = None
         """None: others lead the directory."""
         self._views = Views()
+        self._judged = Judged()
         self._turn = 0
         self._took_s = 0.0
         """Processor time of the last plan."""
@@ -201,8 +202,7 @@ class Overseer:
 
     async def _made(self, number: int, directory: Group) -> Report:
         places = self._router.table.places()
-        health = await self._host.health()
-        heard = {places.get(each.address, 0) for each in health.hosts if each.silent_s is None}
+        heard = {places.get(address, 0) for address in await self._host.heard()}
         not_ready = None if directory.caught_up else "its table is not that of now"
         if self.starting or self._host.is_closing:
             not_ready = "it is starting" if self.starting else "it is closing"
@@ -303,8 +303,9 @@ class Overseer:
             elif group in leaders:
                 leaders[group] = host, leaders[group][1]
         small = small_neighbours(table.in_order(), presence.small(settings, now))
+        most = max(1, copies_max) + len(self._refused)  # one at least, to know whether any are left
         made, self._took_s = await run_in_thread(
-            partial(_planned, self._views, hosts, rows, places, leaders, settings, self._turn, small)
+            partial(_planned, self._views, hosts, rows, places, leaders, settings, self._turn, small, most)
         )
         if made.hosts and copies_max:
             # What the directory refused before comes last, or it could keep all others waiting.
@@ -361,13 +362,13 @@ class Overseer:
     # --- what it knows --------------------------------------------------------------------------------
 
     def status(self, overview: Overview | None) -> Callable[[], ClusterStatus]:
-        """How the cluster is at this moment. It is worked out when the result is called, in any thread: with
-        a thousand groups that takes ten milliseconds, in which this host would do nothing else."""
+        """How the cluster is at this moment. It is worked out when the result is called, in any thread: a
+        thousand rows that are new take ten milliseconds, in which this host would do nothing else."""
         own, waits = self._reconciler.own, dict(self._reconciler.waits)
         if overview is not None:
             waits = {**overview.waits, **waits}
         number, parted = None if own is None else own.number, () if overview is None else overview.parted
-        return partial(status_of, self._router.table.copy(), number, waits, parted)
+        return partial(status_of, self._router.table.copy(), number, waits, parted, self._judged)
 
     async def overview(self) -> Overview | None:
         """What the directory's leader knows. None: it does not answer, or there is none."""
@@ -436,10 +437,11 @@ def _planned(
     settings: Settings,
     turn: int,
     small: list[list[GroupId]],
+    most: int,
 ) -> tuple[Plan, float]:
     """In a thread, with rows that never change. Returns the processor time as well."""
     began = thread_time()
-    made = plan(hosts, views.of(rows.values(), places, leaders), settings, turn, small)
+    made = plan(hosts, views.of(rows.values(), places, leaders), settings, turn, small, most)
     return made, thread_time() - began
 
 

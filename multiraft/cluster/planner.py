@@ -20,6 +20,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import chain
+from math import inf
 from typing import Final, NamedTuple
 
 from multiraft.cluster.settings import Settings
@@ -108,6 +109,7 @@ def plan(
     settings: Settings,
     turn: int = 0,
     small: Sequence[Sequence[GroupId]] = (),
+    most: float = inf,
 ) -> Plan:
     """What to change now.
 
@@ -115,8 +117,9 @@ def plan(
         turn: Another number each time: for balance, each round looks at other groups.
         small: Neighbours that are to become one group, in the order of their keys, two at least in each row.
             The hosts of the first unite them once they are on the same ones (uniter.py).
+        most: So many copies may begin to move now; no further places are looked for. Default: all.
     """
-    return _Planner(hosts, groups, settings, turn, small).run()
+    return _Planner(hosts, groups, settings, turn, small, most).run()
 
 
 def crowding(hosts: Mapping[int, HostView], carriers: Sequence[int]) -> int:
@@ -153,7 +156,9 @@ class _Planner:
         settings: Settings,
         turn: int,
         small: Sequence[Sequence[GroupId]],
+        most: float,
     ) -> None:
+        self.most = most
         self.hosts, self.groups, self.settings = hosts, groups, settings
         self.random = random.Random(turn)
         self.plan = Plan({}, {}, Counter())
@@ -378,7 +383,7 @@ class _Planner:
         tries = LOOKS_MAX
         faults = self.faults(least)
         for part, _, group in faults:
-            if not targets or not tries:
+            if not targets or not tries or len(self.plan.hosts) >= self.most:
                 break
             row = self.groups[group]
             on = row.hosts
@@ -483,7 +488,7 @@ class _Planner:
         failed: set[tuple[int, int]] = set()
         carried: dict[int, list[GroupId]] = {}
         uniting = {group for row in self.small for group in row}  # balance would part them again
-        while targets and len(failed) < FAILED_PAIRS_MAX:
+        while targets and len(failed) < FAILED_PAIRS_MAX and len(self.plan.hosts) < self.most:
             difference, source, target = max(self.pairs(targets, failed), default=(0.0, 0, 0))
             if difference <= 0:
                 return
@@ -526,17 +531,19 @@ class _Planner:
 
     def look(self, source: int, target: int, mine: list[GroupId]) -> tuple[GroupId, tuple[int, ...]] | None:
         """The best of some groups that a host follows to bring to another."""
-        best, found = 0.0, None
+        best, found, gains = 0.0, None, dict[float, float]()
         for group in mine:
             row = self.groups[group]
             if target in row.hosts or group in self.plan.hosts or group in self.plan.leaders:
                 continue
-            if len(row.hosts) < min(self.settings.copies, len(self.up)):
+            load = 0.0 if self.plan.leaders else row.load * FOLLOWS
+            if load not in gains:
+                gains[load] = self.benefit(source, target, 1, 0, load)
+            if gains[load] <= best or len(row.hosts) < min(self.settings.copies, len(self.up)):
                 continue
             if not all(self.hosts[h].ready for h in row.hosts):
                 continue  # with a member silent, another one's move is a risk that mere balance is not worth
             after = (*(h for h in row.hosts if h != source), target)
-            gain = self.benefit(source, target, 1, 0, 0.0 if self.plan.leaders else row.load * FOLLOWS)
-            if gain > best and crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):
-                best, found = gain, (group, after)
+            if crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):
+                best, found = gains[load], (group, after)
         return found

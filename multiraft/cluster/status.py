@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import attrs
 
@@ -44,11 +44,34 @@ class ClusterStatus:
     """What somebody should look after."""
 
 
+class Judged:
+    """Rows as they were judged last. Most never change, and pages ask every second. For any thread."""
+
+    def __init__(self) -> None:
+        self._last: tuple[object, dict[GroupId, tuple[GroupRow, GroupPlace]]] = None, {}
+
+    def of(self, table: Table, judge: Callable[[GroupRow], GroupPlace]) -> list[GroupPlace]:
+        """All groups by their keys. `judge` goes by the row, the hosts and the settings alone."""
+        grounds, (before, known) = (dict(table.hosts), table.settings), self._last
+        if grounds != before:
+            known = {}
+        found = {
+            row.id: kept if (kept := known.get(row.id)) and kept[0] is row else (row, judge(row))
+            for row in table.in_order()
+        }
+        self._last = grounds, found
+        return [place for _, place in found.values()]
+
+
 def status_of(
-    table: Table, own: int | None, waits: Mapping[GroupId, str], parted: Iterable[tuple[int, int]] = ()
+    table: Table,
+    own: int | None,
+    waits: Mapping[GroupId, str],
+    parted: Iterable[tuple[int, int]] = (),
+    judged: Judged | None = None,
 ) -> ClusterStatus:
     """`waits`: what moves wait for, and `parted`: hosts that cannot talk with each other, as far as it is
-    known."""
+    known. `judged`: what earlier calls have left."""
     places, settings = table.places(), table.settings or Settings()
     hosts = {
         number: HostView(host.zone, host.machine, host.capacity, host.state)
@@ -60,19 +83,21 @@ def status_of(
         view = group_view(row, places)
         here = {places.get(each.address, 0) for each in row.members} - {0}
         fault = None if table.settings is None else lacks(view, hosts, settings, least)
-        reason = waits.get(row.id)
         voters = sum(each.role is Role.VOTER for each in row.members)
         if fault is None and row.target and voters != voters_for(len(row.target)):
             fault = "new copies have no vote yet"  # where the old ones are lost now, the group stops
         if fault is None and not view.settled:
             fault = "on its way"
-        text = fault if reason is None or fault is None else f"{fault}: {reason}"
-        return GroupPlace(row.id, row.key_range, row.members, tuple(sorted(here)), row.target, text or reason)
+        return GroupPlace(row.id, row.key_range, row.members, tuple(sorted(here)), row.target, fault)
 
+    def with_reason(group: GroupPlace) -> GroupPlace:
+        return attrs.evolve(group, waits=": ".join(filter(None, (group.waits, waits[group.id]))))
+
+    groups = (judged or Judged()).of(table, place)
     return ClusterStatus(
         own,
         tuple(table.hosts[number] for number in sorted(table.hosts)),
-        tuple(place(row) for row in table.in_order()),
+        tuple([with_reason(each) if each.id in waits else each for each in groups]),
         settings,
         (*warnings(table.hosts, settings), *map(_broken, parted)),
     )

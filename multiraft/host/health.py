@@ -48,7 +48,7 @@ FREE_S: Final = 0.002
 NEWS_S: Final = 10.0
 NEWS_SHARE: Final = 0.05
 """The same for so long after a host fell silent, or came back: groups find new leaders then."""
-PIECE_GROUPS: Final = 200
+PIECE_GROUPS: Final = 50
 """Groups that are looked at before other tasks have their turn."""
 ALIVE: Final = "alive"
 """Topic (questions.py) of the question whether a host is alive: any answer will do."""
@@ -90,6 +90,13 @@ class HealthCheck:
                 self._unheard_then = unheard
                 self._found = await self._look()
             return self._aged(self._found)
+
+    async def heard(self) -> set[str]:
+        """See `Host.heard`."""
+        async with self._looking:
+            await self._ask()
+        heard = {peer.address for peer in self._questions.neighbours() if peer.is_heard}
+        return heard - self._unanswered.keys()
 
     def _unheard(self) -> set[str]:
         return {peer.address for peer in self._questions.neighbours() if not peer.is_heard}

@@ -219,6 +219,10 @@ class Host(RecoveryCalls):
         ]
         return attrs.evolve(health, hosts=tuple(hosts), serves_nothing=self._serves_nothing)
 
+    async def heard(self) -> set[str]:
+        """Addresses of the hosts that share a group with this one, and answer. It looks at no group."""
+        return await self._health.heard()
+
     def _why_unheard(self, address: str) -> str | None:
         return self._transport.refusal(address) or self._transport.one_way(address) or None
 
