@@ -21,6 +21,7 @@ STEP_TIMEOUT_S: Final = 240.0
 STILL_S_MAX: Final = 90.0
 """A step in which nothing has changed for so long is stuck, however slow the machine is."""
 LOOK_S: Final = 1.0
+BRIEF: Final = "?groups=waiting&limit=1"
 AGAIN: Final = (503, 504)
 """The cluster has no leader for a moment. Nothing that it is told here does harm if it is told twice."""
 SETTLED: Final = 0.25
@@ -103,10 +104,10 @@ class Changes:
         """How the cluster is. None: it says nothing yet.
 
         Args:
-            groups: Have all groups named, and not only those that wait for something.
+            groups: Have all groups named, and not only the first that waits for something.
         """
         try:
-            answer = await self.steady.client.get(f"/admin/cluster{'' if groups else '?groups=waiting'}")
+            answer = await self.steady.client.get(f"/admin/cluster{'' if groups else BRIEF}")
         except httpx.TransportError:
             return None
         return dict(answer.json()) if answer.status_code == 200 else None
@@ -144,7 +145,7 @@ class Changes:
         """Raises: MultiraftError."""
         while True:
             try:
-                answer = await self.steady.client.post(f"/admin/cluster/{what}", json=body)
+                answer = await self.steady.client.post(f"/admin/cluster/{what}{BRIEF}", json=body)
             except httpx.TransportError:
                 await trio.sleep(POLL_S)
                 continue

@@ -91,8 +91,7 @@ class _Routes:
         await self._cluster.forget_host(_host(body))
 
     async def _look(self) -> object:
-        all_groups = request.args.get("groups") != "waiting"
-        return await described(self._cluster, self._looking, all_groups=all_groups)
+        return await described(self._cluster, self._looking, *_listing())
 
     async def _init(self) -> object:
         await trio.lowlevel.checkpoint()
@@ -107,8 +106,9 @@ class _Routes:
         if not isinstance(body, dict):
             raise _bad("the body has to be a JSON object")
         body.pop("timeout_s", None)  # all POSTs of the admin API take it; here nothing waits for long
+        listing = _listing()  # a request that is refused changes nothing
         await change(body)
-        return await described(self._cluster, self._looking)
+        return await described(self._cluster, self._looking, *listing)
 
     async def _answer(
         self, run: Callable[[], Awaitable[object]], *, changes: bool, outside: bool = False
@@ -127,6 +127,14 @@ class _Routes:
         except MultiraftError as error:
             failure = failure_of(error)
         return _answer(failure.body(), failure.status)
+
+
+def _listing() -> tuple[bool, int | None]:
+    """Whether all groups are asked for, and how many at most. Raises: Refused."""
+    limit = request.args.get("limit")
+    if limit is not None and not (limit.isdecimal() and len(limit) < 10):
+        raise _bad(f"limit: {limit!r:.40} is not a number of groups")
+    return request.args.get("groups") != "waiting", None if limit is None else int(limit)
 
 
 def _is_host(value: object) -> bool:
@@ -150,12 +158,15 @@ UNLED: Final = (
 )
 
 
-async def described(cluster: Cluster, looking: trio.Lock, *, all_groups: bool = True) -> dict[str, object]:
+async def described(
+    cluster: Cluster, looking: trio.Lock, all_groups: bool, limit: int | None
+) -> dict[str, object]:
     """As JSON has it. Keys are percent-encoded.
 
     Args:
         looking: Held while all groups are looked at.
         all_groups: False: only those that are not as they should be.
+        limit: Groups that are listed at most. None: any number.
     """
     overview = await cluster.overview()
     async with looking:
@@ -183,13 +194,14 @@ async def described(cluster: Cluster, looking: trio.Lock, *, all_groups: bool = 
                 "left": None if host.state is HostState.UP else await cluster.left_on(host.number),
             }
         )
+    waiting = [group for group in status.groups if group.waits is not None]
     return {
         "host": status.host,
         "settings": attrs.asdict(status.settings),
         "warnings": [*(() if overview is not None else (UNLED,)), *status.warnings],
         "hosts": hosts,
         "total": len(status.groups),
-        "waiting": sum(group.waits is not None for group in status.groups),
+        "waiting": len(waiting),
         "groups": [
             {
                 "id": each.id,
@@ -199,8 +211,7 @@ async def described(cluster: Cluster, looking: trio.Lock, *, all_groups: bool = 
                 "target": list(each.target),
                 "waits": each.waits,
             }
-            for each in status.groups
-            if all_groups or each.waits is not None
+            for each in (status.groups if all_groups else waiting)[:limit]
         ],
     }
 

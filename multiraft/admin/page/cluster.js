@@ -31,14 +31,14 @@ function draw(found) {
     : `${all(found.total, "is where it should be", "are where they should be")}, with ${copies}`);
   replace($("whole-warnings"), found.warnings.map((text) => element("li", text)));
   replace($("whole-hosts"), found.hosts.map((host) => hostRow(host, found.host)));
-  replace($("whole-groups"), waiting.slice(0, WAITING_SHOWN).map(groupRow));
+  replace($("whole-groups"), waiting.map(groupRow));
   $("whole-waiting").hidden = !waiting.length;
   $("whole").hidden = false;
 }
 
 async function look() {
   // Hosts without a cluster answer that they have none.
-  try { if (!document.hidden) draw(await get("/admin/cluster?groups=waiting")); } catch { $("whole").hidden = true; }
+  try { if (!document.hidden) draw(await get(`/admin/cluster?groups=waiting&limit=${WAITING_SHOWN}`)); } catch { $("whole").hidden = true; }
   setTimeout(look, EVERY_MS);
 }
 look();
