@@ -334,6 +334,13 @@ class EventReader:
         assert events.ended is not None
         raise fresh(events.ended)
 
+    def take(self) -> list[Event]:
+        """All that has happened and was not read yet, without waiting: for who looks now and then anyway."""
+        found = [EventsMissed(self._missed), *self._queue] if self._missed else [*self._queue]
+        self._missed = 0
+        self._queue.clear()
+        return found
+
     async def aclose(self) -> None:
         """End the loop. Needed only if the program keeps the reader."""
         self._closed = True
@@ -374,11 +381,13 @@ def _wants(logger: Any, level: int) -> bool:
 
 
 def _fields(event: Event) -> dict[str, object]:
-    return {name: _shown(value) for name, value in attrs.asdict(event, recurse=False).items()}
+    return {each.name: _shown(getattr(event, each.name)) for each in attrs.fields(type(event))}
 
 
 def _shown(value: object) -> object:
     """A value as it reads in one line."""
+    if isinstance(value, (int, str)):
+        return value
     if isinstance(value, Member):
         return f"{value.id} at {value.address}"
     if isinstance(value, Mapping):

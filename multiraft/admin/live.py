@@ -12,7 +12,6 @@ import json
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from functools import lru_cache
 from types import TracebackType
 from typing import Any, Final
@@ -36,6 +35,8 @@ SAMPLE_S: Final = 2.0
 SAMPLES_MAX: Final = 150
 ROWS_MAX: Final = 128
 """Of the heat map."""
+EVENTS_MAX: Final = 50_000
+"""Between two samples. Of earlier ones a sample only says how many they were."""
 KINDS_MAX: Final = 50
 """Kinds of events in a sample. Events of one kind about the same host are counted together."""
 SAFE_MAX: Final = (1 << 53) - 1
@@ -73,31 +74,17 @@ class Recorder:
         self._spans = spans
         self._rows = _Rows((), ())
         self._news = trio.lowlevel.ParkingLot()
-        self._happened: dict[tuple[type[Event], object], tuple[int, Event]] = {}
-        """Since the last sample: how often, and the last one."""
         self.samples: deque[bytes] = deque(maxlen=SAMPLES_MAX)
         self.count = 0
         """Taken so far."""
 
     async def run(self) -> None:
         """Take samples, for as long as the host serves."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._listen)
-            await self._take_samples()
-
-    async def _listen(self) -> None:
-        with suppress(MultiraftError):  # the host is closed, or failed
-            async for event in self._host.events():
-                kind = type(event), getattr(event, "address", None)
-                count, _ = self._happened.get(kind, (0, event))
-                if count or len(self._happened) < KINDS_MAX:
-                    self._happened[kind] = count + 1, event
-
-    async def _take_samples(self) -> None:
+        events = self._host.events(limit=EVENTS_MAX)
         tally, due = self._host.tally(), trio.current_time()
         while True:
             self.count += 1
-            self.samples.append(message("sample", await self._sample(tally)))
+            self.samples.append(message("sample", await self._sample(tally, events.take())))
             self._news.unpark_all()
             due = max(due + SAMPLE_S, trio.current_time())
             await trio.sleep_until(due)
@@ -106,9 +93,14 @@ class Recorder:
         """Return when there is another sample."""
         await self._news.park()
 
-    async def _sample(self, tally: TallyReader) -> dict[str, object]:
+    async def _sample(self, tally: TallyReader, events: Iterable[Event]) -> dict[str, object]:
         host, statistics = self._host, self._host.statistics()
-        happened, self._happened = self._happened, {}
+        happened: dict[tuple[type[Event], object], tuple[int, Event]] = {}  # how often, and the last one
+        for event in events:
+            alike = type(event), getattr(event, "address", None)
+            count, _ = happened.get(alike, (0, event))
+            if count or len(happened) < KINDS_MAX:
+                happened[alike] = count + 1, event
         return {
             "at": round(time.time() * 1000),
             "news": [

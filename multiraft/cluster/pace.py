@@ -12,6 +12,7 @@ from typing import Final
 import attrs
 
 from multiraft.cluster.settings import Settings
+from multiraft.cluster.table import HostRow, Table
 
 ROOM_LEAST: Final = 5
 UNDER_WAY_S: Final = 5.0
@@ -20,6 +21,32 @@ FASTER: Final = 0.03
 """By what part the pace grows in a second, beyond what busy hosts get in any case."""
 SAVED_S: Final = 0.4
 """Moves that did not begin are made up for as far back as that: two rounds of the planner."""
+APART_S: Final = 0.02
+"""Between the beginnings of what one host does for two groups."""
+
+
+@attrs.define
+class Turns:
+    """When a host's reconciler begins its jobs.
+
+    Each look finds all that has become due meanwhile, and all hosts hear of the table's news at one moment.
+    Clients would wait for all of that. So jobs begin one after the other, and so do hosts where much moves.
+
+    Attributes:
+        within_s: No job waits for longer.
+    """
+
+    within_s: float
+    _next_at: float = 0.0
+
+    def take(self, now: float, table: Table, own: HostRow | None) -> float:
+        """When the next job of the host `own` begins."""
+        first_at, hosts = now, table.hosts
+        if own is not None and table.arriving().total() > len(hosts):
+            first_at += self.within_s * sum(number < own.number for number in hosts) / (len(hosts) + 1)
+        begins_at = min(max(first_at, self._next_at), now + self.within_s)
+        self._next_at = begins_at + APART_S
+        return begins_at
 
 
 @attrs.define

@@ -24,6 +24,7 @@ import trio
 from multiraft.cluster.addresses import moved, next_address, tell
 from multiraft.cluster.machines import DIRECTORY, FORMAT
 from multiraft.cluster.moves import Step, directory_step, next_step
+from multiraft.cluster.pace import Turns
 from multiraft.cluster.router import Router
 from multiraft.cluster.standing import (
     Stand,
@@ -41,9 +42,10 @@ from multiraft.cluster.standing import (
 )
 from multiraft.cluster.table import GroupRow, HostRow, HostState, first_rows, leaves_out
 from multiraft.errors import HostClosed, MemberRemoved, MembershipRejected, MultiraftError
-from multiraft.events import GroupUnited
+from multiraft.events import Event, GroupUnited
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
+from multiraft.host.calls import Later
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
 CALL: Final = "cluster-member"
@@ -55,9 +57,8 @@ VOTERS_S: Final = 5.0
 """Between two looks at who votes on the table, each of which asks every host."""
 AGAIN_S: Final = 0.5
 """Before a group is looked at again whose move waits for something."""
-APART_S: Final = 0.02
-"""Between the beginnings of what is done for two groups. Each look finds all that has become due meanwhile,
-and clients would wait for all of that. Nothing waits for longer than `LOOK_S`."""
+USUAL_S: Final = 3.0
+"""Every move waits for a moment. The log tells of those that wait for longer."""
 MOVES_MAX: Final = 64
 """Groups that are joined, changed or deleted here at once; others wait."""
 ROWS_BYTES_MAX: Final = 256 << 10
@@ -107,8 +108,7 @@ class Reconciler:
         self._due: dict[GroupId, float] = {}
         """Groups to look at, and from when on."""
         self._busy: set[GroupId] = set()
-        self._next_at = 0.0
-        """When the next job may begin."""
+        self._turns = Turns(LOOK_S)
         self._rows: dict[GroupId, GroupRow] = {}
         """To be reported."""
         self._united: dict[GroupId, GroupRow] = {}
@@ -125,6 +125,8 @@ class Reconciler:
         """When members of the directory answered last."""
         self.waits: dict[GroupId, str] = {}
         """What moves wait for, as far as this host has to do with them."""
+        self._waited: dict[GroupId, tuple[float, str]] = {}
+        """Since when they do, and the reason that was logged last."""
         self.saved = 0
         """How many changes of the table there had been here when it was saved last."""
         self._host.answer(CALL, self._stands)
@@ -140,7 +142,6 @@ class Reconciler:
             await trio.sleep(IDLE_S)
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._listen)
                 nursery.start_soon(self._report)
                 nursery.start_soon(self._save)
                 nursery.start_soon(self._keep_directory)
@@ -150,11 +151,10 @@ class Reconciler:
 
     # --- what is to be looked at ----------------------------------------------------------------------
 
-    async def _listen(self) -> None:
-        """Listen to events: whatever happens to a group here may be news for the table."""
-        async for event in self._host.events():
-            group = getattr(event, "group", None)
-            if group is None:
+    def _note(self, events: list[Event]) -> None:
+        """Whatever happens to a group here may be news for the table."""
+        for event in events:
+            if (group := getattr(event, "group", None)) is None:
                 self._all_due()
             else:
                 self._due[group] = 0.0
@@ -166,8 +166,9 @@ class Reconciler:
             self._due.setdefault(group, 0.0)
 
     async def _look(self, nursery: trio.Nursery) -> None:
-        table = None
+        table, events = None, self._host.events()
         while True:
+            self._note(events.take())
             directory = self._router.directory
             if directory is not None and self.own is not None:  # until then nothing can be said of any group
                 if directory.table is not table:
@@ -188,9 +189,7 @@ class Reconciler:
         job = self._job(group_id)
         if job is not None:
             self._busy.add(group_id)
-            begins_at = min(max(now, self._next_at), now + LOOK_S)
-            self._next_at = begins_at + APART_S
-            nursery.start_soon(self._run, group_id, job, begins_at)
+            nursery.start_soon(self._run, group_id, job, self._turns.take(now, self._router.table, self.own))
 
     async def _run(
         self, group_id: GroupId, job: Callable[[], Awaitable[str | None]], begins_at: float
@@ -210,7 +209,9 @@ class Reconciler:
             self._done(group_id)
             self._due[group_id] = 0.0
         else:
-            if self.waits.get(group_id) != waits:
+            since, told = self._waited.setdefault(group_id, (begins_at, ""))
+            if waits != told and trio.current_time() - since > USUAL_S:
+                self._waited[group_id] = since, waits
                 log.info("a move waits", group=group_id, reason=waits)
             self.waits[group_id] = waits
             self._due[group_id] = trio.current_time() + AGAIN_S
@@ -263,7 +264,7 @@ class Reconciler:
 
     def _done(self, group_id: GroupId) -> None:
         """Nothing is awaited for the group."""
-        for table in (self.waits, self._halves, self._ending, self._patience_s):
+        for table in (self.waits, self._waited, self._halves, self._ending, self._patience_s):
             table.pop(group_id, None)
 
     def _own_row(self, group: Group) -> GroupRow | None:
@@ -483,14 +484,14 @@ class Reconciler:
         """What the members said was not enough."""
         self._patience_s[group] = min(2 * self._patience_s.get(group, ANSWER_S), ANSWER_S_MAX)
 
-    async def _stands(self, body: bytes) -> bytes:
+    def _stands(self, body: bytes) -> Later:
         """How this host's member of a group stands. Nothing, if it isn't here or does not run."""
-        await trio.lowlevel.checkpoint()
         group_id, asker = cbor2.loads(body)
         group = self._host.groups.get(group_id)
         if group is None or not is_member(group):
-            return cbor2.dumps(None)
-        return cbor2.dumps([group.member_id, *stand(group, asker, group_id in self._router.leaving)])
+            return Later.of(cbor2.dumps(None))
+        stands = stand(group, asker, group_id in self._router.leaving)
+        return Later.of(cbor2.dumps([group.member_id, *stands]))
 
     async def forget(self, group: Group, arguments: Any) -> None:
         """A host says that its member's data is lost: that member goes, if the others can do without it."""

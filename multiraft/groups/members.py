@@ -92,8 +92,7 @@ class Step:
 
     def raft_change(self) -> tuple[ConfChangeType, MemberId]:
         if self.verb is Verb.ADD:
-            voter = self.role is Role.VOTER
-            return ConfChangeType.ADD_NODE if voter else ConfChangeType.ADD_LEARNER_NODE, self.id
+            return _RAFT_CHANGES[Verb.PROMOTE if self.role is Role.VOTER else Verb.DEMOTE], self.id
         return _RAFT_CHANGES[self.verb], self.id
 
 
@@ -141,6 +140,7 @@ class Change:
         return pack(*fields[:2])
 
     @classmethod
+    @lru_cache(maxsize=64)  # each step on an entry's way asks
     def of(cls, proposed: ConfChange) -> Change:
         """The change that `proposed` carries.
 

@@ -72,6 +72,13 @@ class Later:
         self._error: Exception | None = None
         self._waiter: Waiter | None = None
 
+    @classmethod
+    def of(cls, value: Any) -> Later:
+        """One that is known already."""
+        later = cls()
+        later.resolve(value)
+        return later
+
     def resolve(self, value: Any) -> None:
         """The outcome is `value`."""
         self._known, self._value = True, value

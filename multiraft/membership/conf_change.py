@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from logging import DEBUG
 from types import MappingProxyType
 
 from multiraft.errors import GroupFailed, LaterVersion, MembershipRejected
@@ -105,7 +106,8 @@ class ConfChanges:
         if self._host.events.on and membership.version != version:
             # Not `group.members`: after a restart a removed member applies again what was before that.
             members = MappingProxyType(dict(membership.members))
-            self._host.events.emit(MembersChanged(group.id, members, membership.version, complete))
+            event = MembersChanged(group.id, members, membership.version, complete)
+            self._host.events.emit(event, None if complete else DEBUG)  # its end tells the same members
         self._host.tell_leader(group)
         self._staging.watch(group)
         self._splits.watch(group)
