@@ -89,6 +89,8 @@ class Bindings:
         False: it is refused, or it is kept until its sender is bound, and then goes back to the inbox.
         """
         sender = message.sender
+        if message.type is MessageType.READ_INDEX:
+            message.log_term = 0  # only the member's own host knows its term: another may have forgotten it
         if sender == group.member_id or not group.has_say(sender):
             self._routes.follow(group, message, peer)
             return True  # not a member by our configuration: the core decides

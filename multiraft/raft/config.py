@@ -48,7 +48,8 @@ class CoreConfig:
             goes along with appends and beats, and by a notice only to members that wait for it;
             and a Ready has no hard state for a mere new commit index: it need not be written. Who
             refuses a vote says what it knows to be committed, and who hears a candidate or a leader of a
-            lower term answers with its own.
+            lower term answers with its own. A read counts as the confirmation of the member that asks it, and
+            learners are asked for none.
     """
 
     id: MemberId

@@ -216,6 +216,8 @@ def on_read(state: State, message: Message) -> None:
             )
         return
     _forward(state, message)
+    if not message.sender and state.config.coalesce_beats:
+        state.messages[-1].log_term = state.term  # our own read: it confirms the leader (leader_reads.py)
 
 
 def on_read_answer(state: State, message: Message) -> None:

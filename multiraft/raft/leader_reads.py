@@ -20,7 +20,21 @@ def on_read(state: State, message: Message) -> None:
         # before; a single voter after a restart does not, either.
         state.reads.postpone(sender, message.context)
         return
-    _serve(state, sender, message.context)
+    if _confirms_itself(state, message):
+        _answer(state, state.log.committed, sender, message.context)
+    else:
+        _serve(state, sender, message.context)
+
+
+def _confirms_itself(state: State, message: Message) -> bool:
+    """Whether the member that asks makes a quorum with us, so that no round is needed.
+
+    A round shows that a quorum was still in our term after the read began: then no later leader can have
+    committed anything before it. The member says in `log_term` which term it was in when it asked, and that
+    was after its read began. That is all that its answer to a heartbeat would say. It proves nothing for
+    other reads, as it may have been under way for long.
+    """
+    return message.log_term == state.term and state.tracker.acknowledged({message.sender: 1}, 1) == 1
 
 
 def release_postponed(state: State) -> None:
@@ -44,7 +58,7 @@ def _ask_quorum(state: State, sender: MemberId, context: bytes) -> None:
     position = state.reads.add(state.log.committed, sender, context)
     recheck_reads(state)  # a single voter is its own quorum
     if state.reads.last_position:
-        send_heartbeats(state, position)
+        send_heartbeats(state, position, learners=not state.config.coalesce_beats)
 
 
 def _holds_lease(state: State) -> bool:

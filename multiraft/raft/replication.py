@@ -181,11 +181,16 @@ def take_beats(state: State) -> list[tuple[MemberId, Index]]:
     return beats
 
 
-def send_heartbeats(state: State, position: int) -> None:
-    """Heartbeats that ask for confirmation of reads up to `position`; 0: of none."""
+def send_heartbeats(state: State, position: int, *, learners: bool = True) -> None:
+    """Heartbeats that ask for confirmation of reads up to `position`; 0: of none.
+
+    Answers of `learners` confirm nothing, and a cluster's directory has one on nearly every host.
+    """
     context = encode_position(position)
     committed = state.log.committed
     for member, progress in state.tracker.others:
+        if not learners and not state.tracker.is_voter(member):
+            continue
         commit = min(progress.match, committed)
         progress.sent_commit = commit
         state.messages.append(

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from multiraft.messages import Run
+from multiraft.messages import MessageType, Run
 from multiraft.raft.progress import REPLICATE, SNAPSHOT
 from multiraft.raft.replication import advance_commit, announce_commit, announce_to
 from multiraft.raft.state import State
@@ -31,6 +31,7 @@ __all__ = ["acknowledge", "follow", "lead", "stored", "take_committed"]
 
 LEADER: Final = RaftRole.LEADER
 FOLLOWER: Final = RaftRole.FOLLOWER
+READ_ANSWER: Final = MessageType.READ_INDEX_RESP
 
 
 def lead(state: State, run: Run) -> list[MemberId] | None:
@@ -45,7 +46,8 @@ def lead(state: State, run: Run) -> list[MemberId] | None:
     if (
         state.role is not LEADER
         or state.lead_transferee
-        or state.messages  # the last of them may be an append, which this one must not overtake
+        # One of them may be an append, which this one must not overtake. Answers to reads have no order.
+        or (state.messages and any(each.type is not READ_ANSWER for each in state.messages))
         or len(unstable.runs) != unstable.in_progress
         or state.accepted_term != state.term
         or state.accepted_vote != state.vote

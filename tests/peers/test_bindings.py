@@ -102,6 +102,19 @@ def test_another_host_cannot_speak_for_a_member(restarted: bool, kind: MessageTy
     assert group.raft.term == 3, "the member itself is heard"
 
 
+@pytest.mark.parametrize("host_id", [2, WIPED])
+def test_only_a_members_own_host_confirms_a_read_by_asking(host_id: int) -> None:
+    """One that lost its disk may have voted for a later leader before."""
+    host = BenchHost()
+    group = host.create(7, hosts=3)
+    host.elect(group)
+    host.hear(group, 2, MessageType.APP_RESP, term=group.raft.term, index=group.raft.last_index)
+    host.settle()
+    host.hear(group, 2, MessageType.READ_INDEX, host_id=host_id, log_term=group.raft.term, context=b"r")
+    host.settle()
+    assert len(host.wires.messages(MessageType.READ_INDEX_RESP)) == (host_id == 2)
+
+
 def test_nor_by_beats_and_their_answers() -> None:
     host = BenchHost()
     group = met(host)

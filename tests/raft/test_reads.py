@@ -56,6 +56,42 @@ def contexts(member: Member) -> list[bytes]:
     return [state.context for state in member.read_states]
 
 
+# --- a member's question as its answer ------------------------------------------------------------
+
+
+def asked(leader: Member, sender: int, term: int) -> list[tuple[MessageType, int]]:
+    """What the leader sends, and to whom, for a read that `sender` asked in `term`."""
+    leader.core.step(Message(MessageType.READ_INDEX, 1, sender, log_term=term, context=b"r"))
+    return [(each.type, each.to) for each in leader.process() if each.type is not MessageType.COMMIT]
+
+
+def test_a_read_of_one_of_three_voters_needs_no_round_and_confirms_no_other() -> None:
+    leader = make_leader(coalesce_beats=True)
+    leader.core.read_index(b"own")
+    leader.process()
+    assert asked(leader, 2, leader.core.term) == [(MessageType.READ_INDEX_RESP, 2)]
+    assert contexts(leader) == []
+
+
+@pytest.mark.parametrize(
+    ("voters", "sender", "ahead"), [(5, 2, 0), (4, 2, 0), (3, 9, 0), (3, 8, 0), (3, 2, 1), (3, 2, -1)]
+)
+def test_without_a_quorum_in_the_term_all_voters_are_asked(voters: int, sender: int, ahead: int) -> None:
+    """Member 9 is a learner, and 8 is a stranger."""
+    leader = make_leader(voters=range(1, voters + 1), learners=(9,), coalesce_beats=True)
+    sent = asked(leader, sender, leader.core.term + ahead)
+    assert sent == [(MessageType.HEARTBEAT, each) for each in range(2, voters + 1)]
+
+
+def test_a_follower_names_its_term_in_its_own_reads_alone() -> None:
+    follower = make_member(2, coalesce_beats=True)
+    follower.core.step(Message(MessageType.HEARTBEAT, 2, 1, 7))
+    follower.core.read_index(b"own")
+    follower.core.step(Message(MessageType.READ_INDEX, 2, 3, log_term=6, context=b"passed on"))
+    sent = only(follower.process(), MessageType.READ_INDEX)
+    assert [(each.sender, each.log_term) for each in sent] == [(2, 7), (3, 0)]
+
+
 # --- with a round of heartbeats -----------------------------------------------------------------
 
 

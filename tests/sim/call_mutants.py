@@ -85,6 +85,8 @@ FOCUS |= {
     },
 }
 
+FOCUS["any_member_confirms_its_own_read"] = {**FOCUS["reads_need_no_quorum"], "hosts": 5}
+
 STALE_READS = (
     "reads_need_no_quorum",
     "reads_do_not_wait_for_the_term",
@@ -101,6 +103,13 @@ STALE_READS = (
 def reads_need_no_quorum() -> Iterator[None]:
     """A deposed leader answers from what it has (§6.4, step 3)."""
     with replaced(leader_reads, "_holds_lease", lambda _: True):
+        yield
+
+
+@planted
+def any_member_confirms_its_own_read() -> Iterator[None]:
+    """A deposed leader answers a member that is cut off with it, though the two are no quorum."""
+    with replaced(leader_reads, "_confirms_itself", lambda _, message: bool(message.sender)):
         yield
 
 
