@@ -7,7 +7,7 @@ so, and has done nothing. So a wrong way costs time, and nothing is ever done tw
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any, Final, cast
 
@@ -184,18 +184,22 @@ class Router:
     def start_at_group(self, group: GroupId, verb: str, arguments: object) -> Later | None:
         """As `at_group`, for a group that is not here, and without a task.
 
-        It only asks the host that said last that it leads the group. Where that does not help, nothing is
-        done, and `at_group` finds the way: this returns None, or the outcome is the error `Elsewhere`.
+        It asks the host that said last that it leads the group, and then those that are listed. Where that
+        does not help, nothing is done, and `at_group` finds the way: this returns None, or the outcome is the
+        error `Elsewhere`.
         """
-        leader = self._direct.get(group)
-        if leader is None or self.host.is_silent(leader):
-            return None
-        found = self.host.start_call(leader, CALL, cbor2.dumps([group, None, verb, arguments]))
-        if found is None:
-            return None
-        asked = _Asked(self, group, leader)
-        found.tell(asked)
-        return asked.later
+        asked = _Asked(self, group, cbor2.dumps([group, None, verb, arguments]))
+        return asked.later if asked.ask_next() else None
+
+    def next_address(self, group: GroupId, asked: Collection[str]) -> str | None:
+        """Whom `start_at_group` asks after these. None: nobody."""
+        address = self._direct.get(group)
+        if address is None or address in asked:
+            row = self.table.groups.get(group)
+            if row is None or len(asked) >= WAYS_MAX or group in self.host.groups:
+                return None
+            address = next((each for each in self._addresses(self._latest(row)) if each not in asked), None)
+        return None if address is None or self.host.is_silent(address) else address
 
     def _row(self, group: GroupId, follow: bool) -> GroupRow | None:
         now = taken_into(self.host, group) or group
@@ -251,7 +255,7 @@ class Router:
                     continue
                 self._patience_s = WHERE_S
                 if found is not None and found[0] != wrong:
-                    self._learn(GroupRow.decoded(found))
+                    self.learn(GroupRow.decoded(found))
                     return self._learned[found[0]]
             if scope.cancelled_caught:
                 self._patience_s = min(2 * self._patience_s, WHERE_S_MAX)
@@ -300,7 +304,7 @@ class Router:
                 self.forget(row.id, address)
                 failed[address] = error.failure
                 if error.row is not None and (error.row.id != row.id or error.row.stamp > row.stamp):
-                    self._learn(error.row)
+                    self.learn(error.row)
                     raise _InVain(address, error.row) from None  # on with what it said, at once
             except OutcomeUnknown:
                 self.forget(row.id, address)
@@ -331,7 +335,8 @@ class Router:
         host = self.table.host_at(member.address)
         return member.address if host is None else host.address
 
-    def _learn(self, row: GroupRow) -> None:
+    def learn(self, row: GroupRow) -> None:
+        """Another host says where a group is. That counts while it is later than the table here."""
         if len(self._learned) >= LEARNED_MAX:
             self._learned.clear()
         self._learned[row.id] = row
@@ -397,15 +402,26 @@ class Router:
 
 
 class _Asked:
-    """Waits for what another host answers, and says what that means."""
+    """Asks hosts for a group until one has it, and says what its answer means."""
 
-    __slots__ = ("_address", "_group", "_router", "later")
+    __slots__ = ("_asked", "_body", "_group", "_router", "later")
 
-    def __init__(self, router: Router, group: GroupId, address: str) -> None:
+    def __init__(self, router: Router, group: GroupId, body: bytes) -> None:
         self._router = router
         self._group = group
-        self._address = address
+        self._body = body
+        self._asked: list[str] = []
         self.later = Later()
+
+    def ask_next(self) -> bool:
+        """False: nobody was asked."""
+        address = self._router.next_address(self._group, self._asked)
+        found = None if address is None else self._router.host.start_call(address, CALL, self._body)
+        if address is None or found is None:
+            return False
+        self._asked.append(address)
+        found.tell(self)
+        return True
 
     def resolve(self, answer: Any) -> None:
         try:
@@ -413,13 +429,17 @@ class _Asked:
         except Exception as error:  # what came of it there
             self.fail(error)
         else:
-            self._router.answered(self._group, self._address, leader)
+            self._router.answered(self._group, self._asked[-1], leader)
             self.later.resolve(value)
 
     def fail(self, error: Exception) -> None:
         undelivered = isinstance(error, (HostUnreachable, ClusterMismatch))
         if undelivered or isinstance(error, (Elsewhere, OutcomeUnknown)):
-            self._router.forget(self._group, self._address)
+            self._router.forget(self._group, self._asked[-1])
+        if isinstance(error, Elsewhere) and error.row is not None and error.row.id == self._group:
+            self._router.learn(error.row)
+            if self.ask_next():
+                return
         self.later.fail(Elsewhere() if undelivered else error)
 
 

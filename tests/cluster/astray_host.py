@@ -41,5 +41,5 @@ if __name__ == "__main__":
     Table.__init__ = begin  # type: ignore[assignment, method-assign]
     Table.report = report  # type: ignore[method-assign]
     Router._addresses = addresses  # type: ignore[method-assign]
-    Router.start_at_group = lambda *_: None  # type: ignore[method-assign]  # nor does it learn
+    Router.answered = lambda *_: None  # type: ignore[method-assign]  # nor does it learn
     main()
