@@ -98,6 +98,9 @@ class FrameSplitter:
                 stream cannot be followed any further.
         """
         buffer = self._buffer
+        size = len(chunk) - PREFIX_BYTES
+        if not buffer and 0 < size <= self._max_frame_bytes and size == int.from_bytes(chunk[:PREFIX_BYTES]):
+            return [chunk[PREFIX_BYTES:]]  # one frame, and all of it: what a lane that keeps up gets
         buffer += chunk
         frames: list[bytes] = []
         start, end = 0, len(buffer)

@@ -68,6 +68,8 @@ def _read_payloads(blob: bytes, count: int, size: int) -> list[bytes] | None:
     """What is in a blob that has about the right length. None: a large payload, which is not copied here."""
     if count == 1 and size < 24 and len(blob) == size + 2 and blob[0] == 0x81 and blob[1] == 0x40 | size:
         return [blob[2:]]  # one short byte string, by far the most common
+    if count == 1 and 24 <= size < 256 and len(blob) == size + 3 and blob[:3] == b"\x81\x58%c" % size:
+        return [blob[3:]]  # a key and a small value
     if size >= LARGE_BYTES and len(blob) == size + 6 and blob[:6] == b"\x81\x5a" + size.to_bytes(4, "big"):
         return None
     payloads = loads(blob)

@@ -144,11 +144,11 @@ class Database:
         patience = ROOM_S
         while True:
             try:
-                with storage_errors(self.path):
-                    return call()
-            except StorageFull:
-                if patience <= 0:
-                    raise
+                return call()
+            except Exception as error:
+                if patience <= 0 or not _is_full(error):
+                    with storage_errors(self.path):
+                        raise
             patience -= ROOM_POLL_S
             time.sleep(ROOM_POLL_S)
 
@@ -302,6 +302,12 @@ def _made(cache_bytes: int, table_bytes: int) -> Options:
     return options
 
 
+def _is_full(error: Exception) -> bool:
+    """Whether RocksDB says that there is no room."""
+    text = str(error)
+    return type(error) is Exception and ("No space left on device" in text or "Disk quota exceeded" in text)
+
+
 @contextlib.contextmanager
 def storage_errors(path: str) -> Iterator[None]:
     """RocksDB's errors are bare `Exception`s that only their text tells apart."""
@@ -312,5 +318,4 @@ def storage_errors(path: str) -> Iterator[None]:
     except Exception as error:
         if type(error) is not Exception:
             raise
-        full = "No space left on device" in str(error) or "Disk quota exceeded" in str(error)
-        raise (StorageFull if full else StorageFailed)(f"{path}: {error}") from error
+        raise (StorageFull if _is_full(error) else StorageFailed)(f"{path}: {error}") from error

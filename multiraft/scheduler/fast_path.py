@@ -153,6 +153,20 @@ class FastPath:
             else:
                 self._steps.hear(host, group, Message(MessageType.APP_RESP, to, sender, term, 0, index))
 
+    def hear_commit(self, host: Hello, group: Group, message: Message) -> bool:
+        """The leader says what is committed, as somebody here waits. False: nothing was done."""
+        sender = message.sender
+        if (
+            group.awake
+            and message.to == group.member_id
+            and group.attached_term == message.term
+            and group.hosts.get(sender) == host.host_id
+            and group.raft.hear_beat(sender, message.term, message.commit)
+        ):
+            self._committed.take(group)
+            return True
+        return False
+
     def _acknowledged(self, group: Group, member: MemberId, term: Term, index: Index) -> None:
         raft = group.raft
         if acknowledge(raft, member, term, index) is None:
