@@ -115,7 +115,7 @@ class Load:
     async def watch(self) -> None:
         while not self.stopping:
             await trio.sleep(1)
-            answer = await self.cluster.hosts[0].client.get("/admin/cluster", params={"groups": "waiting"})
+            answer = await self.cluster.hosts[0].client.get("/admin/cluster", params={"limit": 0})
             known = answer.status_code == 200
             self.seconds.append(
                 Second(answer.json()["total"] if known else self.seconds[-1].ranges, self._cpu_s())
