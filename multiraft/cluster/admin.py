@@ -159,7 +159,7 @@ UNLED: Final = (
 
 
 async def described(
-    cluster: Cluster, looking: trio.Lock, all_groups: bool, limit: int | None
+    cluster: Cluster, looking: trio.Lock, all_groups: bool = True, limit: int | None = None
 ) -> dict[str, object]:
     """As JSON has it. Keys are percent-encoded.
 

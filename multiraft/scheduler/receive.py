@@ -118,7 +118,9 @@ class Dispatcher:
                     elif generation != group.generation:
                         self._hear_foreign(peer, group, generation, message)
                 elif type(message) is Message:
-                    if message.type is MessageType.COMMIT and self._fast_path.hear_commit(peer, group, message):
+                    if message.type is MessageType.COMMIT and self._fast_path.hear_commit(
+                        peer, group, message
+                    ):
                         continue
                     if self._steps.hear(peer, group, message):
                         self._hear_request(group, message)

@@ -153,7 +153,7 @@ async def test_a_group_moves_although_hosts_answer_late(
 
     async def late(reconciler: Reconciler, body: bytes) -> bytes:
         await trio.sleep(1.5 * ANSWER_S)
-        return await stands(reconciler, body)
+        return bytes(await stands(reconciler, body))
 
     monkeypatch.setattr(Reconciler, "_stands", late)
     with trio.fail_after(60):

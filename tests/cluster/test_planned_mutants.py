@@ -45,8 +45,8 @@ BUGS: list[Bug] = [
     (
         "balance brings copies closer together",
         planner,
-        "if gain > best and crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):",
-        "if gain > best:",
+        "if crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):",
+        "if True:",
         test_planner.test_every_plan_lowers_the_score,
     ),
     (
