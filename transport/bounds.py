@@ -32,7 +32,8 @@ class Bounds:
     """A stream that takes no byte for this long is broken; snapshots also wait so long before they begin.
     Default: 10 s."""
     retry_min_s: float = 0.05
-    """First wait before a link dials again; doubles up to `retry_max_s`. Default: 50 ms."""
+    """First wait before a link dials again, or a snapshot is offered again; doubles up to `retry_max_s`.
+    Default: 50 ms."""
     retry_max_s: float = 2.0
     """Default: 2 s."""
     retry_refused_s: float = 5.0

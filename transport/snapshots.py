@@ -33,6 +33,8 @@ SMALL_BYTES = 256 << 10
 """The transfer of a smaller file is mostly waiting for the other side, and for turns of busy processors."""
 SMALL_TIMES = 8
 """So many more of those run at once."""
+PAUSES_MAX = 1 << 16
+"""Failed transfers that are remembered. The oldest is forgotten, and tried again at once."""
 
 Chunks = Callable[[int], Iterator[bytes]]
 Done = Callable[[BaseException | None], None]
@@ -52,6 +54,8 @@ class SnapshotSender:
         self._turns = {False: trio.Semaphore(most), True: trio.Semaphore(SMALL_TIMES * most)}
         """Of large and of small files."""
         self._scopes: dict[trio.CancelScope, str] = {}
+        self._pauses: dict[tuple[str, int], tuple[float, float]] = {}
+        """By address and group, after a transfer that failed: how long the next one waits, and until when."""
         self._closing = False
 
     def start(self, address: str, offer: SnapshotOffer, chunks: Chunks, done: Done) -> None:
@@ -78,16 +82,29 @@ class SnapshotSender:
         error: BaseException | None = HostClosed("the transport closed during a snapshot transfer")
         try:
             with scope:
+                pause_s, until = self._pauses.pop((address, offer.group), (0.0, 0.0))
+                if pause_s:
+                    await trio.sleep_until(until)
                 async with self._turns[_is_small(offer)]:
                     if await self._small.send(address, offer, chunks):
                         error = None
                     else:
                         error = await self._transfer(address, offer, chunks)
+                if error is not None:
+                    self._pause(address, offer, pause_s)
             if scope.cancelled_caught and not self._closing:
                 error = SnapshotNotSent(address, "the link was released", retry=False)
         finally:
             del self._scopes[scope]
             done(error)
+
+    def _pause(self, address: str, offer: SnapshotOffer, before_s: float) -> None:
+        """Raft offers it again at once, and a host without room would refuse it many times a second."""
+        bounds = self._dialer.bounds
+        if len(self._pauses) >= PAUSES_MAX:
+            del self._pauses[next(iter(self._pauses))]
+        pause_s = min(max(bounds.retry_min_s, 2 * before_s), bounds.retry_max_s)
+        self._pauses[address, offer.group] = pause_s, trio.current_time() + pause_s
 
     async def _transfer(self, address: str, offer: SnapshotOffer, chunks: Chunks) -> SnapshotNotSent | None:
         opening = handshake.snapshot_request(self._dialer.hello, offer)

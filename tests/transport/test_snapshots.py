@@ -13,7 +13,7 @@ import pytest
 import trio
 import trio.testing
 
-from multiraft.errors import HostClosed, MultiraftError
+from multiraft.errors import HostClosed, MultiraftError, StorageFull
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import Hello
 from multiraft.transport.bounds import Bounds
@@ -106,6 +106,23 @@ async def test_a_snapshot_arrives_and_is_verified_before_done() -> None:
         assert store.snapshots == [source.offer]
         assert source.closed == 1
         assert sink.aborted == 0
+
+
+@pytest.mark.slow
+async def test_a_snapshot_that_is_refused_is_offered_less_and_less_often() -> None:
+    store, source, offered = Store(), Source(some_bytes(1 << 17)), list[float]()
+
+    def refuse(_: Hello, __: SnapshotOffer) -> Sink:
+        offered.append(trio.current_time())
+        raise StorageFull("no room")
+
+    store.make_sink = refuse
+    bounds = attrs.evolve(QUICK, retry_min_s=0.1, retry_max_s=1.0)
+    async with serve(hello(1), Recorder(), bounds=bounds) as one, serve(hello(2), store) as two:
+        for _ in range(4):
+            source.send(one, two.address)
+            assert isinstance(await source.done(), SnapshotNotSent)
+    assert offered[-1] - offered[-2] >= 0.4
 
 
 class JoiningProxy(Proxy):
