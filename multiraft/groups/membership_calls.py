@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
 import attrs
 import trio
 
 from multiraft.config import dialable
-from multiraft.errors import ConfigError, GroupMerged, MemberRemoved, MembershipRejected
+from multiraft.errors import ConfigError, GroupMerged, MemberRemoved, MembershipRejected, NoLeader
 from multiraft.groups.halves import AWAITS_ITS_PART, NOT_AT_WORK, NOT_EVERYWHERE, Split
 from multiraft.groups.members import (
     FORGETS_PROTOCOL,
@@ -233,9 +234,22 @@ class MembershipCalls(Replica):
                 late = refused.reason.startswith(OTHER_VERSION) or (
                     expected is None and refused.reason.endswith(CHANGED)
                 )
-                if not (late or refused.reason in MERGE_AGAIN) or trio.current_time() > tried_until:
+                again = late or refused.reason in MERGE_AGAIN
+                if not again and expected is None:
+                    again = await self._has_changed(version)  # and so may the host that judged it
+                if not again or trio.current_time() > tried_until:
                     raise
             await trio.sleep(self.host.config.tick_interval_s)
+
+    async def _has_changed(self, version: Index) -> bool:
+        """Whether the members have another version by now. The leader has an election timeout to tell."""
+        config, waiter = self.host.config, TaskWaiter()
+        self.check_running()
+        self.reads.queued.append(waiter)
+        self.host.mark_dirty(cast("Group", self))
+        with trio.move_on_after(config.election_ticks * config.tick_interval_s), suppress(NoLeader):
+            await waiter.wait()
+        return self.membership.version != version
 
     async def leave(self) -> None:
         """Remove this host's member. The group stays in `Host.groups`, stopped, until `remove_group`."""

@@ -11,6 +11,7 @@ import trio
 from multiraft import Group, GroupMerged, GroupUnited, Member, MembershipRejected
 from multiraft.cli.ports import free_ports
 from multiraft.groups.unions import NOT_TAKEN_IN
+from multiraft.types import KeyRange
 from tests.api.programs import (
     PATIENCE_S,
     Accounts,
@@ -107,3 +108,23 @@ async def test_a_host_that_has_yet_to_hear_of_a_change_merges_all_the_same(
         except MembershipRejected as refused:
             # On a busy machine the merge itself may take longer than the right group waits.
             assert refused.reason == NOT_TAKEN_IN  # noqa: PT017 - it need not be refused
+
+
+async def test_groups_that_became_neighbours_on_another_host_a_moment_ago_are_merged(tmp_path: Path) -> None:
+    """The host that asks leads the right group, and has yet to hear that the one in between was taken in."""
+    keys = {7: KeyRange(b"", b"g"), 8: KeyRange(b"g", b"p"), 9: KeyRange(b"p")}
+    async with open_hosts(tmp_path, machines=lambda _: Accounts()) as hosts:
+        members = [Member(number, host.address) for number, host in enumerate(hosts, 1)]
+        for host in hosts:
+            await host.create_groups(dict.fromkeys(keys, members), key_ranges=keys)
+        for group, member in ((7, 1), (8, 1), (9, 3)):
+            await hosts[0].group(group).wait_leader()
+            await hosts[0].group(group).transfer_leadership(member)
+        for host, right in ((hosts[0], 8), (hosts[2], 9)):
+            while right in host.groups:
+                try:
+                    await host.group(7).merge(right)
+                    break
+                except MembershipRejected as refused:
+                    assert refused.reason == NOT_TAKEN_IN  # noqa: PT017 - on a busy machine, as above
+        assert hosts[2].group(7).membership.key_range == KeyRange()

@@ -179,7 +179,7 @@ async def main() -> None:
         async with program.hosts() as hosts:
             await program.count(hosts)
             await hosts[2].group(1).merge(5)
-            await hosts[2].group(1).merge(right.id)  # others may not have heard yet that these are neighbours
+            await hosts[0].group(1).merge(right.id)  # it may not have heard yet that these are neighbours
             await program.count(hosts)
 
         async with program.hosts() as hosts:
