@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from multiraft.cluster.settings import Settings
-from multiraft.cluster.status import alike, status_of
+from multiraft.cluster.status import Judged, alike, status_of
 from multiraft.cluster.table import GroupRow, HostState, Table
 from multiraft.types import KeyRange, Member
 
@@ -21,8 +21,15 @@ def cluster(*sites: tuple[str, str], on: tuple[int, ...] = (1, 2, 3)) -> Table:
     return table
 
 
+JUDGED = Judged()
+"""Of all tests: what it has kept of one table must never show for another, or after a change."""
+
+
 def waits(table: Table, *known: str) -> str | None:
-    return status_of(table, 1, dict.fromkeys((1,) * len(known), known[0] if known else "")).groups[0].waits
+    reasons = dict.fromkeys((1,) * len(known), known[0] if known else "")
+    found = status_of(table, 1, reasons)
+    assert status_of(table.copy(), 1, reasons, judged=JUDGED) == found
+    return found.groups[0].waits
 
 
 APART = [(letter, letter) for letter in "abcde"]

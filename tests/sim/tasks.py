@@ -78,7 +78,7 @@ async def run_until(world: World, time: float, stop: Callable[[], bool] | None =
             return True
         due = world.now + trio.lowlevel.current_statistics().seconds_to_next_deadline
         until = min(time, due)
-        if world.run_until(until, _has_runnable):
+        if world.run_until(until, _has_runnable if stop is None else lambda: _has_runnable() or stop()):
             continue
         if due > time:
             return False
