@@ -32,12 +32,13 @@ class Standby:
         step: Does a bounded piece of work. Returns whether the task is to go on itself.
     """
 
-    __slots__ = ("_due", "_goes_on", "_poller", "_step", "_stepping", "_task")
+    __slots__ = ("_due", "_file", "_goes_on", "_poller", "_step", "_stepping", "_task")
 
     def __init__(self, step: Callable[[], bool]) -> None:
         self._step = step
         self._poller = current_poller()
         self._task: trio.lowlevel.Task | None = None
+        self._file: int | None = None
         self._due = False
         """A step follows within this turn."""
         self._stepping = False
@@ -54,12 +55,14 @@ class Standby:
             await trio.lowlevel.checkpoint_if_cancelled()
 
     async def read(self, file: int) -> None:
-        """As `wait`, with a step whenever `file` can be read. Whoever closes the file calls `resume`."""
+        """As `wait`, with a step whenever `file` can be read.
+
+        Resume or cancel the task before the file is closed. A forked process may keep it open, and then the
+        system would report it for ever, under a number that nobody can take back.
+        """
         self._poller.add(file, self)
-        try:
-            await self.wait()
-        finally:
-            self._poller.remove(file, self)
+        self._file = file
+        await self.wait()
 
     def wake(self) -> None:
         """There is work. Within the poller's turn a step follows; else the task goes on, if it waits."""
@@ -77,7 +80,7 @@ class Standby:
         if self._stepping:
             self._goes_on = True
         elif (task := self._task) is not None:
-            self._task = None
+            self._leave()
             trio.lowlevel.reschedule(task, outcome.Value(None) if error is None else outcome.Error(error))
 
     def make_step(self) -> None:
@@ -100,8 +103,14 @@ class Standby:
         if self._stepping:
             self._goes_on = True
             return trio.lowlevel.Abort.FAILED
-        self._task = None
+        self._leave()
         return trio.lowlevel.Abort.SUCCEEDED
+
+    def _leave(self) -> None:
+        """The task waits here no more."""
+        if self._file is not None:
+            self._poller.remove(self._file, self)
+        self._task = self._file = None
 
 
 class Poller:

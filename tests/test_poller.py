@@ -53,6 +53,24 @@ async def test_no_step_follows_one_that_cancels_its_task(readable: socket.socket
     assert readable.recv(9) == b"bc"
 
 
+@pytest.mark.parametrize("cancelled", [False, True])
+async def test_a_file_that_lives_on_in_a_fork_is_not_polled_for_ever(cancelled: bool) -> None:
+    """It is closed before the task has its next turn. A second number of it does what a fork does."""
+    here, there = socket.socketpair()
+    standby = Standby(lambda: False)
+    with here.dup(), there, trio.fail_after(5):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(standby.read, here.fileno())
+            await wait_all_tasks_blocked()
+            if cancelled:
+                nursery.cancel_scope.cancel()
+            else:
+                standby.resume()
+            here.close()
+        there.send(b"x")
+        await wait_all_tasks_blocked(0.01)
+
+
 @pytest.mark.parametrize("before", ["nothing", "cancel", "resume"])
 async def test_what_a_step_raises_is_raised_in_its_task(readable: socket.socket, before: str) -> None:
     def step() -> bool:

@@ -145,7 +145,10 @@ class AcceptedStream:
 
     def _read(self, file: int, offer: Callable[[bytes], bool]) -> bool:
         """A step: the socket can be read."""
-        self._put(os.read(file, READ_BYTES))
+        try:
+            self._put(os.read(file, READ_BYTES))
+        except BlockingIOError:
+            return False
         if self._others or not self._receiving.stream:
             return True
         data, self._data = self._data, b""

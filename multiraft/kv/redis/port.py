@@ -97,6 +97,7 @@ class Port:
         self._closing = False
         self._ready: list[Connection] = []
         """Clients with replies to send, or commands to go on with."""
+        self._reader = Standby(self._read_all)
         self._writer = Standby(self._write_all)
 
     def start(self, job: Callable[[], Awaitable[None]]) -> None:
@@ -105,7 +106,7 @@ class Port:
     # --- the tasks ----------------------------------------------------------------------------
 
     async def read(self) -> None:
-        await Standby(self._read_all).read(self._epoll.fileno())
+        await self._reader.read(self._epoll.fileno())
 
     def _read_all(self) -> bool:
         """A step, after which the task sleeps on."""
@@ -342,6 +343,7 @@ class Port:
             with suppress(Broken):
                 client.send(client.session.ready())
             self._drop(client, "")
+        self._reader.resume()
         self._epoll.close()
 
 
