@@ -339,7 +339,8 @@ class Router:
         """Another host says where a group is. That counts while it is later than the table here."""
         if len(self._learned) >= LEARNED_MAX:
             self._learned.clear()
-        self._learned[row.id] = row
+        if row.stamp >= self._learned.get(row.id, row).stamp:
+            self._learned[row.id] = row
 
     def answered(self, group: GroupId, address: str, leader: str | None) -> None:
         """The host at `address` has done something with the group, and says where that is led."""
