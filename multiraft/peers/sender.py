@@ -109,11 +109,11 @@ class Sender:
                 # a later run may get through, and then the leader would not take this one.
                 if peer.connected:
                     group.proposals.lost(message.runs[0].sequence)
-            elif message.type is MessageType.APP:
+            elif message.type in (MessageType.APP, MessageType.COMMIT):
                 self._report_lost(peer, group_id, message.to)
 
     def _report_lost(self, peer: Peer, group_id: GroupId, to: MemberId) -> None:
-        """An append was lost. One report for each is cheap: only the first changes anything."""
+        """An append or a commit notice was lost. A report for each is cheap: only the first counts."""
         group = self._groups.get(group_id)
         if group is not None and group.failed is None:
             group.raft.report_unreachable(to, queue_is_full=peer.connected)

@@ -228,6 +228,8 @@ def on_read_answer(state: State, message: Message) -> None:
                 f"{state.id:x} invalid format of MsgReadIndexResp from {message.sender:x}: no context",
             )
         return
+    if message.commit:
+        handle_commit(state, message)
     state.read_states.append(ReadState(message.index, message.context))
 
 

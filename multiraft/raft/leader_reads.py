@@ -20,7 +20,7 @@ def on_read(state: State, message: Message) -> None:
         # before; a single voter after a restart does not, either.
         state.reads.postpone(sender, message.context)
         return
-    if _confirms_itself(state, message):
+    if message.log_term and _confirms_itself(state, message):
         _answer(state, state.log.committed, sender, message.context)
     else:
         _serve(state, sender, message.context)
@@ -98,9 +98,13 @@ def _answer(state: State, index: Index, sender: MemberId, context: bytes) -> Non
     if sender == state.id:
         state.read_states.append(ReadState(index, context))
     else:
-        state.messages.append(
-            Message(MessageType.READ_INDEX_RESP, sender, state.id, state.term, index=index, context=context)
+        answer = Message(
+            MessageType.READ_INDEX_RESP, sender, state.id, state.term, index=index, context=context
         )
+        if state.config.coalesce_beats and sender in state.tracker.progress:
+            # As in a heartbeat, of which there may have been none: an earlier notice may be lost.
+            answer.commit = min(state.tracker.progress[sender].match, state.log.committed)
+        state.messages.append(answer)
         # It answers its reader when it has applied that far, so it has to know it may.
         state.awaited[sender] = max(index, state.awaited.get(sender, 0))
         announce_to(state, sender)

@@ -189,7 +189,7 @@ def send_heartbeats(state: State, position: int, *, learners: bool = True) -> No
     context = encode_position(position)
     committed = state.log.committed
     for member, progress in state.tracker.others:
-        if not learners and not state.tracker.is_voter(member):
+        if progress.is_learner and not learners:
             continue
         commit = min(progress.match, committed)
         progress.sent_commit = commit

@@ -83,6 +83,18 @@ def test_without_a_quorum_in_the_term_all_voters_are_asked(voters: int, sender: 
     assert sent == [(MessageType.HEARTBEAT, each) for each in range(2, voters + 1)]
 
 
+def test_the_answer_brings_the_commit_index_where_a_notice_was_lost() -> None:
+    network = Network(make_member(each, coalesce_beats=True, commit_notices=True) for each in (1, 2, 3))
+    network.campaign(1)
+    network.propose(1, b"x")
+    leader, follower = network.core(1), network.core(2)
+    assert follower.committed < leader.committed
+    leader.progress[2].sent_commit = leader.committed
+    follower.read_index(b"r")
+    network.settle()
+    assert network[2].read_states == [ReadState(follower.committed, b"r")]
+
+
 def test_a_follower_names_its_term_in_its_own_reads_alone() -> None:
     follower = make_member(2, coalesce_beats=True)
     follower.core.step(Message(MessageType.HEARTBEAT, 2, 1, 7))
