@@ -1,15 +1,15 @@
 """What does it cost to ask the wrong host for a key?
 
-    python bench/bench_routes.py [--writes 1000] [--record]
+    python bench/bench_routes.py [--writes 1000] [--runs 9] [--record]
 
-Five processes of the key-value store on loopback, with one group on three of them. One write of 16 bytes
+Six processes of the key-value store on loopback, with one group on three of them. One write of 16 bytes
 after the other, each through another host, so that all have the same moments:
 
 leader      the host that leads the group
 follower    one with a copy, which hands the write to the leader
 other       one without: it sends the write to the leader's host
-astray      the same with a table that is wrong on purpose (astray.py): for each write it first asks another
-            host without a copy
+misled      the same with a table that is wrong on purpose (misled.py): it names another host without a copy
+astray      the same, and made to forget where the group was found (astray.py): what that one detour costs
 
 p5, p50     of the writes, and how much more that is than through the leader's host; p5 is nearest to what it
             costs where others leave the machine alone
@@ -29,7 +29,7 @@ from multiraft.cli.cluster import Cluster, ClusterHost, open_cluster
 from multiraft.cli.scratch import scratch_folder
 from multiraft.cli.workload import write
 
-BEGIN, HOSTS = 3, 5
+BEGIN, HOSTS = 3, 6
 WARMUP = 100
 """Writes through each host that are not counted."""
 
@@ -37,10 +37,10 @@ WARMUP = 100
 async def placed(cluster: Cluster) -> dict[str, ClusterHost]:
     """Have all hosts join, the group stay where it was, and say which host is what."""
     changes = Changes(cluster)
-    *_, other, astray = cluster.hosts
-    astray.program = "bench.astray"
+    *_, other, misled, astray = cluster.hosts
+    misled.program, astray.program = "bench.misled", "bench.astray"
     await cluster.wait_leaders(1)
-    for host in (other, astray):
+    for host in (other, misled, astray):
         await cluster.start(host)
     await changes.wait(lambda found: len(found["hosts"]) == HOSTS)
     await changes.tell("settings", {"paused": True})
@@ -55,7 +55,13 @@ async def placed(cluster: Cluster) -> dict[str, ClusterHost]:
     assert status is not None
     leader = next(each["leader"]["address"] for each in status["groups"] if each["id"] == 1)
     carrying.sort(key=lambda host: host.listen != leader)
-    return {"leader": carrying[0], "follower": carrying[1], "other": other, "astray": astray}
+    return {
+        "leader": carrying[0],
+        "follower": carrying[1],
+        "other": other,
+        "misled": misled,
+        "astray": astray,
+    }
 
 
 async def measured(hosts: dict[str, ClusterHost], writes: int) -> dict[str, list[float]]:
@@ -71,23 +77,30 @@ async def measured(hosts: dict[str, ClusterHost], writes: int) -> dict[str, list
     return {name: sorted(took) for name, took in found.items()}
 
 
-async def main(writes: int, bench: Bench) -> None:
+async def once(writes: int) -> dict[str, dict[str, float]]:
+    """The figures of one new cluster, by host."""
     with scratch_folder("routes", None) as folder:
         async with open_cluster(folder, HOSTS, begin=BEGIN) as cluster:
             hosts = await placed(cluster)
             others = Others()
             found = await measured(hosts, writes)
     busy = round(others.percent(), 1)  # now that all hosts have ended, their own time is known
-    for name, took in found.items():
-        figures = {"others_percent": busy}
+    rows = {name: {"others_percent": busy} for name in found}
+    for name, figures in rows.items():
         for part in (5, 50):
-            figures[f"p{part}_ms"] = percentile(took, part / 100)
+            figures[f"p{part}_ms"] = percentile(found[name], part / 100)
             figures[f"p{part}_more_ms"] = figures[f"p{part}_ms"] - percentile(found["leader"], part / 100)
-        bench.keep({"host": name}, {name: Figure.of([value]) for name, value in figures.items()})
+    return rows
+
+
+async def main(writes: int, runs: int, bench: Bench) -> None:
+    found = [await once(writes) for _ in range(runs)]
+    for host, names in found[0].items():
+        bench.keep({"host": host}, {name: Figure.of([run[host][name] for run in found]) for name in names})
 
 
 if __name__ == "__main__":
     parser = arguments(__doc__, runs=1)
     parser.add_argument("--writes", type=int, default=1000, help="through each host; default: 1000")
     options = parser.parse_args()
-    trio.run(main, options.writes, Bench("routes", options))
+    trio.run(main, options.writes, options.runs, Bench("routes", options))
