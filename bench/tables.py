@@ -269,8 +269,8 @@ def ranges(lines: Sequence[Line]) -> str:
 
 def routes(lines: Sequence[Line]) -> str:
     names = ("p5_ms", "p5_more_ms", "p50_ms", "p50_more_ms")
-    rows = [[line["row"]["host"], *(cell(line, name, " ms") for name in names)] for line in lines]
-    return table(["one write at a time, through", "p5", "more", "p50", "more"], rows)
+    rows = [[line["row"]["host"], *(spread(line, name) for name in names)] for line in lines]
+    return table(["one write at a time, through", "p5, ms", "more", "p50, ms", "more"], rows)
 
 
 def ycsb(lines: Sequence[Line]) -> str:
