@@ -147,6 +147,11 @@ async def test_a_table_that_is_wrong_costs_no_error_and_nothing_is_done_twice(tm
             return bool((await client.get(f"http://{hosts[0].http}/admin/cluster")).json().get("total") == 2)
 
         await until(is_complete)
+        url = f"http://{hosts[0].http}/admin/cluster"
+        brief = (await client.get(url, params={"limit": 1})).json()
+        assert (brief["total"], len(brief["groups"])) == (2, 1)
+        assert (await client.post(f"{url}/settings?limit=-1", json={"copies": 1})).status_code == 400
+        assert (await client.get(url)).json()["settings"]["copies"] == 3
         await command("cluster", "pause", "--host", hosts[0].http)
         (port,) = free_ports(1)
         astray = hosts[4]

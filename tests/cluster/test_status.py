@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
 from multiraft.cluster.settings import Settings
@@ -94,3 +96,22 @@ def test_names_with_a_slip_are_told_from_others(one: str, other: str, same: bool
 
 def test_settings_are_shown_as_they_are() -> None:
     assert status_of(cluster(*APART), 1, {}).settings == Settings(copies=3)
+
+
+def test_what_a_table_has_counted_follows_its_changes() -> None:
+    table = cluster(*APART)
+    moved = tuple(Member(number, f"h{number}:1") for number in (1, 2, 4))
+    changes: list[Callable[[], object]] = [
+        lambda: table.aim(1, [1, 2, 4]),
+        lambda: table.report(GroupRow(1, KeyRange(b"", b"m"), (0, 2), moved)),
+        lambda: table.report(GroupRow(2, KeyRange(b"m"), (0, 2), (*moved, Member(9, "h9:1")))),
+        lambda: table.expect(["h9:1"]),
+        lambda: table.register(77, "h4:1", "d", "d"),
+        lambda: table.unite(2, GroupRow(1, KeyRange(), (0, 3), moved)),
+    ]
+    for change in changes:
+        change()
+        fresh = Table.decode(table.encode())
+        assert [*table.in_order()] == [*fresh.in_order()]
+        assert table.arriving() == fresh.arriving()
+        assert [*map(table.carried_by, table.hosts)] == [*map(fresh.carried_by, fresh.hosts)]
