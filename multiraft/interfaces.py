@@ -477,7 +477,7 @@ class Receiver(Protocol):
         """Whether another frame may be received now."""
 
     async def wait_room(self) -> None:
-        """Return when the inbox has room; called after each frame, so that the stream's flow
+        """Return when the inbox has room; called where a frame left none, so that the stream's flow
         control pushes back on a sender that is faster than we are."""
 
     def peer_up(self, peer: Hello, lane: Lane) -> None:

@@ -83,6 +83,7 @@ CAUGHT_BY: dict[str, str] = {
     "a restored group is in the log": (
         "test_a_restored_group_is_in_the_log_before_its_machine_has_any_state"
     ),
+    "a read has begun": "test_a_read_of_one_of_three_voters_needs_no_round_and_confirms_no_other",
     "a restore is done": "test_no_query_sees_a_machine_that_is_being_restored",
     "the voters to be have": "test_no_voter_goes_unless_the_others_have_a_majority_that_is_heard",
     "a joint change is over": "test_members_of_a_change_under_way_are_not_reported",

@@ -274,7 +274,7 @@ class Server:
             if hello.epoch < older.hello.epoch:
                 return self.refuse(409, f"epoch {hello.epoch} of {hello.address} is over")
             older.end(handshake.REPLACED)
-        session = ServerSession(key, hello, _LaneReader(self, hello, lane))
+        session = ServerSession(key, hello, _LaneReader(self, lane))
         self.met(hello.address)
         return self.open_session(session, _nothing)
 
@@ -294,9 +294,8 @@ class Server:
 class _LaneReader:
     """Takes the frames of one lane's stream."""
 
-    def __init__(self, server: Server, hello: Hello, lane: Lane) -> None:
+    def __init__(self, server: Server, lane: Lane) -> None:
         self._server = server
-        self._hello = hello
         self._lane = lane
         self._splitter = FrameSplitter()
         self._frames: deque[bytes] = deque()
@@ -336,10 +335,10 @@ class _LaneReader:
         while frames and not self._stopped:
             items = decode(frames.popleft())
             if len(items) == 1 and type(word := items[0][2]) is Question and word.topic in server.hears:
-                server.hears[word.topic](self._hello, word.body)
+                server.hears[word.topic](session.hello, word.body)
                 continue
             try:
-                server.receiver.receive(self._hello, self._lane, items)
+                server.receiver.receive(session.hello, self._lane, items)
             except Exception as error:
                 self._crashed = True
                 server.crash(error)

@@ -153,10 +153,10 @@ class Reconciler:
 
     def _note(self, events: list[Event]) -> None:
         """Whatever happens to a group here may be news for the table."""
+        if any(getattr(event, "group", None) is None for event in events):
+            self._all_due()
         for event in events:
-            if (group := getattr(event, "group", None)) is None:
-                self._all_due()
-            else:
+            if (group := getattr(event, "group", None)) is not None:
                 self._due[group] = 0.0
             if isinstance(event, GroupUnited):
                 self._due[event.right] = 0.0

@@ -243,12 +243,9 @@ class MembershipCalls(Replica):
 
     async def _has_changed(self, version: Index) -> bool:
         """Whether the members have another version by now. The leader has an election timeout to tell."""
-        config, waiter = self.host.config, TaskWaiter()
-        self.check_running()
-        self.reads.queued.append(waiter)
-        self.host.mark_dirty(cast("Group", self))
+        config = self.host.config
         with trio.move_on_after(config.election_ticks * config.tick_interval_s), suppress(NoLeader):
-            await waiter.wait()
+            await cast("Group", self).read_barrier()
         return self.membership.version != version
 
     async def leave(self) -> None:
