@@ -5,12 +5,14 @@ link takes or refuses at once, and is never sent twice. An answer may get lost w
 this one. So while a call has no answer, its host is asked now and then whether it still works on it.
 
 A handler that only passes a call on needs no task for it: it returns a `Later`. Then the call begins with its
-frame, and its answer leaves within the pass that has the result.
+frame, and its answer leaves within the turn of the loop that has the result. A lone call or answer leaves at
+once; where several are under way they share frames (call_frames.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
+from functools import partial
 from typing import Any, Final, cast
 
 import cbor2
@@ -28,6 +30,7 @@ from multiraft.errors import (
 )
 from multiraft.groups.proposals import Waiter
 from multiraft.groups.waiters import TaskWaiter
+from multiraft.host.call_frames import CallFrames
 from multiraft.host.farewell import Farewell
 from multiraft.messages import Hello
 from multiraft.scheduler.scheduler import Scheduler
@@ -78,6 +81,10 @@ class Later:
         later = cls()
         later.resolve(value)
         return later
+
+    @property
+    def is_known(self) -> bool:
+        return self._known
 
     def resolve(self, value: Any) -> None:
         """The outcome is `value`."""
@@ -181,7 +188,9 @@ class Calls:
         self._sending: dict[str, trio.Lock] = {}
         """By address, while something waits for a link or for room in it."""
         self._links_changed = trio.lowlevel.ParkingLot()
-        self.farewell = Farewell(questions, lambda: bool(self._at_work))
+        self._frames = CallFrames(questions)
+        nursery.start_soon(self._frames.run)
+        self.farewell = Farewell(questions, self._frames, lambda: bool(self._at_work))
         questions.hears.update({CALL: self._called, ANSWER: self._answered, LOOK: self._looked_for})
 
     def answer(self, name: str, handler: Handler) -> None:
@@ -230,11 +239,26 @@ class Calls:
             return None
         later = Later()
         call = self._new_call(address, later)
-        if not self._questions.tell(address, CALL, cbor2.dumps([call.number, name, body])):
+        word = cbor2.dumps([call.number, name, body])
+        if len(self._calls) > 1 and self._questions.met(address):
+            self._has_left(call)
+            self._frames.add(address, CALL, word, partial(self._call_left, call))
+        elif self._say(address, CALL, word):
+            self._has_left(call)
+        else:
             self.ended(call)
             return None
-        self._has_left(call)
         return later
+
+    def _call_left(self, call: _Call, left: bool) -> None:
+        if not left:
+            self._pending.fail(call, HostUnreachable(f"the link to {call.address} is full, or broken"))
+
+    def _say(self, address: str, topic: str, body: bytes) -> bool:
+        """Have a word leave now, behind all before it. False: it certainly has not."""
+        if address in self._frames.waiting:
+            self._frames.send(address)
+        return self._questions.tell(address, topic, body)
 
     def _new_call(self, address: str, waiter: Waiter) -> _Call:
         """It takes the place that its caller has acquired."""
@@ -280,13 +304,13 @@ class Calls:
                     )
                     self._pending.fail(call, silent)
                 else:
-                    self._questions.tell(call.address, LOOK, cbor2.dumps([number]))
+                    self._frames.add(call.address, LOOK, cbor2.dumps([number]), _said_again)
         self._looking = False
 
     async def _send(self, address: str, topic: str, row: list[Any]) -> None:
         """Put it on the link to `address`. Raises: HostUnreachable, ClusterMismatch: it did not leave."""
         body = cbor2.dumps(row)
-        if address not in self._sending and self._questions.tell(address, topic, body):
+        if address not in self._sending and self._say(address, topic, body):
             return
         lock = self._sending.setdefault(address, trio.Lock())
         try:
@@ -304,7 +328,7 @@ class Calls:
         while True:
             if topic == CALL:
                 self.farewell.check(address)
-            if self._questions.tell(address, topic, body):
+            if self._say(address, topic, body):
                 return
             link = self._questions.link(address)
             if link.connected:
@@ -338,6 +362,7 @@ class Calls:
         """The link to `address` broke. Calls under way there may be lost, and nobody would say so: fail
         them."""
         self.farewell.link_down(address)
+        self._frames.send(address)  # which fails: of these calls it is certain that nothing was done
         self._links_changed.unpark_all()
         for call in [*self._calls.values()]:
             if call.address == address:
@@ -362,11 +387,11 @@ class Calls:
             place = (peer.host_id, number)
             self._at_work.add(place)
             if self.farewell.said:
-                self.answered(peer, place, REFUSED, b"the host is closing")
+                self.answered(peer, place, REFUSED, b"the host is closing", at_once=True)
                 return
             found = _begin(handler, asked)
             if type(found) is Later:
-                found.tell(_Answer(self, peer, place, name))
+                found.tell(_Answer(self, peer, place, name, found.is_known))
             else:
                 self._nursery.start_soon(self._work, peer, place, name, found)
 
@@ -378,9 +403,23 @@ class Calls:
             raise
         self.answered(peer, place, kind, answer)
 
-    def answered(self, peer: Hello, place: tuple[int, int], kind: int, answer: bytes) -> None:
-        """The call of that place has its answer: send it, now or as soon as it can leave."""
-        if self._tell(peer, place[-1], kind, answer):
+    def answered(
+        self, peer: Hello, place: tuple[int, int], kind: int, answer: bytes, at_once: bool = False
+    ) -> None:
+        """The call of that place has its answer: send it, within this turn or as soon as it can leave.
+
+        `at_once`: its frame is still being read, and may have more calls.
+        """
+        word = cbor2.dumps([place[-1], kind, answer])
+        if at_once or len(self._at_work) > 1:
+            self._frames.add(
+                peer.address, ANSWER, word, partial(self._answer_left, peer, place, kind, answer)
+            )
+        else:
+            self._answer_left(peer, place, kind, answer, self._say(peer.address, ANSWER, word))
+
+    def _answer_left(self, peer: Hello, place: tuple[int, int], kind: int, answer: bytes, left: bool) -> None:
+        if left:
             self._at_work.discard(place)
         else:
             self._nursery.start_soon(self._give_late, peer, place, kind, answer)
@@ -403,8 +442,8 @@ class Calls:
                 else:
                     break
 
-    def _tell(self, peer: Hello, number: int, kind: int, answer: bytes = b"") -> bool:
-        return self._questions.tell(peer.address, ANSWER, cbor2.dumps([number, kind, answer]))
+    def _tell(self, peer: Hello, number: int, kind: int, answer: bytes = b"") -> None:
+        self._frames.add(peer.address, ANSWER, cbor2.dumps([number, kind, answer]), _said_again)
 
     def _looked_for(self, peer: Hello, body: bytes) -> None:
         self._mute.discard(peer.address)
@@ -436,19 +475,24 @@ class Calls:
 class _Answer:
     """Waits for what a handler returns later, and sends it."""
 
-    __slots__ = ("_calls", "_name", "_peer", "_place")
+    __slots__ = ("_at_once", "_calls", "_name", "_peer", "_place")
 
-    def __init__(self, calls: Calls, peer: Hello, place: tuple[int, int], name: str) -> None:
+    def __init__(self, calls: Calls, peer: Hello, place: tuple[int, int], name: str, at_once: bool) -> None:
+        self._at_once = at_once
         self._calls = calls
         self._peer = peer
         self._place = place
         self._name = name
 
     def resolve(self, value: object) -> None:
-        self._calls.answered(self._peer, self._place, ANSWERED, cast("bytes", value))
+        self._calls.answered(self._peer, self._place, ANSWERED, cast("bytes", value), self._at_once)
 
     def fail(self, error: Exception) -> None:
-        self._calls.answered(self._peer, self._place, *_failed(self._name, error))
+        self._calls.answered(self._peer, self._place, *_failed(self._name, error), self._at_once)
+
+
+def _said_again(_: bool) -> None:
+    """Whether the word has left does not matter: the caller asks again."""
 
 
 def _begin(handler: Handler, body: bytes) -> Awaitable[bytes]:

@@ -24,6 +24,7 @@ import trio
 
 from multiraft.errors import HostUnreachable, MultiraftError
 from multiraft.groups.waiters import TaskWaiter
+from multiraft.host.call_frames import CallFrames
 from multiraft.messages import Hello
 from multiraft.peers.questions import Questions
 
@@ -43,12 +44,13 @@ class Farewell:
         at_work: Whether calls of other hosts are worked on, or their answers still have to leave.
     """
 
-    def __init__(self, questions: Questions, at_work: Callable[[], bool]) -> None:
+    def __init__(self, questions: Questions, frames: CallFrames, at_work: Callable[[], bool]) -> None:
         self.said = False
         """This host closes, and takes no calls."""
         self.until = inf
         """When it gives up waiting for what is under way."""
         self._questions = questions
+        self._frames = frames
         self._at_work = at_work
         self._closing: dict[str, tuple[int, int]] = {}
         """Other hosts that take none, by address: their ids, and which start of theirs it was."""
@@ -101,6 +103,7 @@ class Farewell:
 
     def _heard(self, peer: Hello, _: bytes) -> bytes:
         self._closing[peer.address] = peer.host_id, peer.epoch
+        self._frames.send(peer.address)  # the answer says that the last call has left
         return b""
 
     def link_down(self, address: str) -> None:

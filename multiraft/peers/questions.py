@@ -8,7 +8,7 @@ What a host merely tells another one needs no pass: a call between hosts costs a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from multiraft.groups.host_state import HostState
@@ -57,7 +57,12 @@ class Questions:
         False: it certainly did not leave, as the link is not open yet (it is being opened), or is full.
         """
         self._number += 1
-        return self._sender.send_now(address, (0, 0, Question(self._number, topic, body)))
+        return self._sender.send_now(address, [(0, 0, Question(self._number, topic, body))])
+
+    def tell_all(self, address: str, words: Iterable[tuple[str, bytes]]) -> bool:
+        """As `tell`, for several topics with their bodies, in one frame. All of them leave, or none."""
+        self._number += 1
+        return self._sender.send_now(address, [(0, 0, Question(self._number, *word)) for word in words])
 
     def neighbours(self) -> list[Peer]:
         """Hosts that share a group with this one."""

@@ -145,11 +145,11 @@ class Sender:
         peer.add_bulk(item)
         self.queue(peer)
 
-    def send_now(self, address: str, item: Envelope) -> bool:
-        """As `send`, before the pass ends. False: it certainly stays here, as there is no link or no room."""
+    def send_now(self, address: str, items: list[Envelope]) -> bool:
+        """As `send`, before the pass ends. False: all certainly stay here, as there is no link or no room."""
         peer = self.peer(address)
         peer.idle = False
-        return peer.connected and self._transport.send(address, Lane.BULK, [item])
+        return peer.connected and self._transport.send(address, Lane.BULK, items)
 
     def notify(self, address: str, item: Envelope) -> None:
         """As `send`, for what nobody may ask for again: told once more whenever a link is made.

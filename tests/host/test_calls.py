@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -19,7 +20,9 @@ from multiraft import (
     open_host,
 )
 from multiraft.cli.ports import free_ports
+from multiraft.host.call_frames import WORDS_MAX
 from multiraft.host.calls import Later
+from multiraft.messages import Lane
 from tests.cluster.proxy import proxied
 from tests.host.helpers import cluster, config, journals
 
@@ -275,3 +278,54 @@ async def test_a_handler_without_a_task_answers_at_once_or_later(tmp_path: Path)
         waiting[0].resolve(b"1")
         waiting[1].resolve(b"2")
     assert sorted(answers) == [b"1", b"2"]
+
+
+def frames_sent(host: Host) -> int:
+    return sum(each.frames for each in host.statistics().transport if each.lane is Lane.BULK)
+
+
+def started(caller: Host, address: str, name: str, bodies: Iterable[bytes]) -> list[Later]:
+    found = [caller.start_call(address, name, body) for body in bodies]
+    assert None not in found
+    return [each for each in found if each is not None]
+
+
+async def test_calls_of_one_moment_share_frames_and_so_do_their_answers(tmp_path: Path) -> None:
+    heard: list[bytes] = []
+
+    def handler(body: bytes) -> Later:
+        heard.append(body)
+        return Later.of(body.upper())
+
+    bodies = [b"call %d" % number for number in range(2 * WORDS_MAX)]
+    async with cluster(tmp_path, 2) as (a, b):
+        b.answer("upper", handler)
+        with trio.fail_after(30):
+            await a.call(b.address, "upper", b"")
+            before = frames_sent(a) + frames_sent(b)
+            answers = [await each for each in started(a, b.address, "upper", bodies)]
+        assert answers == [body.upper() for body in bodies]
+        assert heard[1:] == bodies, "in order, and each once"
+        assert frames_sent(a) + frames_sent(b) - before < 20
+
+
+async def test_calls_that_waited_for_a_frame_which_never_left_were_not_delivered(tmp_path: Path) -> None:
+    """More is started at one moment than the link holds."""
+    heard: list[bytes] = []
+
+    def handler(body: bytes) -> Later:
+        heard.append(body[:4])
+        return Later.of(b"")
+
+    async with cluster(tmp_path, 2) as (a, b):
+        b.answer("note", handler)
+        with trio.fail_after(60):
+            await a.call(b.address, "note", b"")
+            bodies = [b"%04d" % number * (MIB // 4 if number % 2 else 1) for number in range(200)]
+            answered = [b""]
+            for body, later in zip(bodies, started(a, b.address, "note", bodies), strict=True):
+                with suppress(HostUnreachable):
+                    await later
+                    answered.append(body[:4])
+        assert 1 < len(answered) < len(bodies)
+        assert heard == answered
