@@ -103,6 +103,10 @@ class StateMachine:
     """For machines that read only what one caller packs: raises for anything else before it is in the log,
     where it would stop the group on every host, at every start."""
 
+    discard_unsynced: Callable[[], None] | None = None
+    """For machines with `snapshot_on_demand` whose `sync` is expensive and serves all groups: as `discard`,
+    but durable only with the `sync` that follows. Copies that a cluster takes off a host then share one."""
+
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
         """Apply committed proposals in order and return one result for each."""
         raise NotImplementedError

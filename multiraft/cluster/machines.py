@@ -166,6 +166,7 @@ class Guarded(Divisible):
         self.restore = machine.restore  # type: ignore[method-assign]  # the same
         self.sync = machine.sync  # type: ignore[method-assign]  # the same
         self.discard = machine.discard  # type: ignore[method-assign]  # the same
+        self.discard_unsynced = machine.discard_unsynced
 
     @property
     def applied_index(self) -> int:  # type: ignore[override]  # read here, never written

@@ -339,7 +339,8 @@ class Registry:
         if machine.blocking or machine.snapshot_on_demand or group.restoring or self._access.shared:
             # A worker may be using the machine or waiting for the disk, and state that it restores must not
             # outlive this.
-            self._access.run_apart(machine, machine.discard, discarded)
+            has_moved = group.removed is not None and DIRECTORY in self._groups  # then nobody waits for this
+            self._access.discard(machine, discarded, urgent=not has_moved)
         else:
             try:
                 group.machine.discard()

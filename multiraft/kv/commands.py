@@ -29,14 +29,14 @@ Hence a new command, or more operands for one that exists, takes a new kind, nev
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import attrs
 import cbor2
 
 from multiraft.errors import GroupMerged, MultiraftError
 from multiraft.kv.operations import ALL, DELETIONS
-from multiraft.types import GroupId
+from multiraft.types import GroupId, KeyRange
 
 FORMAT: Final = 1
 
@@ -329,3 +329,16 @@ def _decode_operations(operands: Any) -> Operations | Refused:
 
 def _is_key(key: Any) -> bool:
     return type(key) is bytes and 0 < len(key) <= KEY_BYTES_MAX
+
+
+def is_for(command: object, keys: KeyRange) -> bool:
+    """Whether all that it touches belongs to a group with these keys. What has no key belongs to any."""
+    if type(command) is Operations:
+        names = [*command.watched[::2], *(each[1] for each in command.operations)]
+        return all(type(name) is not bytes or name in keys for name in names)
+    if isinstance(command, (Refused, Claim, Found)):
+        return True
+    if isinstance(command, Clear):
+        return command.key in keys
+    written = [key for key, _ in cast("Sequence[Write]", command)]
+    return min(written) in keys and max(written) in keys

@@ -16,7 +16,7 @@ import struct
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Final, cast
+from typing import Final
 
 import attrs
 
@@ -39,8 +39,8 @@ from multiraft.kv.commands import (
     Operations,
     Refused,
     Scan,
-    Write,
     decode,
+    is_for,
     only_deletes,
 )
 from multiraft.kv.keyspace import Keyspace, OperationError, OtherGroup
@@ -375,7 +375,7 @@ class KeyValueMachine(Divisible):
     def _apply(self, keys: Keyspace, entry: Entry) -> object:
         keys.begin(entry.index + self._ahead)
         command = decode(entry.data)
-        if self._key_range is not None and not _is_for(command, self._key_range):
+        if self._key_range is not None and not is_for(command, self._key_range):
             # Here, behind the log, it is the same for all members. Whoever sent it here had another division.
             return self._astray(self._key_range, entry.data)
         if type(command) is Operations:
@@ -476,9 +476,12 @@ class KeyValueMachine(Divisible):
         return write_stream(standing, keys.parts.all(self._machines.iterate))
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace this group's keys, and where it stands, by a snapshot's; all or nothing, durably.
+        """Replace this group's keys, and where it stands, by a snapshot's; all or nothing.
 
         The rows get a space of their own, beside those that are still there, and then count all at once.
+        A small state is durable with the next `sync`, like what is applied. Until then the host keeps the
+        snapshot, and restores it again after a power cut. For a large one that would take too long. And
+        at a start a machine does not know its keys yet, so it could not give up those in a shared space.
 
         Raises:
             SnapshotInvalid: The chunks are no snapshot, or not all of one.
@@ -490,7 +493,7 @@ class KeyValueMachine(Divisible):
         deleted = DELETED + space.start
         database.write({deleted: b""})
         try:
-            received.take_in(database, space, rows)
+            is_large = received.take_in(database, space, rows)
         except BaseException:
             machines.cleaner.delete(space)
             raise
@@ -500,7 +503,9 @@ class KeyValueMachine(Divisible):
         if standing.ahead:
             changes[FORMAT_ROW] = FORMAT_UNITED
         database.write(changes)
-        database.flush()
+        self.last_write = database.written
+        if is_large or self.keys.parts.shared:
+            self.sync()
         self._stands(parts, standing)
         delete()
 
@@ -511,12 +516,17 @@ class KeyValueMachine(Divisible):
 
     def discard(self) -> None:
         """Delete the group's keys: the group has left this host. Durable when it returns."""
+        self.discard_unsynced()
+        self.sync()
+
+    def discard_unsynced(self) -> None:
+        """The same, durable with the next `sync`. The cleaner's writes reach the disk behind this one."""
         machines = self._machines
         machines.expiring.pop(self.group, None)
         changes, delete = machines.spaces.leave(self.keys.parts)
         changes |= {part_row(self.group): None, self.standing_row: None}
         machines.database.write(changes)
-        machines.database.flush()
+        self.last_write = machines.database.written
         self._stands(Parts(), Standing())
         delete()
 
@@ -584,16 +594,3 @@ class KeyValueMachine(Divisible):
         machines.write_parts(right, None, FORMAT_UNITED)
         machines.write_parts(self, united, FORMAT_UNITED)
         machines.stage({}, self)
-
-
-def _is_for(command: object, keys: KeyRange) -> bool:
-    """Whether all that it touches belongs to a group with these keys. What has no key belongs to any."""
-    if type(command) is Operations:
-        names = [*command.watched[::2], *(each[1] for each in command.operations)]
-        return all(type(name) is not bytes or name in keys for name in names)
-    if isinstance(command, (Refused, Claim, Found)):
-        return True
-    if isinstance(command, Clear):
-        return command.key in keys
-    written = [key for key, _ in cast("Sequence[Write]", command)]
-    return min(written) in keys and max(written) in keys

@@ -27,12 +27,14 @@ PREFIX: Final = "received-"
 """What the names of these files begin with, while they are written."""
 
 
-def take_in(database: Database, space: Space, rows: Iterator[Row]) -> None:
+def take_in(database: Database, space: Space, rows: Iterator[Row]) -> bool:
     """Write `rows` into a new space. They are on disk after the next `flush`, if not before.
 
     It is written already that the space is to be deleted: this may end anywhere. Rows that are written stand
     behind that in RocksDB's memory, and reach the disk with it or after it. Files are there at once, so they
     have to wait until it is on disk.
+
+    Returns: Whether they were so many that they went into files.
 
     Raises: What `rows` does. Some of them may be written then.
     """
@@ -47,7 +49,8 @@ def take_in(database: Database, space: Space, rows: Iterator[Row]) -> None:
         few = iter(first)
         while part := {space.start + row: value for row, value in islice(few, WRITTEN_ROWS)}:
             database.write(part)
-        return
+        return False
     database.flush()
     for number, piece in enumerate(pieces_in(space, chain(first, rows), FILE_BYTES)):
         database.ingest(piece, os.path.join(database.path, f"{PREFIX}{space.number}-{number}"))
+    return True

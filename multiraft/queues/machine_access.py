@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from typing import Final
 
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.interfaces import MachineFactory, Machines, StateMachine
+
+SYNC_S: Final = 1.0
+"""Between two syncs for machines that were discarded."""
 
 Done = Callable[[None, BaseException | None], None]
 
@@ -31,6 +36,10 @@ class MachineAccess:
         self.apart = 0
         self._calls: list[Callable[[], None]] = []
         """To be made between two jobs."""
+        self._unsynced: list[tuple[StateMachine, Done]] = []
+        """Machines that were discarded, and whose `sync` is still to come."""
+        self._sync_at = 0
+        """The tick before which no more of them are synced."""
 
     def batch_of(self, groups: Iterable[Group]) -> AbstractContextManager[object]:
         """What is entered around feeding the machines of these groups."""
@@ -56,6 +65,31 @@ class MachineAccess:
                 self.make_calls()
 
             self._host.snapshot_executor.submit(job, over)
+
+    def discard(self, machine: StateMachine, done: Done, *, urgent: bool) -> None:
+        """Have the state of `machine` deleted in a worker, then call `done(None, error)`: it is durable.
+
+        Unless it is `urgent`, it may wait up to `SYNC_S` for others.
+        """
+        if not urgent and machine.discard_unsynced is not None and machine.snapshot_on_demand:
+            self.run_apart(machine, machine.discard_unsynced, partial(self._discarded, machine, done))
+        else:
+            self.run_apart(machine, machine.discard, done)
+
+    def _discarded(self, machine: StateMachine, done: Done, _: None, error: BaseException | None) -> None:
+        if error is None:
+            self._unsynced.append((machine, done))
+            self.tick()
+        else:
+            done(None, error)
+
+    def tick(self) -> None:
+        """Sync machines that were discarded: the first at once, then all that came within `SYNC_S`."""
+        if self._unsynced and self._host.ticks >= self._sync_at:
+            self._sync_at = self._host.ticks + int(SYNC_S / self._host.config.tick_interval_s)
+            unsynced, self._unsynced = self._unsynced, []
+            for machine, done in unsynced:
+                self.run_apart(machine, machine.sync, done)
 
     def when_idle(self, call: Callable[[], None]) -> None:
         """Make `call` while no worker is at a machine's store: now, or between two jobs.

@@ -368,6 +368,7 @@ class Scheduler(HostState):
         self._requests.tick(now)
         if self._snapshots.busy:
             self._snapshots.start()
+        self.machine_access.tick()
         self.joining.tick()
         self._removals.tick()
         self._staging.tick()

@@ -159,6 +159,34 @@ def test_a_host_that_is_killed_between_any_two_writes_of_a_small_snapshot_has_th
     machines.close()
 
 
+def test_a_small_snapshot_and_a_deletion_are_durable_with_the_next_sync(tmp_path: Path) -> None:
+    """Neither writes a table by itself: where copies move, a host would write several a second."""
+    machines = KeyValueMachines(str(tmp_path / "kv"))
+    source, target, leaving = machines(1), machines(2), machines(3)
+    for machine, count in ((source, 50), (target, 3), (leaving, 7)):
+        fill(machine, count)
+        machine.sync()
+
+    def on_disk(name: str) -> list[tuple[int, int]]:
+        copy_of(tmp_path / "kv", tmp_path / name)
+        after_cut = KeyValueMachines(str(tmp_path / name))
+        found = [(each.applied_index, len(rows(each))) for each in (after_cut(2), after_cut(3))]
+        after_cut.close()
+        return found
+
+    leaving.discard_unsynced()
+    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    assert on_disk("a") == [(3, 3), (7, 7)], "with all its rows, though the cleaner has deleted them"
+    leaving.sync()
+    assert on_disk("b") == [(3, 3), (0, 0)]
+    target.restore(source.snapshot())
+    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    assert on_disk("c") == [(3, 3), (0, 0)]
+    target.sync()
+    assert on_disk("d") == [(50, 50), (0, 0)]
+    machines.close()
+
+
 def test_a_groups_time_is_never_written_ahead_of_its_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

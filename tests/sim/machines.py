@@ -55,6 +55,8 @@ class Drive:
         """Splits that were committed as one, but need not be durable: of whom, where, and who got what."""
         self._united: list[tuple[GroupId, Index, GroupId, Index]] = []
         """Likewise for unions: of whom, where, and who was taken over, at which index."""
+        self._discarded: list[GroupId] = []
+        """States that were deleted, and that a power cut may bring back."""
 
     def check_closed(self, called: str) -> None:
         """The rule of `Machines.batch`: only `apply` is called within."""
@@ -63,6 +65,10 @@ class Drive:
 
     def crash(self, random: Callable[[int], int]) -> None:
         """Of what was not synced some prefix survives; of a split both halves, or neither."""
+        while self._discarded:
+            group = self._discarded.pop()
+            if random(2):
+                self.saved.pop(group, None)
         for states in self.saved.values():
             del states[random(len(states)) + 1 :]
         for left, index, right, state in self._divided:
@@ -74,6 +80,9 @@ class Drive:
         self._united = [each for each in self._united if self.saved[each[0]][-1][0] >= each[1]]
 
     def sync(self, group: GroupId) -> None:
+        if group in self._discarded:
+            self._discarded.remove(group)
+            self.saved.pop(group, None)
         states = self.saved.get(group)
         if states:
             del states[:-1]
@@ -107,8 +116,12 @@ class Drive:
         self._divided.append((left, index, right, state))
 
     def discard(self, group: GroupId) -> None:
+        self.discard_unsynced(group)
         self.sync(group)
-        self.saved.pop(group, None)
+
+    def discard_unsynced(self, group: GroupId) -> None:
+        self.sync(group)
+        self._discarded.append(group)
 
 
 class Chain(StateMachine):
@@ -191,6 +204,11 @@ class Chain(StateMachine):
         if self._drive is not None:
             self._drive.check_closed("discard")
             self._drive.discard(self.group)
+
+    def discard_unsynced(self) -> None:
+        if self._drive is not None:
+            self._drive.check_closed("discard_unsynced")
+            self._drive.discard_unsynced(self.group)
 
     def check_split(self, request: bytes) -> None:
         """Whatever is asked."""
