@@ -37,6 +37,13 @@ YOUNG_RUNS: Final = 20_000
 """Runs of entries, likewise. Python counts what was made less what was freed, of whatever age, so a host
 whose state machines drop as many objects as they take in would look never, and then at all of them."""
 
+YOUNG_S: Final = 1.0
+"""And in any case after so long. A host that is not busy replaces what it holds, little by little, and
+nothing counts that: a look after a minute would stop it for 50 ms."""
+
+MIDDLE_S: Final = 4.0
+"""The same for objects that have survived a look."""
+
 _open = 0
 _before: tuple[float, tuple[int, int, int]] = (0.0, (0, 0, 0))
 
@@ -69,27 +76,33 @@ class Young:
     """Collects cyclic garbage among young objects, when that is due. Called between passes; takes as long as
     one.
 
-    Every other time this includes objects that survived the look before. Objects that survive that count as
-    old. Does nothing if the program has switched collection off.
+    Now and then this includes objects that survived earlier looks: on a busy host every other time. Objects
+    that survive that count as old. Does nothing if the program has switched collection off.
     """
 
-    __slots__ = ("_middle", "_runs", "looks", "max_s")
+    __slots__ = ("_middle", "_middle_at", "_runs", "_young_at", "looks", "max_s")
 
     def __init__(self) -> None:
         self._runs = 0
         self._middle = False
+        self._young_at = perf_counter() + YOUNG_S
+        self._middle_at = perf_counter() + MIDDLE_S
         self.looks = 0
         self.max_s = 0.0
         """The longest look."""
 
     def look(self, runs: int) -> None:
         """`runs`: how many were written so far."""
-        if gc.get_count()[0] < YOUNG_OBJECTS and runs - self._runs < YOUNG_RUNS:
+        started = perf_counter()
+        is_full = gc.get_count()[0] >= YOUNG_OBJECTS or runs - self._runs >= YOUNG_RUNS
+        if not is_full and started < self._young_at:
             return
-        self._runs = runs
+        self._runs, self._young_at = runs, started + YOUNG_S
         if gc.isenabled() and gc.get_threshold()[0]:
-            started = perf_counter()
-            gc.collect(int(self._middle))
-            self._middle = not self._middle
+            middle = (is_full and self._middle) or started >= self._middle_at
+            gc.collect(int(middle))
+            self._middle = not middle
+            if middle:
+                self._middle_at = started + MIDDLE_S
             self.looks += 1
             self.max_s = max(self.max_s, perf_counter() - started)

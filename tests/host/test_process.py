@@ -9,7 +9,17 @@ from collections.abc import Iterator
 
 import pytest
 
-from multiraft.host.process import GC_THRESHOLDS, SWITCH_INTERVAL_S, YOUNG_OBJECTS, YOUNG_RUNS, Young, tuned
+from multiraft.host import process
+from multiraft.host.process import (
+    GC_THRESHOLDS,
+    MIDDLE_S,
+    SWITCH_INTERVAL_S,
+    YOUNG_OBJECTS,
+    YOUNG_RUNS,
+    YOUNG_S,
+    Young,
+    tuned,
+)
 
 
 def settings() -> tuple[float, tuple[int, int, int]]:
@@ -85,6 +95,25 @@ def test_garbage_that_was_in_use_at_one_look_goes_at_the_next() -> None:
     del kept
     young.look(2 * YOUNG_RUNS)
     assert node() is None
+
+
+@pytest.mark.usefixtures("host_is_open")
+def test_a_host_with_little_to_do_looks_every_second(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else the young objects become ever more, and so does the time that one look takes."""
+    now = 0.0
+    monkeypatch.setattr(process, "perf_counter", lambda: now)
+    young, kept = Young(), Node()
+    dropped, survivor = weakref.ref(Node()), weakref.ref(kept)
+    now = YOUNG_S
+    young.look(0)
+    assert dropped() is None
+    del kept
+    now = 2 * YOUNG_S
+    young.look(0)
+    assert survivor() is not None, "each look at survivors makes those old that are in use just then"
+    now = MIDDLE_S
+    young.look(0)
+    assert survivor() is None
 
 
 @pytest.mark.usefixtures("host_is_open")
