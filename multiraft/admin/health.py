@@ -8,7 +8,7 @@ from typing import Final
 from multiraft.admin.kinds import COUNT, ID, Address, Choice, Field, Many, Maybe, Number, Open, Record, Text
 from multiraft.admin.status import MEMBERS_MAX, plain
 from multiraft.host.host import Host
-from multiraft.status import RANGES_MAX, TROUBLES_MAX, Trouble
+from multiraft.status import RANGES_MAX, TROUBLES_MAX, HostHealth, Trouble
 
 HOSTS_MAX: Final = 10_000
 _TROUBLES: Final = Choice(tuple(each.name.lower() for each in Trouble))
@@ -106,7 +106,10 @@ BUSIEST: Final = Record(
 
 
 async def host_health(host: Host) -> dict[str, object]:
-    health = await host.health()
+    return described_health(await host.health())
+
+
+def described_health(health: HostHealth) -> dict[str, object]:
     found = plain(health)
     assert isinstance(found, dict)
     return {"verdict": health.verdict, **found}

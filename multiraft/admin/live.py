@@ -23,12 +23,13 @@ from quart.wrappers.response import ResponseBody
 
 from multiraft.admin.events import STREAMS_MAX, about
 from multiraft.admin.failures import Failure, Refused
-from multiraft.admin.health import host_health
+from multiraft.admin.health import described_health
 from multiraft.admin.status import plain
 from multiraft.errors import MultiraftError
 from multiraft.events import Event
 from multiraft.groups.tally import TallyReader
 from multiraft.host.host import Host
+from multiraft.status import HostHealth
 from multiraft.types import GroupId
 
 SAMPLE_S: Final = 2.0
@@ -66,6 +67,26 @@ def _alone(groups: tuple[GroupId, ...]) -> Sequence[Span]:
     return [Span(group, "") for group in groups]
 
 
+class Sample:
+    """One moment of a host, as the page gets it."""
+
+    def __init__(self, values: dict[str, object], health: HostHealth) -> None:
+        self._values, self._health = values, health
+        self._encoded: bytes | None = None
+
+    def encoded(self) -> bytes:
+        if self._encoded is None:
+            self._encoded = message("sample", {**self._values, "health": described_health(self._health)})
+            self._values.clear()
+        return self._encoded
+
+    def outdate(self) -> None:
+        """There is a later one. Only the latest has to name the groups that are not well: after the loss of a
+        host these are hundreds, and as a rule no page is open."""
+        self._health = attrs.evolve(self._health, worst=(), ranges=())
+        self.encoded()
+
+
 class Recorder:
     """The samples of one host, and those who wait for the next one."""
 
@@ -74,7 +95,7 @@ class Recorder:
         self._spans = spans
         self._rows = _Rows((), ())
         self._news = trio.lowlevel.ParkingLot()
-        self.samples: deque[bytes] = deque(maxlen=SAMPLES_MAX)
+        self.samples: deque[Sample] = deque(maxlen=SAMPLES_MAX)
         self.count = 0
         """Taken so far."""
 
@@ -83,8 +104,11 @@ class Recorder:
         events = self._host.events(limit=EVENTS_MAX)
         tally, due = self._host.tally(), trio.current_time()
         while True:
+            sample = Sample(self._values(tally, events.take()), await self._host.health())
+            if self.samples:
+                self.samples[-1].outdate()
+            self.samples.append(sample)
             self.count += 1
-            self.samples.append(message("sample", await self._sample(tally, events.take())))
             self._news.unpark_all()
             due = max(due + SAMPLE_S, trio.current_time())
             await trio.sleep_until(due)
@@ -93,8 +117,8 @@ class Recorder:
         """Return when there is another sample."""
         await self._news.park()
 
-    async def _sample(self, tally: TallyReader, events: Iterable[Event]) -> dict[str, object]:
-        host, statistics = self._host, self._host.statistics()
+    def _values(self, tally: TallyReader, events: Iterable[Event]) -> dict[str, object]:
+        statistics = self._host.statistics()
         happened: dict[tuple[type[Event], object], tuple[int, Event]] = {}  # how often, and the last one
         for event in events:
             alike = type(event), getattr(event, "address", None)
@@ -107,7 +131,6 @@ class Recorder:
                 {"event": kind.__name__, "count": count, "about": about(event)}
                 for (kind, _), (count, event) in happened.items()
             ],
-            "health": await host_health(host),
             "scheduler": {
                 name: getattr(statistics.scheduler, name)
                 for name in ("applied_entries", "leading", "at_rest", "uncommitted_bytes", "passes")
@@ -225,7 +248,7 @@ class _View(ResponseBody):
         if self._seen < recorder.count:
             missed = recorder.count - self._seen
             self._seen = recorder.count
-            return b"".join([*recorder.samples][-missed:])
+            return b"".join([each.encoded() for each in [*recorder.samples][-missed:]])
         found: list[bytes] = []
 
         async def news(source: Callable[[], Any]) -> None:
