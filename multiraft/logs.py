@@ -28,6 +28,8 @@ from multiraft.errors import ConfigError
 LEVELS: Final = ("debug", "info", "warning", "error")
 LINES_MAX: Final = 10_000
 """Lines that wait to be written; further ones are lost, and counted."""
+PAUSE_S: Final = 0.1
+"""After a write, so that the next lines leave together. To wake the thread costs more than a line."""
 LAST_WORDS_S: Final = 1.0
 """How long a process that ends waits until they are written."""
 
@@ -40,6 +42,7 @@ class LogWriter:
         self._lines: deque[bytes] = deque()
         self._news = threading.Condition()
         self._writing = False
+        self._pausing = False
         self._lost = 0
         threading.Thread(target=self._run, name="multiraft-log", daemon=True).start()
 
@@ -47,7 +50,8 @@ class LogWriter:
         with self._news:
             if len(self._lines) < LINES_MAX:
                 self._lines.append(text.encode(errors="replace"))
-                self._news.notify_all()
+                if not self._pausing:
+                    self._news.notify_all()
             else:
                 self._lost += 1
 
@@ -59,6 +63,8 @@ class LogWriter:
         end = time.monotonic() + seconds
         with self._news:
             while (self._lines or self._writing) and (left := end - time.monotonic()) > 0:
+                if self._pausing:
+                    self._news.notify_all()
                 self._news.wait(left)
 
     def _run(self) -> None:
@@ -66,6 +72,9 @@ class LogWriter:
             with self._news:
                 self._writing = False
                 self._news.notify_all()
+                if self._pausing:
+                    self._news.wait(PAUSE_S)
+                self._pausing = False
                 while not self._lines:
                     self._news.wait()
                 if self._lost:
@@ -73,7 +82,7 @@ class LogWriter:
                     self._lost = 0
                 data = b"".join(self._lines)
                 self._lines.clear()
-                self._writing = True
+                self._writing = self._pausing = True
             # Gone, or full: what cannot be told is lost. The next lines are tried again.
             with contextlib.suppress(OSError):
                 while data:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from typing import Any, Final, cast
 
 import attrs
@@ -201,6 +202,7 @@ class ConfChange:
         return cbor2.dumps([[[int(t), n] for t, n in self.changes], int(self.transition), self.context])
 
     @classmethod
+    @lru_cache(maxsize=64)  # each step on an entry's way asks
     def decode(cls, data: bytes) -> ConfChange:
         """Raises: ValueError when `data` is no conf change."""
         if not data:

@@ -169,8 +169,8 @@ class Change:
     @classmethod
     def place_in(cls, payload: bytes) -> Split | Unite | None:
         """What an entry has a group's machine do in its place: divide, or take in another."""
-        try:
-            change = cls.of(ConfChange.decode(payload))
+        try:  # the entry that ends a joint change is empty
+            change = cls.of(ConfChange.decode(payload)) if payload else cls()
         except (MembershipRejected, LaterVersion, ValueError):
             return None
         return change.merging if isinstance(change.merging, Unite) else change.split

@@ -21,6 +21,7 @@ from multiraft.queues.log_batch import LogBatch
 from multiraft.raft.confchange import restore as configuration_of
 from multiraft.raft.failures import ConfChangeRefused
 from multiraft.raft.trace import RaftRole
+from multiraft.types import DIRECTORY
 
 
 class ConfChanges:
@@ -107,7 +108,9 @@ class ConfChanges:
             # Not `group.members`: after a restart a removed member applies again what was before that.
             members = MappingProxyType(dict(membership.members))
             event = MembersChanged(group.id, members, membership.version, complete)
-            self._host.events.emit(event, None if complete else DEBUG)  # its end tells the same members
+            # The end of a joint change tells the same members. A cluster moves copies all day: leaders log.
+            logs = complete and (group.raft.role is RaftRole.LEADER or DIRECTORY not in self._host.groups)
+            self._host.events.emit(event, None if logs else DEBUG)
         self._host.tell_leader(group)
         self._staging.watch(group)
         self._splits.watch(group)
