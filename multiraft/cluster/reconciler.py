@@ -24,6 +24,7 @@ import trio
 from multiraft.cluster.addresses import moved, next_address, tell
 from multiraft.cluster.machines import DIRECTORY, FORMAT
 from multiraft.cluster.moves import Step, directory_step, next_step
+from multiraft.cluster.news import News
 from multiraft.cluster.pace import Turns
 from multiraft.cluster.router import Router
 from multiraft.cluster.standing import (
@@ -40,7 +41,7 @@ from multiraft.cluster.standing import (
     stand,
     taken_into,
 )
-from multiraft.cluster.table import GroupRow, HostRow, HostState, first_rows, leaves_out
+from multiraft.cluster.table import GroupRow, HostRow, HostState, leaves_out
 from multiraft.errors import HostClosed, MemberRemoved, MembershipRejected, MultiraftError
 from multiraft.events import Event, GroupUnited
 from multiraft.groups.group import Group
@@ -59,6 +60,8 @@ AGAIN_S: Final = 0.5
 """Before a group is looked at again whose move waits for something."""
 USUAL_S: Final = 3.0
 """Every move waits for a moment. The log tells of those that wait for longer."""
+PIECE_GROUPS: Final = 32
+"""Groups that are looked at before other tasks have their turn. All are due when a host comes or goes."""
 MOVES_MAX: Final = 64
 """Groups that are joined, changed or deleted here at once; others wait."""
 ROWS_BYTES_MAX: Final = 256 << 10
@@ -109,10 +112,7 @@ class Reconciler:
         """Groups to look at, and from when on."""
         self._busy: set[GroupId] = set()
         self._turns = Turns(LOOK_S)
-        self._rows: dict[GroupId, GroupRow] = {}
-        """To be reported."""
-        self._united: dict[GroupId, GroupRow] = {}
-        """The same: groups that were taken into others, and what these are now."""
+        self._news = News()
         self._places = trio.CapacityLimiter(MOVES_MAX)
         self._marks: dict[GroupId, Mark] = {}
         self._halves: dict[GroupId, float] = {}
@@ -177,10 +177,14 @@ class Reconciler:
                 changed, directory.changed = directory.changed, set()
                 self._due.update(dict.fromkeys(changed, 0.0))
                 now = trio.current_time()
-                for group in [group for group, at in self._due.items() if at <= now]:
+                for place, group in enumerate([group for group, at in self._due.items() if at <= now], 1):
                     if group not in self._busy:
                         del self._due[group]
-                        self._start(nursery, group, now)
+                        self._start(nursery, group, trio.current_time())
+                    if place % PIECE_GROUPS == 0:
+                        await trio.lowlevel.checkpoint()
+                if directory.changed:  # meanwhile
+                    continue
             with trio.move_on_after(LOOK_S if self._due else IDLE_S):
                 # Hosts have to hear soon which groups are to leave them: what is under way there ends first.
                 await (trio.sleep_forever if directory is None else directory.moved.park)()
@@ -220,6 +224,8 @@ class Reconciler:
         """What this host has to do for a group now. None: nothing."""
         own, row = self.own, self._router.table.groups.get(group_id)
         group = self._host.groups.get(group_id)
+        if group is None or not leads(group):
+            self._news.forget(group_id)
         change = None if group is None else next_address(group, self._host.id, self._router.table)
         if group is not None and change is not None:
             return lambda: tell(group, *change)
@@ -232,7 +238,7 @@ class Reconciler:
             else:
                 known = self._router.table.group(into)  # it has moved on
             if known is not None and row.key_range.start in known.key_range:
-                self._united[group_id] = known
+                self._news.united(group_id, known)
                 self._due[group_id] = trio.current_time() + AGAIN_S
             return None
         if group is not None and group_id in self._router.table.united:
@@ -251,11 +257,11 @@ class Reconciler:
             if group is not None and row is not None and row.target:
                 return lambda: self._give_up(group)
         elif leads(group):
-            known = self._own_row(group)
-            if known is not None and (row is None or not _same(known, row)):
-                self._rows[group_id] = known
-                self._due[group_id] = trio.current_time() + AGAIN_S
-            if row is not None and row.target and self._waiting(row, group):
+            known, now = self._own_row(group), trio.current_time()
+            moves = row is not None and bool(row.target) and self._waiting(row, group)
+            if known is not None and self._news.look(known, row, now, moves=moves):
+                self._due[group_id] = now + AGAIN_S
+            if row is not None and moves:
                 return lambda: self._lead(row, group)
         elif row is not None and row.target and leaves_out(row, stamp(group), group.member_id):
             return lambda: self._delete(row, group)
@@ -514,18 +520,16 @@ class Reconciler:
     async def _report(self) -> None:
         """Tell the table what it lacks, many rows at a time. Without a quorum that waits."""
         while True:
-            await trio.sleep(LOOK_S if self._rows or self._united else IDLE_S)
+            await trio.sleep(LOOK_S if self._news else IDLE_S)
             directory = self._host.groups.get(DIRECTORY)
             if directory is None:
                 continue
-            limit = min(ROWS_BYTES_MAX, directory.largest_proposal // 2)
-            rows = [row for _, row in first_rows(self._rows, limit)]
-            united = first_rows(self._united, limit)
+            united, rows = self._news.first(min(ROWS_BYTES_MAX, directory.largest_proposal // 2))
             if rows or united:
                 # Unions first, or for a moment a key would be in both groups.
                 news = {
                     "united": [(id_, into.encoded()) for id_, into in united],
-                    "groups": [row.encoded() for row in rows],
+                    "groups": [row.encoded() for _, row in rows],
                 }
                 try:
                     for what, told in news.items():
@@ -536,12 +540,7 @@ class Reconciler:
                 except MultiraftError as error:
                     log.info("the directory takes no reports now", reason=str(error))
                     continue
-                for row in rows:
-                    if self._rows.get(row.id) is row:
-                        del self._rows[row.id]
-                for id_, into in united:
-                    if self._united.get(id_) is into:
-                        del self._united[id_]
+                self._news.reported(united, rows)
 
     async def _save(self) -> None:
         """Keep the table on this disk: a host that starts without a quorum knows no more than that."""
@@ -594,7 +593,3 @@ class Reconciler:
                     return
                 except MultiraftError as error:
                     log.info("the directory's voters stay as they are", reason=str(error))
-
-
-def _same(one: GroupRow, other: GroupRow) -> bool:
-    return (one.stamp, one.members, one.key_range) == (other.stamp, other.members, other.key_range)
