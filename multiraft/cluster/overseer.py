@@ -23,9 +23,19 @@ import trio
 
 from multiraft.cluster.loads import Loads
 from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.pace import pace_of_copies, pace_of_leaders
+from multiraft.cluster.pace import Brake, pace_of_copies, pace_of_leaders
 from multiraft.cluster.planner import ROOM_MAX, Plan, plan
-from multiraft.cluster.presence import REPORT_S_MAX, WAITS_MAX, Presence, Report, report_s
+from multiraft.cluster.presence import (
+    BEHIND,
+    CLOSING,
+    FILLING,
+    REPORT_S_MAX,
+    STARTING,
+    WAITS_MAX,
+    Presence,
+    Report,
+    report_s,
+)
 from multiraft.cluster.reconciler import Reconciler, propose
 from multiraft.cluster.router import Router
 from multiraft.cluster.settings import Settings
@@ -36,6 +46,7 @@ from multiraft.cluster.uniter import Uniter
 from multiraft.cluster.views import Views, host_views, small_neighbours
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
+from multiraft.statistics import Durations, Timings
 from multiraft.threads import run_in_thread
 from multiraft.types import GroupId, MemberId, Role
 
@@ -43,12 +54,16 @@ REPORT: Final = "cluster-report"
 OVERVIEW: Final = "cluster-overview"
 COPIES: Final = "cluster-copies"
 LEAD: Final = "lead"
+CALLS_PROTOCOL: Final = 6
+"""Hosts of this version of the protocol, and of later ones, take reports with `Report.calls`."""
 PLAN_S: Final = 1.0
 """Between two rounds of the planner, while copies stay where they are."""
 PLANNING_SHARE: Final = 100
 """But so many times as long as planning took, up to the time between two reports: it looks at all groups."""
 MOVING_S: Final = 0.2
 """The same while some are on their way: there may be room for more."""
+PACED_S: Final = 0.5
+"""The same while there are clients. Moves are spread over a long time then, and each plan costs all hosts."""
 MOVING_SHARE: Final = 4
 """But so many times as long as planning took, up to `PLAN_S`."""
 AGAIN_S: Final = 0.25
@@ -115,12 +130,16 @@ class Overseer:
         """Hosts that groups were handed to, and until when that counts more than older reports."""
         self._places = trio.CapacityLimiter(HANDED_MAX)
         self._copies_pace, self._leaders_pace = pace_of_copies(), pace_of_leaders()
+        self._brake = Brake()
+        self._mends = False
+        """What the last plan that moved copies said of itself."""
         self._left = 0, 0
         """Copies and leaders that were left to be moved after the last plan."""
         self.starting = False
         """The program does not answer for its groups yet: others are to lead them."""
         self._loads = Loads(self._host)
-        self._syncs = self._host.log_writes()
+        self._timings = self._host.timings()
+        """As of the last report."""
         self._wakes, self._late_s = 0, 0.0
         """How often a task was woken since the last report, and by how much too late in all."""
         router.verbs[LEAD] = _lead
@@ -146,7 +165,7 @@ class Overseer:
                     except MultiraftError as error:
                         log.info("the directory takes no plans now", reason=str(error))
                     if moved:
-                        pause_s = min(PLAN_S, max(MOVING_S, MOVING_SHARE * self._took_s))
+                        pause_s = min(PLAN_S, max(self._round_s, MOVING_SHARE * self._took_s))
                     else:
                         pause_s = min(REPORT_S_MAX, max(PLAN_S, PLANNING_SHARE * self._took_s))
         except* HostClosed:
@@ -203,15 +222,17 @@ class Overseer:
     async def _made(self, number: int, directory: Group) -> Report:
         places = self._router.table.places()
         heard = {places.get(address, 0) for address in await self._host.heard()}
-        not_ready = None if directory.caught_up else "its table is not that of now"
+        not_ready = None if directory.caught_up else BEHIND
         if self.starting or self._host.is_closing:
-            not_ready = "it is starting" if self.starting else "it is closing"
+            not_ready = STARTING if self.starting else CLOSING
         elif not_ready is None:
             not_ready = self._host.disk_full or await run_in_thread(_no_room, self._host.config.data_dir)
         self._loads.look()
         rates = self._loads.rates
         waits = [*self._reconciler.waits.items()][:WAITS_MAX]
-        sync_ms, late_ms = self._steps_ms()
+        before, self._timings = self._timings, self._host.timings()
+        sync_ms, late_ms = self._steps_ms(before.syncs, self._timings.syncs)
+        calls = _calls_between(before, self._timings)
         return Report(
             number,
             not_ready,
@@ -223,13 +244,13 @@ class Overseer:
             tuple(self._uniter.small),
             late_ms,
             self._misses(),
+            (0, 0.0) if directory.older_host(CALLS_PROTOCOL) else calls,
         )
 
-    def _steps_ms(self) -> tuple[float, float]:
+    def _steps_ms(self, before: Durations, syncs: Durations) -> tuple[float, float]:
         """How long a write to the log takes, and how late tasks are woken, since the last report."""
-        before, self._syncs = self._syncs, self._host.log_writes()
-        count = self._syncs.count - before.count
-        sync_s = (self._syncs.total_s - before.total_s) / count if count else 0.0
+        count = syncs.count - before.count
+        sync_s = (syncs.total_s - before.total_s) / count if count else 0.0
         late_s = self._late_s / max(1, self._wakes)
         self._wakes, self._late_s = 0, 0.0
         return round(1e3 * sync_s, 2), round(1e3 * late_s, 2)
@@ -243,6 +264,7 @@ class Overseer:
             return False
         now = trio.current_time()
         self._presence.hear(report, now)
+        self._brake.hear(*report.calls)
         for group in report.leads:
             if self._handed.get(group, (0, 0.0))[0] == report.number:
                 del self._handed[group]
@@ -258,7 +280,7 @@ class Overseer:
             return False
         now = trio.current_time()
         if self._presence is None:
-            self._presence = Presence(now)
+            self._presence, self._brake = Presence(now), Brake()
             self._handed.clear()
             return False
         if table.settings is None:
@@ -275,6 +297,11 @@ class Overseer:
         if table.settings.paused or not self._presence.complete(table.hosts, table.settings, now):
             return False
         return await self._plan(nursery, self._presence, table, table.settings)
+
+    @property
+    def _round_s(self) -> float:
+        """Between two rounds while something moves."""
+        return PACED_S if self._presence is not None and self._presence.asked else MOVING_S
 
     def _heir(self, group: Group, presence: Presence, now: float) -> MemberId | None:
         """Who is to lead the directory, where some hosts cannot reach this one; None: nobody else.
@@ -293,6 +320,8 @@ class Overseer:
         now = trio.current_time()
         self._turn += 1
         self._copies_pace.within_s = settings.spread_s
+        moving = self._left[0] or any(table.arriving().values())
+        self._brake.look(now, self._copies_pace.per_host if moving else 0.0, report_s(settings))
         copies_max, leaders_max, room = self._may_begin(presence, table, now)
         hosts = host_views(table.hosts, presence, now, room)
         rows, places = dict(table.groups), table.places()
@@ -307,6 +336,8 @@ class Overseer:
         made, self._took_s = await run_in_thread(
             partial(_planned, self._views, hosts, rows, places, leaders, settings, self._turn, small, most)
         )
+        if made.hosts:
+            self._mends = made.mends
         if made.hosts and copies_max:
             # What the directory refused before comes last, or it could keep all others waiting.
             wanted = sorted(made.hosts, key=self._refused.__contains__)[:copies_max]
@@ -327,7 +358,7 @@ class Overseer:
                 # Other members may be out of its reach: then only this one can hand it over.
                 if (source := table.hosts.get(leaders[group][0])) is not None:
                     self._router.answered(group, source.address, source.address)
-                nursery.start_soon(self._hand_over, group, member, MOVING_S * handed / leaders_max)
+                nursery.start_soon(self._hand_over, group, member, self._round_s * handed / leaders_max)
                 handed += 1
         self._leaders_pace.began(handed)
         self._left = made.copies_left if made.hosts else 0, made.leaders_left if made.leaders else 0
@@ -336,7 +367,8 @@ class Overseer:
     def _may_begin(self, presence: Presence, table: Table, now: float) -> tuple[int, int, int]:
         """How many copies and leaders may begin to move, and how many may be on their way to one host."""
         hosts, late = sum(each.state is HostState.UP for each in table.hosts.values()), presence.late
-        copies = self._copies_pace.look(now, hosts, self._left[0], late=late)
+        brake = inf if self._mends else self._brake.per_host
+        copies = self._copies_pace.look(now, hosts, self._left[0], late=late, brake=brake)
         leaders = self._leaders_pace.look(now, hosts, self._left[1], late=late)
         if presence.asked:
             return min(copies, PLANNED_MAX), leaders, self._copies_pace.room
@@ -445,6 +477,13 @@ def _planned(
     return made, thread_time() - began
 
 
+def _calls_between(before: Timings, after: Timings) -> tuple[int, float]:
+    """See `Report.calls`."""
+    pairs = (before.writes, after.writes), (before.reads, after.reads)
+    total_s = sum(last.total_s - first.total_s for first, last in pairs)
+    return sum(last.count - first.count for first, last in pairs), round(1e3 * total_s, 1)
+
+
 def _voter_on(row: GroupRow, places: Mapping[str, int], host: int) -> MemberId | None:
     found = (each.id for each in row.members if places.get(each.address) == host and each.role is Role.VOTER)
     return next(found, None)
@@ -462,4 +501,4 @@ def _no_room(folder: str) -> str | None:
     usage = shutil.disk_usage(folder)
     if usage.free >= min(ROOM_MIN_BYTES, ROOM_MIN_SHARE * usage.total):
         return None
-    return f"its disk is {100 - 100 * usage.free // usage.total} % full"
+    return f"{FILLING}{100 - 100 * usage.free // usage.total} % full"

@@ -3,10 +3,14 @@
 What a move costs is mostly processor time, of several hosts. Many that begin at one moment keep all clients
 waiting until they are done; begun one after the other they keep nobody waiting. So moves take all the time
 that they may, and begin at even distances, however many there are.
+
+Copies that are missing, or on a host that is drained, have a time by which they are to be there. Moves that
+only improve the balance have none: they go as fast as clients hardly notice (`Brake`).
 """
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 import attrs
@@ -19,10 +23,75 @@ UNDER_WAY_S: Final = 5.0
 """As many as begin in so long may be under way, or `ROOM_LEAST`. A host that cannot keep up gets no more."""
 FASTER: Final = 0.03
 """By what part the pace grows in a second, beyond what busy hosts get in any case."""
-SAVED_S: Final = 0.4
+SAVED_S: Final = 1.0
 """Moves that did not begin are made up for as far back as that: two rounds of the planner."""
 APART_S: Final = 0.02
 """Between the beginnings of what one host does for two groups."""
+LEAST: Final = 0.25
+"""Copies that begin to move in a second, for each host, however slow the cluster is."""
+FIRST: Final = 1.0
+"""The same at the beginning, before anybody knows what clients notice of it."""
+SLOWER_MAX: Final = 1.25
+"""By how many times calls may take longer on the average. The slowest in a hundred then take less than twice
+as long, and clients that wait for each call keep four fifths of their throughput."""
+JUDGED_CALLS: Final = 30
+JUDGED_S: Final = 1.5
+"""So many calls and so much time tell how long calls take."""
+SOFTER: Final = 1.2
+HARDER: Final = 0.7
+"""What the pace is multiplied by, each time that calls were fast enough, or were not."""
+USUAL_WEIGHT: Final = 0.3
+"""Of the last measurement, in what is usual."""
+
+
+@attrs.define
+class Brake:
+    """How many copies may begin to move for balance, going by how long calls take.
+
+    What is usual is measured while nothing moves, and at the least pace. So where calls have become slower
+    for another reason, that is usual some seconds later, and moves go on. Calls that are faster than usual
+    count at any pace.
+
+    Attributes:
+        per_host: In a second, for each host.
+    """
+
+    per_host: float = FIRST
+    _usual_ms: float | None = None
+    _since: float | None = None
+    _calls: int = 0
+    _total_ms: float = 0.0
+    _pace: float = 0.0
+    """The highest since `_since`."""
+
+    def hear(self, calls: int, total_ms: float) -> None:
+        """So many calls have ended on a host, and took so long together."""
+        self._calls += calls
+        self._total_ms += total_ms
+
+    def look(self, now: float, pace: float, report_s: float) -> None:
+        """Judge what was heard, once that is enough.
+
+        Args:
+            pace: Copies that begin to move now, in a second and for each host; 0: none.
+            report_s: Each host tells of its calls once in so long.
+        """
+        self._pace = max(self._pace, pace)
+        if self._since is None:
+            self._since = now
+        if now - self._since < max(JUDGED_S, report_s) or self._calls < JUDGED_CALLS:
+            return
+        took_ms, pace = self._total_ms / self._calls, self._pace
+        self._since, self._calls, self._total_ms, self._pace = now, 0, 0.0, 0.0
+        if pace <= LEAST or took_ms < (self._usual_ms or 0.0):
+            usual_ms = took_ms if self._usual_ms is None else self._usual_ms
+            self._usual_ms = usual_ms + USUAL_WEIGHT * (took_ms - usual_ms)
+        if not pace:
+            self.per_host = max(self.per_host, FIRST)
+        elif self._usual_ms is None or took_ms > SLOWER_MAX * self._usual_ms:
+            self.per_host = max(LEAST, HARDER * min(pace, self.per_host))
+        else:
+            self.per_host = max(min(self.per_host, FIRST), SOFTER * min(pace, self.per_host))
 
 
 @attrs.define
@@ -74,7 +143,7 @@ class Pace:
     def __attrs_post_init__(self) -> None:
         self.per_host = self.least
 
-    def look(self, now: float, hosts: int, left: int, *, late: bool) -> int:
+    def look(self, now: float, hosts: int, left: int, *, late: bool, brake: float = inf) -> int:
         """How many may begin now. `began` has to be told of those that do.
 
         Args:
@@ -82,13 +151,14 @@ class Pace:
             hosts: How many there are.
             left: How many are to be made, as far as is known. 0: nothing moves.
             late: Whether a host has no time for more.
+            brake: No more than so many begin in a second, for each host.
         """
         since_s = 0.0 if self._at is None else now - self._at
         self._at = now
         self._left = max(self._left, left) if left else 0
         hosts = max(1, hosts)
         most = self.enough if late else max(self.enough, self.per_host * (1 + FASTER * since_s))
-        self.per_host = min(max(self.least, self._left / self.within_s / hosts), most)
+        self.per_host = min(max(self.least, self._left / self.within_s / hosts), most, brake)
         a_second = self.per_host * hosts
         self.room = max(ROOM_LEAST, int(a_second * UNDER_WAY_S))
         self._due = min(self._due + a_second * since_s, 1.0 + a_second * SAVED_S)
@@ -101,7 +171,7 @@ class Pace:
 
 def pace_of_copies() -> Pace:
     """By default those of a host that is gone are there again a minute later. Settings may say otherwise."""
-    return Pace(within_s=Settings().spread_s, least=0.25, enough=2.5)
+    return Pace(within_s=Settings().spread_s, least=LEAST, enough=2.5)
 
 
 def pace_of_leaders() -> Pace:

@@ -23,6 +23,7 @@ from itertools import chain
 from math import inf
 from typing import Final, NamedTuple
 
+from multiraft.cluster.presence import Burden
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import HostState
 from multiraft.types import GroupId
@@ -69,6 +70,13 @@ class HostView(NamedTuple):
     """Groups that may be on their way to it now; fewer while there are clients (pace.py)."""
     parted: AbstractSet[int] = frozenset()
     """Hosts that are up, and that it cannot talk with."""
+    burden: Burden = Burden.NONE
+    """Such a host is not ready, and yet its copies may move: that is how it gets rid of some."""
+
+    @property
+    def takes_part(self) -> bool:
+        """Whether its members can be counted on while other copies of their groups move."""
+        return self.ready or self.burden is Burden.STRAINED
 
 
 class GroupView(NamedTuple):
@@ -101,6 +109,11 @@ class Plan(NamedTuple):
     copies_left: int = 0
     """Copies that are to move before all is well: these, and those of rounds to come."""
     leaders_left: int = 0
+
+    @property
+    def mends(self) -> bool:
+        """Whether it is about copies that are missing or in danger. Other moves can wait."""
+        return any(self.why[each] for each in WHY)
 
 
 def plan(
@@ -467,7 +480,7 @@ class _Planner:
             place = self.groups[first]
             if first in self.plan.hosts or not place.settled:
                 continue
-            if not all(self.hosts[host].state is UP and self.hosts[host].ready for host in place.hosts):
+            if not all(self.hosts[host].state is UP and self.hosts[host].takes_part for host in place.hosts):
                 continue
             for group in others:
                 row = self.groups[group]
@@ -532,6 +545,7 @@ class _Planner:
     def look(self, source: int, target: int, mine: list[GroupId]) -> tuple[GroupId, tuple[int, ...]] | None:
         """The best of some groups that a host follows to bring to another."""
         best, found, gains = 0.0, None, dict[float, float]()
+        full = source if self.hosts[source].burden is Burden.FULL else 0
         for group in mine:
             row = self.groups[group]
             if target in row.hosts or group in self.plan.hosts or group in self.plan.leaders:
@@ -541,7 +555,7 @@ class _Planner:
                 gains[load] = self.benefit(source, target, 1, 0, load)
             if gains[load] <= best or len(row.hosts) < min(self.settings.copies, len(self.up)):
                 continue
-            if not all(self.hosts[h].ready for h in row.hosts):
+            if not all(self.hosts[h].takes_part or h == full for h in row.hosts):
                 continue  # with a member silent, another one's move is a risk that mere balance is not worth
             after = (*(h for h in row.hosts if h != source), target)
             if crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):

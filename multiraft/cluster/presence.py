@@ -6,6 +6,7 @@ silent if neither the leader nor any other host hears it. So one broken link mak
 
 from __future__ import annotations
 
+import enum
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
@@ -46,6 +47,23 @@ WAITS_MAX: Final = 100
 SMALL_AGAIN: Final = 1.1
 """It may take a new leader so many times as long as a group has to be small: it looks now and then."""
 
+STARTING: Final = "it is starting"
+CLOSING: Final = "it is closing"
+BEHIND: Final = "its table is not that of now"
+"""Why a host says that it is not ready, for a moment."""
+FILLING: Final = "its disk is "
+"""How it begins to say that it has little room. With any other reason its disk is full."""
+
+
+class Burden(enum.Enum):
+    """What keeps a host from being ready although it is heard, and is to stay."""
+
+    NONE = enum.auto()
+    STRAINED = enum.auto()
+    """It is slow, or has little room. Its members take part as all others do."""
+    FULL = enum.auto()
+    """Its log may take no entries."""
+
 
 def report_s(settings: Settings) -> float:
     """How often hosts report: several times before one is taken for gone."""
@@ -76,6 +94,8 @@ class Report:
     """How late tasks are woken, alone."""
     misses: tuple[int, ...] = ()
     """Numbers of the hosts that it should hear, and does not."""
+    calls: tuple[int, float] = (0, 0.0)
+    """How many writes and reads were measured there since the last report, and their milliseconds in all."""
 
     def encoded(self) -> list[Any]:
         loads = [round(load, 1) for load in self.leads.values()]
@@ -90,7 +110,9 @@ class Report:
             self.step_ms,
             [*self.small],
             self.late_ms,
-            *([[*self.misses]] if self.misses else []),  # earlier versions refuse a row that has it
+            # Earlier versions refuse a row that has more.
+            *([[*self.misses]] if self.misses or self.calls[0] else []),
+            *([[*self.calls]] if self.calls[0] else []),
         ]
 
     @classmethod
@@ -103,7 +125,9 @@ class Report:
         number, not_ready, hears, groups, loads, copies, waits, step_ms, small, late_ms, *later = row
         leads = dict(zip(groups, loads, strict=True))
         load = copies, waits, step_ms, tuple(small), late_ms
-        return cls(number, not_ready, tuple(hears), leads, *load, tuple(later[0]) if later else ())
+        misses = later[0] if later else ()
+        calls, total_ms = later[1] if later[1:] else (0, 0.0)
+        return cls(number, not_ready, tuple(hears), leads, *load, tuple(misses), (calls, total_ms))
 
 
 class Presence:
@@ -159,10 +183,12 @@ class Presence:
 
     def _judge(self, number: int, step_ms: float, now: float) -> None:
         """Whether a host holds up all groups that it leads."""
+        # Hosts with hardly any copies are no measure: beside new ones every busy host would be slow.
+        least = self.reports[number].copies / 10
         others = [
             each.step_ms
             for each in self.reports.values()
-            if each.number != number and each.number not in self.silent
+            if each.number != number and each.number not in self.silent and each.copies >= least
         ]
         is_slow = len(others) > 1 and step_ms > max(SLOW_MS, SLOW_TIMES * median(others))
         if is_slow == (self.slow == number):
@@ -271,6 +297,17 @@ class Presence:
             left_s = self._steady_at[number] - now
             return f"it was silent, and has to be heard for {left_s:.0f} s more"
         return report.not_ready
+
+    def burden(self, number: int, now: float) -> Burden:
+        """Whether a host is slow or short of room, and nothing else keeps it from being ready."""
+        report = self.reports.get(number)
+        if report is None or number in self.silent or now < self._steady_at.get(number, now):
+            return Burden.NONE
+        if report.not_ready is None:
+            return Burden.STRAINED if number == self.slow else Burden.NONE
+        if report.not_ready in (STARTING, CLOSING, BEHIND):
+            return Burden.NONE
+        return Burden.STRAINED if report.not_ready.startswith(FILLING) else Burden.FULL
 
     def leaders(self) -> dict[GroupId, tuple[int, float]]:
         """Who leads which group, and its load. Of hosts that are heard; the latest report counts."""

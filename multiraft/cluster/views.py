@@ -28,6 +28,7 @@ def host_views(
             slow=number == presence.slow,
             parted=parted.get(number, frozenset()),
             room=room,
+            burden=presence.burden(number, now),
         )
         for number, host in hosts.items()
     }

@@ -30,7 +30,7 @@ from multiraft.host.registry import Registry
 from multiraft.host.tombstones import Tombstones
 from multiraft.interfaces import Tracer
 from multiraft.scheduler.scheduler import Scheduler
-from multiraft.statistics import Durations, SchedulerStatistics, Timings
+from multiraft.statistics import SchedulerStatistics, Timings
 from multiraft.status import GroupLoad, HostHealth
 from multiraft.storage.importer import Importer
 from multiraft.storage.store import Store, StoreStatistics
@@ -270,9 +270,9 @@ class Host(RecoveryCalls):
             finally:
                 probe.free -= 1
 
-    def log_writes(self) -> Durations:
-        """How long writes of the log took, each with its fdatasync."""
-        return self._store.pace.took.durations()
+    def timings(self) -> Timings:
+        """How long writes, reads, passes and syncs took. The cheap part of `statistics`."""
+        return self._scheduler.timings(self._store.pace.took)
 
     def statistics(self) -> HostStatistics:
         """Counters of scheduler, log and transport."""
@@ -282,7 +282,7 @@ class Host(RecoveryCalls):
             tuple(self._transport.statistics()),
             self._young.looks,
             self._young.max_s * 1e3,
-            self._scheduler.timings(self._store.pace.took),
+            self.timings(),
         )
 
     def __repr__(self) -> str:

@@ -2,9 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from statistics import mean
+
 import pytest
 
-from multiraft.cluster.pace import ROOM_LEAST, SAVED_S, UNDER_WAY_S, Pace, pace_of_copies, pace_of_leaders
+from multiraft.cluster.pace import (
+    FIRST,
+    LEAST,
+    ROOM_LEAST,
+    SAVED_S,
+    SLOWER_MAX,
+    UNDER_WAY_S,
+    Brake,
+    Pace,
+    pace_of_copies,
+    pace_of_leaders,
+)
 
 ROUND_S = 0.2
 
@@ -67,3 +81,56 @@ def test_one_host_and_a_slow_pace_still_get_somewhere() -> None:
     pace = Pace(within_s=1000, least=0.1, enough=0.1)
     assert sum(begun(pace, 10, hosts=0, late=True)) == 10
     assert pace.room == ROOM_LEAST
+
+
+def braked(
+    brake: Brake, took_ms: Callable[[float], float], seconds: range, *, moves: bool = True, calls: int = 100
+) -> list[float]:
+    """The pace in each second, of a cluster whose calls take so long at a pace."""
+    pace, paces = pace_of_copies(), list[float]()
+    for now in seconds:
+        pace.look(now, 5, 10_000 if moves else 0, late=False, brake=brake.per_host)
+        paces.append(pace.per_host if moves else 0.0)
+        brake.hear(calls, calls * took_ms(paces[-1]))
+        brake.look(now, paces[-1], 1.0)
+    return paces
+
+
+def knows_the_usual(took_ms: float) -> Brake:
+    brake = Brake()
+    braked(brake, lambda _: took_ms, range(10), moves=False)
+    return brake
+
+
+@pytest.mark.parametrize("bears", [0.5, 1.0, 2.0])
+def test_moves_for_balance_go_as_fast_as_calls_hardly_notice(bears: float) -> None:
+    """`bears`: the pace at which calls take as long as they may."""
+
+    def took_ms(pace: float) -> float:
+        return 5 * (1 + (SLOWER_MAX - 1) * pace / bears)
+
+    paces = braked(knows_the_usual(5), took_ms, range(10, 200))[20:]
+    assert 0.7 * bears < mean(paces) <= bears
+    assert max(paces) < 1.3 * bears
+
+
+def test_a_cluster_with_time_to_spare_is_not_held_back() -> None:
+    assert braked(knows_the_usual(5), lambda _: 5, range(10, 40))[-1] >= pace_of_copies().enough
+
+
+def test_calls_that_became_slower_for_another_reason_hold_moves_back_for_a_while_only() -> None:
+    paces = braked(knows_the_usual(5), lambda _: 50, range(10, 90))
+    assert min(paces) == LEAST
+    assert paces[-1] > FIRST
+
+
+def test_what_is_usual_is_not_learned_from_a_cluster_that_moves_keep_busy() -> None:
+    """The directory has a new leader, which has never seen the cluster at rest."""
+    paces = braked(Brake(), lambda pace: 5 + 50 * pace, range(600))
+    assert max(paces[30:]) < FIRST / 2
+
+
+def test_a_few_calls_say_nothing() -> None:
+    brake = knows_the_usual(5)
+    brake.look(12, 0.0, 1.0)  # all that it has heard is judged
+    assert set(braked(brake, lambda _: 500, range(12, 30), calls=1)) == {FIRST}

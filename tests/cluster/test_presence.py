@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 import attrs
+import pytest
 
-from multiraft.cluster.presence import Presence, Report, report_s
+from multiraft.cluster.planner import GroupView, plan
+from multiraft.cluster.presence import CLOSING, STARTING, Presence, Report, report_s
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import GroupRow, HostRow, HostState
-from multiraft.cluster.views import small_neighbours
+from multiraft.cluster.views import host_views, small_neighbours
 from multiraft.types import KeyRange
 
 SETTINGS = Settings(gone_after_s=60, ready_after_s=10)
@@ -152,6 +154,41 @@ def test_one_slow_disk_at_a_time_counts_and_not_for_a_moment() -> None:
     assert slow_after(9, host1=300, host2=300, host3=300, host4=300, host5=300) is None, "none is worse"
 
 
+def test_a_busy_host_is_not_slow_beside_empty_ones() -> None:
+    clock = Clock([1, 2, 3, 4, 5, 6])
+    for _ in range(10):
+        clock.now += report_s(SETTINGS)
+        for number in clock.hosts:
+            copies, step_ms = (100, 300.0) if number <= 3 else (0, 1.0)
+            clock.presence.hear(Report(number, None, (), {}, copies, step_ms=step_ms), clock.now)
+    assert clock.presence.slow is None
+
+
+@pytest.mark.parametrize(
+    ("says", "step_ms", "moves"),
+    [
+        ("its disk is 85 % full", 1.0, True),
+        ("no room is left in /data", 1.0, True),
+        (None, 900.0, True),
+        (STARTING, 900.0, False),
+        (CLOSING, 1.0, False),
+    ],
+)
+def test_a_new_host_relieves_one_that_is_full_or_slow(says: str | None, step_ms: float, moves: bool) -> None:
+    """Every group has a copy on host 1. While that one comes or goes, balance is not worth a move."""
+    clock = Clock([1, 2, 3, 4])
+    for _ in range(10):
+        clock.now += report_s(SETTINGS)
+        clock.presence.hear(Report(1, says, (), {}, 40, step_ms=step_ms), clock.now)
+        for number, copies in ((2, 40), (3, 40), (4, 0)):
+            clock.presence.hear(Report(number, None, (), {}, copies, step_ms=1.0), clock.now)
+    groups = {group: GroupView((1, 2, 3), leader=2 + group % 2) for group in range(1, 41)}
+    made = plan(host_views(clock.hosts, clock.presence, clock.now), groups, SETTINGS)
+    assert any(1 not in hosts for hosts in made.hosts.values()) == bool(made.hosts) == moves
+    if says and "no room" in says:
+        assert all(1 not in hosts for hosts in made.hosts.values()), "no move counts on its member"
+
+
 def test_a_host_that_reports_often_is_no_sooner_slow() -> None:
     clock = Clock([1, 2, 3])
     for wanted, seconds in ((None, 8), (1, 4)):
@@ -198,7 +235,8 @@ def test_a_report_is_the_same_at_the_other_end() -> None:
         3, "its disk is full", (1, 2), {7: 12.5, 8: 0.0}, 20, {9: "it waits"}, 7.25, (7, 8), 1.5, (4,)
     )
     assert Report.decoded(report.encoded()) == report
-    assert Report.decoded([*report.encoded(), "of a later version"]) == report
+    for calls in (attrs.evolve(report, calls=(80, 412.5)), attrs.evolve(report, misses=(), calls=(1, 2.0))):
+        assert Report.decoded([*calls.encoded(), "of a later version"]) == calls
     heard = attrs.evolve(report, misses=())
     assert Report.decoded(report.encoded()[:-1]) == Report.decoded(heard.encoded()) == heard
     assert len(heard.encoded()) == 10, "earlier versions refuse more, and hosts of both may be together"
