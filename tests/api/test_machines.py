@@ -15,7 +15,15 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from multiraft import Entry, Group, NoLeader, Role, StateMachine, StateMachineFailed, open_host
+from multiraft import (
+    Entry,
+    Group,
+    NoLeader,
+    Role,
+    StateMachine,
+    StateMachineFailed,
+    open_host,
+)
 from tests.api.programs import PATIENCE_S, Ledger, change, create_on, host_config, open_hosts, until
 
 pytestmark = pytest.mark.slow  # real sockets, files and elections
@@ -458,9 +466,11 @@ async def test_what_a_group_stopped_of_is_asked_anew(tmp_path: Path) -> None:
     """Its hosts may have been mended since, and their next leader be a moment away."""
     async with open_hosts(tmp_path, "c", leader_wait_s=2) as (host,):
         async with open_hosts(tmp_path, "ab", lambda _: Raises()) as others:
-            first, _, last = await create_on([*others, host], 7)
+            first, second, last = await create_on([*others, host], 7)
             with pytest.raises(StateMachineFailed, match="no room for this machine"):
                 await first.propose(change(ann=1))
+            # What is sent to a leader that is about to stop has an unknown outcome.
+            await until(lambda: second.failed is not None and last.leader is None)
             with pytest.raises(StateMachineFailed, match="too few"):
                 await last.propose(change(ann=1))
         heard = last.host.ticks
