@@ -1,23 +1,26 @@
 """What do clients notice when one range becomes many by itself, and one again?
 
-    python bench/bench_ranges.py [--hosts 3 12] [--ranges 256] [--clients 24] [--seconds 10] [--record]
+    python bench/bench_ranges.py [--hosts 3 6] [--ranges 256] [--clients 24] [--seconds 10] [--record]
 
 Hosts of the key-value store begin with a single range. Clients write and read keys from all over it, one
 command at a time, through all hosts. After a while ranges may no longer be larger than one part in
-so many of the data: they divide by themselves until there are as many as asked for. After another while all
-of them count as small, and they unite by themselves. Every command has to succeed, and in the end every key
-is read back.
+so many of the data: they divide by themselves until there are as many as asked for, and spread over the
+hosts. After another while all of them count as small, and they unite by themselves. Every command has to
+succeed, and in the end every key is read back.
 
-Three hosts share the machine's processors, so what counts is how much work there is. Twelve get a small and
-equal part of a core each (shares.py), so what counts is the busiest, as where each has a machine of its own.
+Three hosts share the machine's processors, so what counts is how much work there is. Their values are short
+strings, so nearly all of that work is consensus. Six hosts get a small and equal part of a core each
+(shares.py), so what counts is the busiest, as where each has a machine of its own. Their values are hashes of
+50 fields, so the hosts with a copy have most of the work.
 
 before_per_s    operations a second while there is one range
 dividing_per_s  while it divides
-many_per_s      once there are as many ranges as asked for
+spreading_per_s from then on, until each host has its share of the copies
+many_per_s      once it has
 uniting_per_s   while they unite
 after_per_s     with one range again
 worst_per_s     in the worst five seconds of all while they divide or unite
-divided_s       from the first division to the last; and united_s
+divided_s       from the first division to the last; and spread_s, united_s
 before_ms_max   the slowest operation of all before; and so on
 before_cpu_us   processor time of all hosts for each operation before; and so on. What a virtual machine gets
                 of its processors changes by the minute, and throughput with it; this far less
@@ -31,6 +34,7 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
+from statistics import mean
 
 import attrs
 import trio
@@ -45,11 +49,15 @@ from multiraft.cli.scratch import scratch_folder
 from multiraft.errors import MultiraftError
 
 COPIES = 3
-KEYS = 20_000
-VALUE_BYTES = 200
-LOAD_BATCH = 500
+DATA_BYTES = 4_000_000
+STRING_BYTES = 200
+FIELD_BYTES = 20
+LOAD_BATCH = 200
 WORST_S = 5
-PATIENCE_S = 400.0
+SHARE_LEAST = 0.85
+"""A host has its share with so many of the copies that the average host has."""
+PATIENCE_S = 2000.0
+PARTS = ("before", "dividing", "spreading", "many", "uniting", "after")
 
 
 @attrs.frozen
@@ -61,9 +69,11 @@ class Setup:
     """Of a core, that each host gets. 0: all share what there is."""
     ranges: int
     clients: int
+    fields: int
+    """Of the hash that each key has. 0: it has a string."""
 
 
-SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24), Setup(12, 12, 48, 96))}
+SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24, 0), Setup(6, 22, 48, 96, 50))}
 
 
 @attrs.define
@@ -71,6 +81,8 @@ class Second:
     """What clients saw in one second."""
 
     ranges: int = 1
+    is_even: bool = False
+    """Each host has its share of the copies."""
     cpu_s: float = 0.0
     """What all hosts had used when it began, since they were started."""
     took_ms: list[float] = attrs.field(factory=list)
@@ -81,23 +93,39 @@ class Load:
     """Its clients, and all that they know."""
 
     cluster: Cluster
+    names: list[bytes]
+    """Of the fields of each hash, which all get the same value. Empty: keys have strings."""
     known: dict[bytes, bytes] = attrs.field(factory=dict)
     seconds: list[Second] = attrs.field(factory=lambda: [Second()])
     stopping: bool = False
 
     async def fill(self) -> None:
-        keys = sorted(b"%08x" % random.getrandbits(32) for _ in range(KEYS))
-        for at in range(0, KEYS, LOAD_BATCH):
-            await self._ask(
-                [(b"SET", key, random.randbytes(VALUE_BYTES)) for key in keys[at : at + LOAD_BATCH]], 0
-            )
+        count = DATA_BYTES // (FIELD_BYTES * len(self.names) or STRING_BYTES)
+        keys = sorted({b"%08x" % random.getrandbits(32) for _ in range(count)})
+        for at in range(0, len(keys), LOAD_BATCH):
+            await self._ask([self._write(key) for key in keys[at : at + LOAD_BATCH]], 0)
+
+    def _read(self, key: bytes) -> Sequence[bytes]:
+        return b"HGETALL" if self.names else b"GET", key
+
+    def _write(self, key: bytes) -> Sequence[bytes]:
+        if self.names:
+            value = random.randbytes(FIELD_BYTES)
+            return b"HMSET", key, *(word for name in self.names for word in (name, value))
+        return b"SET", key, random.randbytes(STRING_BYTES)
+
+    def _is_known(self, key: bytes, reply: object) -> bool:
+        """Whether a read has found what was written last."""
+        if not isinstance(reply, list):
+            return reply == self.known[key]
+        return sorted(reply[::2]) == self.names and set(reply[1::2]) == {self.known[key]}
 
     async def client(self, number: int, clients: int) -> None:
         """Each has keys of its own, so it knows what is in them."""
         keys = sorted(self.known)[number::clients]
         while not self.stopping:
             key = random.choice(keys)
-            command = (b"GET", key) if random.random() < 0.5 else (b"SET", key, random.randbytes(VALUE_BYTES))
+            command = self._read(key) if random.random() < 0.5 else self._write(key)
             began = trio.current_time()
             await self._ask([command], random.randrange(len(self.cluster.hosts)))
             self.seconds[-1].took_ms.append(1000 * (trio.current_time() - began))
@@ -107,19 +135,27 @@ class Load:
         if len(replies) != len(commands):
             raise RunFailed("a host closed a connection")
         for (name, key, *value), reply in zip(commands, replies, strict=True):
-            if reply != (self.known[key] if name == b"GET" else b"OK"):
+            if not (reply == b"OK" if value else self._is_known(key, reply)):
                 raise RunFailed(f"{name!r} {key!r} was answered by {reply!r}")
             if value:
-                self.known[key] = value[0]
+                self.known[key] = value[-1]
 
     async def watch(self) -> None:
+        """Ask how the cluster is. A busy host takes its time to answer, so others count the seconds."""
         while not self.stopping:
             await trio.sleep(1)
-            answer = await self.cluster.hosts[0].client.get("/admin/cluster", params={"limit": 0})
-            known = answer.status_code == 200
-            self.seconds.append(
-                Second(answer.json()["total"] if known else self.seconds[-1].ranges, self._cpu_s())
-            )
+            answer = await self.cluster.hosts[-1].client.get("/admin/cluster", params={"limit": 0})
+            if answer.status_code == 200:
+                found, second = answer.json(), self.seconds[-1]
+                copies = [each["copies"] or 0 for each in found["hosts"]]
+                second.ranges, second.is_even = found["total"], min(copies) >= SHARE_LEAST * mean(copies) > 0
+
+    async def count_seconds(self) -> None:
+        due = trio.current_time()
+        while not self.stopping:
+            due += 1
+            await trio.sleep_until(due)
+            self.seconds.append(attrs.evolve(self.seconds[-1], cpu_s=self._cpu_s(), took_ms=[]))
 
     def _cpu_s(self) -> float:
         return sum(found[0] for pid in pids(self.cluster) if (found := used(pid)) is not None)
@@ -128,7 +164,7 @@ class Load:
         keys = sorted(self.known)
         for at in range(0, len(keys), LOAD_BATCH):
             host = at // LOAD_BATCH % len(self.cluster.hosts)
-            await self._ask([(b"GET", key) for key in keys[at : at + LOAD_BATCH]], host)
+            await self._ask([self._read(key) for key in keys[at : at + LOAD_BATCH]], host)
 
 
 def pids(cluster: Cluster) -> list[int]:
@@ -139,29 +175,30 @@ async def once(setup: Setup, seconds: float, record: bool) -> Figures:
     with scratch_folder("ranges", None) as folder:
         async with open_cluster(folder, setup.hosts, begin=1) as cluster:
             await gather(cluster)
-            load = Load(cluster)
+            load = Load(cluster, [b"f%02d" % number for number in range(setup.fields)])
             await configure(cluster, split_bytes=0, split_operations=0, split_after_s=1, merge_after_s=0)
             await load.fill()
             async with limited(pids(cluster), setup.percent), trio.open_nursery() as nursery:
                 nursery.start_soon(load.watch)
+                nursery.start_soon(load.count_seconds)
                 for number in range(setup.clients):
                     nursery.start_soon(load.client, number, setup.clients)
                 marks = [len(load.seconds)]
 
-                async def until(there: Callable[[int], bool], **settings: float) -> None:
-                    """After a while there are other settings, until they have had their effect."""
-                    await trio.sleep(seconds)
-                    marks.append(len(load.seconds))
+                async def until(there: Callable[[Second], bool], **settings: float) -> None:
+                    """There are other settings, until they have had their effect."""
                     await configure(cluster, **settings)
-                    while not there(load.seconds[-1].ranges):  # noqa: ASYNC110 - in other processes
+                    while not there(load.seconds[-1]):  # noqa: ASYNC110 - in other processes
                         await trio.sleep(0.1)
                     marks.append(len(load.seconds))
 
-                await until(
-                    lambda count: count >= setup.ranges, split_bytes=KEYS * VALUE_BYTES // setup.ranges
-                )
-                await configure(cluster, split_bytes=0)
-                await until(lambda count: count == 1, merge_after_s=1)
+                await trio.sleep(seconds)
+                marks.append(len(load.seconds))
+                await until(lambda now: now.ranges >= setup.ranges, split_bytes=DATA_BYTES // setup.ranges)
+                await until(lambda now: now.is_even, split_bytes=0)
+                await trio.sleep(seconds)
+                marks.append(len(load.seconds))
+                await until(lambda now: now.ranges == 1, merge_after_s=1)
                 await trio.sleep(seconds)
                 load.stopping = True
             await load.check()
@@ -184,17 +221,20 @@ def figures_of(seconds: Sequence[Second], marks: Sequence[int]) -> Figures:
     """`marks`: where the clients began, and then each part but the first."""
     found: dict[str, float] = {}
     ends = (*marks[1:], len(seconds) - 1)
-    for name, start, end in zip(("before", "dividing", "many", "uniting", "after"), marks, ends, strict=True):
+    for name, start, end in zip(PARTS, marks, ends, strict=True):
+        if start == end:
+            continue  # three hosts have their share all the time
         part = seconds[start:end]
         operations = sum(len(each.took_ms) for each in part)
-        found[f"{name}_per_s"] = operations / max(1, len(part))
+        found[f"{name}_per_s"] = operations / len(part)
         found[f"{name}_cpu_us"] = 1e6 * (seconds[end].cpu_s - seconds[start].cpu_s) / max(1, operations)
         found[f"{name}_ms_max"] = max(max(each.took_ms, default=0) for each in part)
-    counts = [len(each.took_ms) for each in seconds[marks[1] : marks[4]]]
+    counts = [len(each.took_ms) for each in seconds[marks[1] : marks[5]]]
     found["worst_per_s"] = min(
         sum(counts[at : at + WORST_S]) / WORST_S for at in range(max(1, len(counts) - WORST_S + 1))
     )
-    found["divided_s"], found["united_s"] = marks[2] - marks[1], marks[4] - marks[3]
+    found["divided_s"], found["spread_s"] = marks[2] - marks[1], marks[3] - marks[2]
+    found["united_s"] = marks[5] - marks[4]
     return found
 
 
@@ -240,7 +280,7 @@ def run(setup: Setup, seconds: float, record: bool) -> Figures:
 def main() -> None:
     parser = arguments(__doc__, runs=1, seconds=10)
     parser.add_argument("--hosts", type=int, nargs="+", choices=SETUPS, default=list(SETUPS))
-    parser.add_argument("--ranges", type=int, help="instead of 256 on three hosts and 48 on twelve")
+    parser.add_argument("--ranges", type=int, help="instead of 256 on three hosts and 48 on six")
     parser.add_argument("--clients", type=int, help="instead of 24 and 96")
     options = parser.parse_args()
     rows = []

@@ -46,7 +46,7 @@ from multiraft.types import KeyRange
 
 BEGIN = 3
 COPIES = 3
-TIMEOUT_S = 600.0
+TIMEOUT_S = 1200.0
 """For each part."""
 QUIET_S = 10.0
 """Nothing happens to the hosts for so long: what is usual."""

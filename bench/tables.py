@@ -251,10 +251,13 @@ def ranges(lines: Sequence[Line]) -> str:
         for name, part, took in (
             ("one range", "before", ""),
             ("it divides", "dividing", "divided_s"),
+            ("they spread", "spreading", "spread_s"),
             (f"{row['ranges']:,} ranges", "many", ""),
             ("they unite", "uniting", "united_s"),
             ("one range again", "after", ""),
         ):
+            if f"{part}_per_s" not in line["figures"]:
+                continue
             rows.append(
                 [
                     f"{row['hosts']} hosts{each}: {name}",
