@@ -70,6 +70,8 @@ ANSWER_S: Final = 1.0
 """How long a member may take to say how it stands."""
 ANSWER_S_MAX: Final = 8.0
 """The same where too few answered: twice as long each time. On a busy machine nothing would ever move."""
+BUSY_TIMES: Final = 4
+"""See `Reconciler._busy_at`. There is a bound, as programs may go on proposing past the cluster."""
 SILENT_S: Final = 30.0
 """A voter of the directory that has not answered for so long gives its vote to another."""
 HALF_S: Final = 60.0
@@ -386,17 +388,18 @@ class Reconciler:
 
         Once it is gone, its callers would never know what became of that. Its host proposes nothing more
         there when it sees in the table that it is to go. One that is silent is given as long as calls wait
-        for a leader; so is one whose programs propose to it without asking the cluster.
+        for a leader. One that says that it is busy gets `BUSY_TIMES` as long: its host may be overloaded.
         """
         now, patience_s = trio.current_time(), self._host.config.leader_wait_s
         if self._ending.get(row.id, ((), now))[0] != row.target:
             self._ending[row.id] = row.target, now
-        if now - self._ending[row.id][1] <= patience_s:
-            hosts, numbers = self._router.table.hosts, self._numbers(present(group))
-            gone = {id_ for id_, number in numbers.items() if hosts[number].state is HostState.GONE}
-            for id_ in {*step.remove} - gone - {group.member_id}:  # the own one sees to that itself
-                if id_ not in said or said[id_].busy:
-                    return group.members[id_]
+        waited_s = now - self._ending[row.id][1]
+        hosts, numbers = self._router.table.hosts, self._numbers(present(group))
+        gone = {id_ for id_, number in numbers.items() if hosts[number].state is HostState.GONE}
+        for id_ in {*step.remove} - gone - {group.member_id}:  # the own one sees to that itself
+            stands = said.get(id_)
+            if (stands is None or stands.busy) and waited_s <= patience_s * (BUSY_TIMES if stands else 1):
+                return group.members[id_]
         return None
 
     def _mark(self, group: Group, before: Mark | None) -> None:
