@@ -49,7 +49,6 @@ from multiraft.cli.scratch import scratch_folder
 from multiraft.errors import MultiraftError
 
 COPIES = 3
-DATA_BYTES = 4_000_000
 STRING_BYTES = 200
 FIELD_BYTES = 20
 LOAD_BATCH = 200
@@ -69,11 +68,16 @@ class Setup:
     """Of a core, that each host gets. 0: all share what there is."""
     ranges: int
     clients: int
+    keys: int
     fields: int
     """Of the hash that each key has. 0: it has a string."""
 
+    @property
+    def data_bytes(self) -> int:
+        return self.keys * (FIELD_BYTES * self.fields or STRING_BYTES)
 
-SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24, 0), Setup(6, 22, 48, 96, 50))}
+
+SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24, 20_000, 0), Setup(6, 22, 48, 96, 1000, 50))}
 
 
 @attrs.define
@@ -99,8 +103,7 @@ class Load:
     seconds: list[Second] = attrs.field(factory=lambda: [Second()])
     stopping: bool = False
 
-    async def fill(self) -> None:
-        count = DATA_BYTES // (FIELD_BYTES * len(self.names) or STRING_BYTES)
+    async def fill(self, count: int) -> None:
         keys = sorted({b"%08x" % random.getrandbits(32) for _ in range(count)})
         for at in range(0, len(keys), LOAD_BATCH):
             await self._ask([self._write(key) for key in keys[at : at + LOAD_BATCH]], 0)
@@ -177,7 +180,7 @@ async def once(setup: Setup, seconds: float, record: bool) -> Figures:
             await gather(cluster)
             load = Load(cluster, [b"f%02d" % number for number in range(setup.fields)])
             await configure(cluster, split_bytes=0, split_operations=0, split_after_s=1, merge_after_s=0)
-            await load.fill()
+            await load.fill(setup.keys)
             async with limited(pids(cluster), setup.percent), trio.open_nursery() as nursery:
                 nursery.start_soon(load.watch)
                 nursery.start_soon(load.count_seconds)
@@ -194,7 +197,9 @@ async def once(setup: Setup, seconds: float, record: bool) -> Figures:
 
                 await trio.sleep(seconds)
                 marks.append(len(load.seconds))
-                await until(lambda now: now.ranges >= setup.ranges, split_bytes=DATA_BYTES // setup.ranges)
+                await until(
+                    lambda now: now.ranges >= setup.ranges, split_bytes=setup.data_bytes // setup.ranges
+                )
                 await until(lambda now: now.is_even, split_bytes=0)
                 await trio.sleep(seconds)
                 marks.append(len(load.seconds))

@@ -22,7 +22,7 @@ from multiraft.cluster.loads import Loads
 from multiraft.cluster.machines import Divisible
 from multiraft.cluster.router import Router
 from multiraft.cluster.settings import Settings
-from multiraft.cluster.standing import key_range
+from multiraft.cluster.standing import key_range, present
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.threads import run_in_thread
@@ -146,9 +146,16 @@ class Splitter:
         due = [
             group
             for group, since in self._since.items()
-            if now - since >= settings.split_after_s and now >= self._not_before.get(group, 0.0)
+            if now - since >= settings.split_after_s + (AGAIN_S if self._moves(group) else 0.0)
+            and now >= self._not_before.get(group, 0.0)
         ]
         return [self.led[group][0] for group in sorted(due, key=lambda group: -load.get(group, 0.0))]
+
+    def _moves(self, group: GroupId) -> bool:
+        """Whether it has a copy more than it is to have. Its new half would get that one too, and no move
+        would be there to end: so it waits, unless the move is stuck."""
+        row = self._router.table.groups.get(group)
+        return row is not None and 0 < len(row.target) < len(present(self.led[group][0]))
 
     def has(self, group: GroupId, settings: Settings) -> tuple[int, float] | None:
         """Bytes, 0 where nobody knows, and operations a second; None: not known yet."""
