@@ -63,6 +63,8 @@ class Brake:
     _total_ms: float = 0.0
     _pace: float = 0.0
     """The highest since `_since`."""
+    _calm_at: float = -inf
+    """From when on the moves that began at a higher pace than the least are over."""
 
     def hear(self, calls: int, total_ms: float) -> None:
         """So many calls have ended on a host, and took so long together."""
@@ -77,13 +79,15 @@ class Brake:
             report_s: Each host tells of its calls once in so long.
         """
         self._pace = max(self._pace, pace)
+        if pace > LEAST:
+            self._calm_at = now + UNDER_WAY_S
         if self._since is None:
             self._since = now
         if now - self._since < max(JUDGED_S, report_s) or self._calls < JUDGED_CALLS:
             return
-        took_ms, pace = self._total_ms / self._calls, self._pace
+        took_ms, pace, is_calm = self._total_ms / self._calls, self._pace, self._since >= self._calm_at
         self._since, self._calls, self._total_ms, self._pace = now, 0, 0.0, 0.0
-        if pace <= LEAST or took_ms < (self._usual_ms or 0.0):
+        if is_calm or took_ms < (self._usual_ms or 0.0):
             usual_ms = took_ms if self._usual_ms is None else self._usual_ms
             self._usual_ms = usual_ms + USUAL_WEIGHT * (took_ms - usual_ms)
         if not pace:

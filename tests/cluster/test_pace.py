@@ -134,3 +134,14 @@ def test_a_few_calls_say_nothing() -> None:
     brake = knows_the_usual(5)
     brake.look(12, 0.0, 1.0)  # all that it has heard is judged
     assert set(braked(brake, lambda _: 500, range(12, 30), calls=1)) == {FIRST}
+
+
+def test_what_earlier_moves_still_cost_does_not_become_usual() -> None:
+    """Else each time that the brake is released, calls would be allowed to take longer than before."""
+    begun = [0.0] * 5
+
+    def took_ms(pace: float) -> float:
+        begun.append(pace)
+        return 5 + 20 * max(0.0, max(begun[-6:]) - 0.3)
+
+    assert max(braked(knows_the_usual(5), took_ms, range(10, 600))[100:]) < 0.45
