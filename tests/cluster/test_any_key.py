@@ -28,6 +28,7 @@ from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.moves import voters_for
 from multiraft.cluster.reconciler import AGAIN_S, ANSWER_S, Reconciler
 from multiraft.cluster.site import Site
+from multiraft.cluster.standing import stand
 from multiraft.cluster.table import HostState
 from multiraft.host.calls import Later
 from multiraft.interfaces import StateMachine
@@ -161,6 +162,25 @@ async def test_a_group_moves_although_hosts_answer_late(
             await found[0].configure(paused=True)
             await found[0].move(1, [2])
             await until(partial(are_at, found, [2]))
+
+
+@pytest.mark.waits
+async def test_a_member_that_says_it_is_busy_stays_for_longer_than_a_silent_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whoever waits there would never hear what became of a write."""
+    monkeypatch.setattr(reconciler, "stand", lambda *given: stand(*given)._replace(busy=True))
+    given = ClusterConfig(host=config(tmp_path / "a", leader_wait_s=2.0))
+    async with open_cluster(given, words) as first:
+        joins = ClusterConfig(host=config(tmp_path / "b"), join=[first.host.address])
+        async with open_cluster(joins, words) as second:
+            await first.configure(paused=True)
+            await first.move(1, [1, 2])
+            await until(partial(are_at, (first, second), [1, 2]))
+            began = trio.current_time()
+            await first.move(1, [1])
+            await until(partial(are_at, (first, second), [1]))
+            assert trio.current_time() - began > reconciler.BUSY_TIMES * 2.0
 
 
 async def test_a_group_that_moves_all_day_weighs_no_more_than_before(tmp_path: Path) -> None:

@@ -12,11 +12,12 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from multiraft import Entry, KeyRange, MembersChanged, MembershipRejected, StateMachine
+from multiraft import Entry, Group, KeyRange, MembersChanged, MembershipRejected, StateMachine
 from multiraft.cluster import Cluster as ProgramCluster
-from multiraft.cluster import ClusterConfig, open_cluster
+from multiraft.cluster import ClusterConfig, open_cluster, splitter
 from multiraft.cluster.machines import Guarded
 from multiraft.cluster.standing import leads, present
+from multiraft.cluster.table import GroupRow
 from multiraft.groups.unions import NOT_TAKEN_IN
 from tests.cluster.gate import Gated
 from tests.cluster.serving import ELECTION_S, KEYS, Clients, Cluster, ServeHost, described, serving
@@ -316,6 +317,33 @@ async def test_a_group_that_cannot_divide_now_is_asked_again_soon(tmp_path: Path
                     nursery.start_soon(count, cluster, word, stop, dict.fromkeys("abcdefgh", 0))
                 await until(lambda: len(cluster.router.table.groups) > 1, 20)
                 stop.set()
+
+
+async def test_a_group_divides_after_its_move_and_not_in_the_middle(tmp_path: Path) -> None:
+    """The new half would get the old copy and the new one."""
+    async with clusters(tmp_path, 2, (), lambda _: Shelves()) as found, trio.open_nursery() as nursery:
+        await found[0].configure(paused=True, copies=1, split_operations=20, split_after_s=0.2)
+        await found[0].move(1, [1])
+        await until(lambda: 1 not in found[1].host.groups and 1 in found[0].host.groups)
+        group, may_end = found[0].host.group(1), trio.Event()
+        lead = found[0].reconciler._lead
+
+        async def held(row: GroupRow, led: Group) -> str | None:
+            await may_end.wait()
+            return await lead(row, led)
+
+        vars(found[0].reconciler)["_lead"] = held
+        await found[0].move(1, [2])
+        await until(lambda: len(present(group)) == 2)
+        stop = trio.Event()
+        for word in "abcdefgh":
+            nursery.start_soon(count, found[0], word, stop, dict.fromkeys("abcdefgh", 0))
+        await found[0].configure(paused=False)
+        await trio.sleep(4 * splitter.LOOK_S)
+        assert len(found[0].router.table.groups) == 1
+        may_end.set()
+        await until(lambda: len(found[0].router.table.groups) > 1)
+        stop.set()
 
 
 async def test_small_neighbours_unite_soon_after_they_may(tmp_path: Path) -> None:
