@@ -387,7 +387,7 @@ class Calls:
             place = (peer.host_id, number)
             self._at_work.add(place)
             if self.farewell.said:
-                self.answered(peer, place, REFUSED, b"the host is closing", at_once=True)
+                self.answered(peer, place, REFUSED, b"the host is closing", gathers=True)
                 return
             found = _begin(handler, asked)
             if type(found) is Later:
@@ -404,14 +404,14 @@ class Calls:
         self.answered(peer, place, kind, answer)
 
     def answered(
-        self, peer: Hello, place: tuple[int, int], kind: int, answer: bytes, at_once: bool = False
+        self, peer: Hello, place: tuple[int, int], kind: int, answer: bytes, gathers: bool = False
     ) -> None:
         """The call of that place has its answer: send it, within this turn or as soon as it can leave.
 
-        `at_once`: its frame is still being read, and may have more calls.
+        `gathers`: it waits for others in any case, as the frame of its call may have more calls.
         """
         word = cbor2.dumps([place[-1], kind, answer])
-        if at_once or len(self._at_work) > 1:
+        if gathers or len(self._at_work) > 1:
             self._frames.add(
                 peer.address, ANSWER, word, partial(self._answer_left, peer, place, kind, answer)
             )
@@ -475,20 +475,20 @@ class Calls:
 class _Answer:
     """Waits for what a handler returns later, and sends it."""
 
-    __slots__ = ("_at_once", "_calls", "_name", "_peer", "_place")
+    __slots__ = ("_calls", "_gathers", "_name", "_peer", "_place")
 
-    def __init__(self, calls: Calls, peer: Hello, place: tuple[int, int], name: str, at_once: bool) -> None:
-        self._at_once = at_once
+    def __init__(self, calls: Calls, peer: Hello, place: tuple[int, int], name: str, gathers: bool) -> None:
+        self._gathers = gathers
         self._calls = calls
         self._peer = peer
         self._place = place
         self._name = name
 
     def resolve(self, value: object) -> None:
-        self._calls.answered(self._peer, self._place, ANSWERED, cast("bytes", value), self._at_once)
+        self._calls.answered(self._peer, self._place, ANSWERED, cast("bytes", value), self._gathers)
 
     def fail(self, error: Exception) -> None:
-        self._calls.answered(self._peer, self._place, *_failed(self._name, error), self._at_once)
+        self._calls.answered(self._peer, self._place, *_failed(self._name, error), self._gathers)
 
 
 def _said_again(_: bool) -> None:
