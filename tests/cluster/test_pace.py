@@ -40,10 +40,10 @@ def test_moves_are_spread_over_the_time_that_they_may_take(copies: int, leaders:
     seconds."""
     rounds = begun(pace_of_copies(), copies, late=True)
     assert 40 <= len(rounds) * ROUND_S <= 50
-    assert max(rounds) <= 1 + copies / 45 * SAVED_S, "and never many at a time"
+    assert max(rounds) <= 1 + copies / 45 * 2 * ROUND_S, "and never many at a time"
     rounds = begun(pace_of_leaders(), leaders, late=True)
     assert len(rounds) * ROUND_S <= 8
-    assert max(rounds) <= 1 + leaders / 7 * SAVED_S
+    assert max(rounds) <= 1 + leaders / 7 * 2 * ROUND_S
 
 
 def test_a_few_moves_are_soon_over() -> None:
