@@ -22,6 +22,7 @@ from multiraft import (
 from multiraft.cli.ports import free_ports
 from multiraft.host.call_frames import WORDS_MAX
 from multiraft.host.calls import Later
+from multiraft.host.farewell import CLOSES
 from multiraft.messages import Lane
 from tests.cluster.proxy import proxied
 from tests.host.helpers import cluster, config, journals
@@ -329,3 +330,16 @@ async def test_calls_that_waited_for_a_frame_which_never_left_were_not_delivered
                     answered.append(body[:4])
         assert 1 < len(answered) < len(bodies)
         assert heard == answered
+
+
+async def test_gathered_calls_leave_before_a_closing_host_hears_that_none_will_follow(tmp_path: Path) -> None:
+    """Behind that answer they might reach a host that has closed, and their outcome would be unknown."""
+    async with cluster(tmp_path, 2) as (a, b):
+        b.answer("upper", upper)
+        with trio.fail_after(30):
+            await a.call(b.address, "upper", b"")
+            calls = started(a, b.address, "upper", [b"lone", b"gathered"])
+            before = frames_sent(a)
+            a._scheduler.questions.responds[CLOSES](b._calls.own, b"")  # in the same turn
+            assert frames_sent(a) == before + 1
+            assert [await each for each in calls] == [b"LONE", b"GATHERED"]

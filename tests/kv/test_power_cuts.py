@@ -187,6 +187,22 @@ def test_a_small_snapshot_and_a_deletion_are_durable_with_the_next_sync(tmp_path
     machines.close()
 
 
+def test_a_snapshot_that_replaces_rows_in_a_shared_space_is_durable_at_once(tmp_path: Path) -> None:
+    """Restored again at a start, when the machine does not know its keys, it would leave the old rows."""
+    machines = KeyValueMachines(str(tmp_path / "kv"))
+    source, target = machines(1), machines(2)
+    fill(source, 50)
+    fill(target, 3)
+    target.sync()
+    target.keys.lie_in(target.keys.parts.cut(b"\xff")[0])  # as a split leaves it
+    target.restore(source.snapshot())
+    copy_of(tmp_path / "kv", tmp_path / "copy")
+    after_cut = KeyValueMachines(str(tmp_path / "copy"))
+    assert after_cut(2).applied_index == 50
+    after_cut.close()
+    machines.close()
+
+
 def test_a_groups_time_is_never_written_ahead_of_its_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
