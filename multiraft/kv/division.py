@@ -1,20 +1,22 @@
 """How a store's keys are divided over groups now, and how writes keep their order while that changes.
 
 A group that has divided refuses writes to the keys that it gave away, and one that was taken into another
-refuses all. Such a write returns undone (`Moved`), and goes to the group that has the key now. But writes
-made here after the store has learned of the change would overtake it. So the change takes effect in one
-moment, when nothing is on its way any more. Until then all writes of a key go where the first one went, and
-return behind it:
+refuses all. Such a write returns undone (`Moved`), and goes to the group that has the key now. Only writes of
+one client that sends them without waiting have an order to keep. Three rules keep it:
 
-1. writes of keys that are to move wait here;
-2. a *fence*, an entry that changes nothing, goes to each group that gives keys away. What went there before
-   it has come back when the fence has;
-3. first what came back undone, then what waited, and then all that follows, go where the keys are now.
+1. A change takes effect as soon as it is known. A client that has commands under way then begins no further
+   ones until these have ended (redis/session.py). All others go on at once.
+2. In that moment a *fence*, an entry that changes nothing, goes to each group from which writes may come
+   back. What went there before it has come back when the fence has.
+3. Writes that came back from a group wait for that group's fence. Then they go on together, in their order.
+
+So all writes that a client has under way for one key are with one group, or wait for it. A group that is slow
+to answer holds up nothing but what was sent to it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -23,7 +25,7 @@ import trio
 from multiraft.cluster.standing import key_range
 from multiraft.errors import HostClosed, MultiraftError, ProposalDropped
 from multiraft.events import GroupSplit, GroupUnited, MembersChanged, SnapshotInstalled
-from multiraft.kv.commands import Moved, encode_operations
+from multiraft.kv.commands import TWO_GROUPS, Moved, decode, encode_operations, is_for
 from multiraft.kv.ranges import Ranges, covers
 from multiraft.types import GroupId, KeyRange
 
@@ -40,62 +42,69 @@ IDLE_S_MAX: Final = 0.25
 FENCE: Final = encode_operations(0, [["version", b"\0"]])
 """A command that changes nothing. Its outcome, whatever it is, comes behind those of all before it."""
 SOUGHT_MAX: Final = 100
-"""Keys that are looked for at a time; more reads than that find their way as the others do."""
+"""Groups whose keys are looked for at a time. Those of further ones wait for their turn."""
+
+Write = tuple[bytes, bytes, "Waiter"]
+"""A key, its command, and who waits for it."""
 
 
 class Division:
     """The ranges of one store, and what waits for them to change."""
 
-    def __init__(self, store: LocalStore, known: Callable[[], Mapping[GroupId, KeyRange]]) -> None:
+    def __init__(
+        self, store: LocalStore, known: Callable[[], Mapping[GroupId, KeyRange]], nursery: trio.Nursery
+    ) -> None:
         self._store = store
         self._known = known
-        self._next: Ranges | None = None
-        self._held: list[tuple[bytes, bytes, Waiter]] = []
-        """Writes of keys that are to move."""
-        self._late: list[tuple[bytes, bytes, Waiter]] = []
-        """Writes that came back undone."""
-        self._sought: set[bytes] = set()
+        self._nursery = nursery
+        self._late: dict[GroupId, list[Write]] = {}
+        """Writes that came back undone, by the group that they came from."""
+        self._fences: dict[Fence, tuple[GroupId, KeyRange | None]] = {}
+        """Those that are out, the oldest first: to which group, and the keys that it had until then."""
+        self._behind: list[tuple[Collection[bytes], Callable[[], None]]] = []
+        """See `in_order`."""
+        self._astray: set[bytes] = set()
         """Keys that reads did not find where they were thought to be."""
+        self._sought: set[GroupId] = set()
+        """Groups of which a task finds out where their keys have gone."""
         self._news = trio.Event()
         """Something has happened to groups here, or `_wanted`."""
         self._wanted = trio.Event()
         """Somebody waits for the next look."""
         self._learned_at = -inf
 
-    def holds(self, key: bytes, command: bytes, waiter: Waiter) -> bool:
-        """Whether a write has to wait, as its key is about to move. Called only while `changes`."""
-        if self._next is None or self._next.group_of(key) == self._store.ranges.group_of(key):
-            return False
-        self._held.append((key, command, waiter))
-        return True
-
-    @property
-    def changes(self) -> bool:
-        return self._next is not None
-
     def is_over(self, until: float) -> bool:
         """Whether whoever looks for a key since `leader_wait_s` before `until` is to give up.
 
         Not while there is news: a group may divide again before it was asked, and its halves, too.
         """
-        last = max(until, self._learned_at + self._store.host.config.leader_wait_s)
-        return self._next is None and trio.current_time() >= last
+        return trio.current_time() >= max(until, self._learned_at + self._store.host.config.leader_wait_s)
 
     def moved(self, moved: Moved, waiter: Waiter) -> None:
-        """A write came back undone: it is another group's by now."""
-        key = moved.key
-        if self._next is None and self._store.ranges.group_of(key) != moved.group:
-            # It was sent when this had just been learned, by a task that had looked before. Nothing is to be
-            # learned any more, so it would wait in vain.
-            self._send(key, moved.command, waiter)
+        """A write came back undone: it is another group's by now, or its group's member here was removed."""
+        key, group = moved.key, moved.group
+        if group is None:
+            group = self._fenced_at(key)
+        if group is not None and (self._is_fenced(group) or self._store.place(key) == group):
+            self._late.setdefault(group, []).append((key, moved.command, waiter))
+            if not self._is_fenced(group):
+                self._want()
         else:
-            self._late.append((key, moved.command, waiter))
-            self._want()
+            # Nothing is to be learned any more, and nothing of its key waits. A task sent it that had looked
+            # before the change was known, or the group has the key on other hosts.
+            self._send(key, moved.command, waiter)
+
+    def in_order(self, keys: Collection[bytes], call: Callable[[], None]) -> None:
+        """See `Store.in_order`."""
+        if self._fences and any(self._fenced_at(key) is not None for key in keys):
+            self._behind.append((keys, call))
+        else:
+            call()
 
     async def wait(self, key: bytes | None = None) -> None:
         """A read of `key` went to the wrong group: return in a moment, when more may be known."""
-        if key is not None and len(self._sought) < SOUGHT_MAX:
-            self._sought.add(key)
+        if key is not None and len(self._astray) < SOUGHT_MAX:
+            self._astray.add(key)
         self._want()
         await trio.sleep(LOOK_S)
 
@@ -103,7 +112,7 @@ class Division:
         self._wanted.set()
         self._news.set()
 
-    # --- the task ---------------------------------------------------------------------------------
+    # --- learning ---------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """For as long as the host is open."""
@@ -112,7 +121,7 @@ class Division:
                 nursery.start_soon(self._listen)
                 while True:
                     began = trio.current_time()
-                    await self._look()  # at the start, too: the table that the store began with may be old
+                    await self._look(nursery)  # at the start, too: the first table may be old
                     idle_s = IDLE_TIMES * (trio.current_time() - began)
                     with trio.move_on_after(min(idle_s, IDLE_S_MAX)):
                         await self._wanted.wait()
@@ -135,62 +144,93 @@ class Division:
         keys = None if group is None else key_range(group)
         return keys is not None and not self._store.ranges.has(group_id, keys)
 
-    async def _look(self) -> None:
+    async def _look(self, nursery: trio.Nursery) -> None:
         """Learn of new groups until there is one for each write that came back."""
-        patience = self._store.host.config.leader_wait_s
-        until = trio.current_time() + patience
+        until = trio.current_time() + self._store.host.config.leader_wait_s
         groups, seen, looked_at = self._store.host.groups, 0, -inf
         while True:
-            ranges, now = None, trio.current_time()
+            now = trio.current_time()
             # While writes wait, it is mostly for a new half to open here.
             if len(groups) != seen or now - looked_at >= LOOK_ALL_S:
-                ranges, seen, looked_at = Ranges.of(self._known()), len(groups), now
-            if ranges is not None and ranges != self._store.ranges:
-                await self._change(ranges)
-                until = trio.current_time() + patience
-            if not self._late and not self._sought:
+                seen, looked_at = len(groups), now
+                self._learn()
+            unfenced = [group for group in self._late if not self._is_fenced(group)]
+            if not unfenced and not self._astray:
                 return
-            if trio.current_time() >= until:
-                late, self._late = self._late, []
-                for key, _, waiter in late:
-                    waiter.fail(ProposalDropped(f"key {key!r} has gone to a group that was not found"))
+            if self.is_over(until):
+                for group in unfenced:
+                    for key, _, waiter in self._late.pop(group):
+                        waiter.fail(ProposalDropped(f"key {key!r} has gone to a group that was not found"))
                 return
-            keys, self._sought = self._sought.union(key for key, _, _ in self._late), set()
-            await self._store.look_for(keys)
+            keys, self._astray = self._astray.union(self._late[each][0][0] for each in unfenced), set()
+            for key in keys:
+                group = self._store.place(key)
+                if group not in self._sought and len(self._sought) < SOUGHT_MAX:
+                    self._sought.add(group)
+                    nursery.start_soon(self._seek, group, key)
+            await trio.sleep(LOOK_S)
 
-    async def _change(self, ranges: Ranges) -> None:
-        before = self._store.ranges
-        self._next = ranges
+    async def _seek(self, group: GroupId, key: bytes) -> None:
+        """Each by itself: a host that is slow to answer holds up no other group's keys."""
         try:
-            async with trio.open_nursery() as nursery:
-                for group in givers(before, ranges):
-                    nursery.start_soon(self._fence, group)
+            if await self._store.look_for(group, key):
+                self._learn()
         finally:
-            self._next = None
+            self._sought.discard(group)
+
+    def _learn(self) -> None:
+        """Have what is known now take effect."""
+        before, ranges = self._store.ranges, Ranges.of(self._known())
+        if ranges is None or ranges == before:
+            return
         self._store.ranges = ranges
         self._learned_at = trio.current_time()
-        self._send_on()
-
-    async def _fence(self, group: GroupId) -> None:
-        """Return when all that was sent to the group before has come back."""
-        back = Fence()
-        with trio.move_on_after(self._store.host.config.leader_wait_s):
+        # Also groups that writes came back from, and that seem the same: one may have given keys away and
+        # taken them in again.
+        spans, fences = before.spans(), []
+        for group in dict.fromkeys([*givers(before, ranges), *self._late]):
+            fence = Fence(self._came_back)
+            self._fences[fence] = group, spans.get(group)
+            fences.append((group, fence))
+        # Only now: one that comes back at once sends writes on, and these have to find the others out.
+        for group, fence in fences:
+            self._nursery.start_soon(self._give_up, fence)
             try:
-                self._store.submit_to(group, FENCE, back)
-                await back.wait()
-            except HostClosed:
-                raise
-            except MultiraftError:
-                pass  # then the others fail as well, or nobody knows what became of them
+                self._store.submit_to(group, FENCE, fence)
+            except MultiraftError as error:
+                fence.fail(error)  # then the others fail as well, or nobody knows what became of them
 
-    def _send_on(self) -> None:
-        """Send the writes on: first those that came back, as they are older than those that waited."""
-        late, self._late = self._late, []
-        held, self._held = self._held, []
-        for write in late + held:
+    # --- fences -----------------------------------------------------------------------------------
+
+    def _is_fenced(self, group: GroupId) -> bool:
+        return any(each == group for each, _ in self._fences.values())
+
+    def _fenced_at(self, key: bytes) -> GroupId | None:
+        """The group from which earlier writes of the key may still come back. None: there is none."""
+        return next((each for each, keys in self._fences.values() if keys is not None and key in keys), None)
+
+    async def _give_up(self, fence: Fence) -> None:
+        with trio.move_on_after(self._store.host.config.leader_wait_s):
+            await fence.wait()
+        self._came_back(fence)
+
+    def _came_back(self, fence: Fence) -> None:
+        """Send on what came back before it. At once: what comes back behind it was sent after the change."""
+        if fence not in self._fences:
+            return
+        group, _ = self._fences.pop(fence)
+        for write in self._late.pop(group, ()):
             self._send(*write)
+        behind, self._behind = self._behind, []
+        for keys, call in behind:
+            self.in_order(keys, call)
 
     def _send(self, key: bytes, command: bytes, waiter: Waiter) -> None:
+        if not is_for(decode(command), self._store.ranges.around(key)):
+            # The group of its first key might take it all the same, after a merge that is not known here.
+            # Then it would overtake earlier writes of its other keys, which have gone elsewhere.
+            waiter.resolve(TWO_GROUPS)
+            return
         try:
             self._store.submit(key, command, waiter)
         except MultiraftError as error:
@@ -200,7 +240,7 @@ class Division:
 def givers(before: Ranges, after: Ranges) -> list[GroupId]:
     """The groups that give keys away.
 
-    A group that only takes some over is none of them: it may have much to do, and those keys would wait.
+    A group that only takes some over is none of them: nothing comes back from it.
     """
     now = {group: (start, end) for group, start, end in after.rows()}
     changed = [row for row in before.rows() if now.get(row[0]) != row[1:]]
@@ -212,16 +252,22 @@ def givers(before: Ranges, after: Ranges) -> list[GroupId]:
 
 
 class Fence:
-    """Waits for any outcome."""
+    """Waits for any outcome.
 
-    def __init__(self) -> None:
+    Args:
+        then: Is called with it in that very moment.
+    """
+
+    def __init__(self, then: Callable[[Fence], None] = lambda _: None) -> None:
         self._back = trio.Event()
+        self._then = then
 
     def resolve(self, _: object) -> None:
         self._back.set()
+        self._then(self)
 
     def fail(self, _: Exception) -> None:
-        self._back.set()
+        self.resolve(None)
 
     async def wait(self) -> None:
         await self._back.wait()

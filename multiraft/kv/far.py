@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from typing import Any, cast
 
@@ -81,15 +81,15 @@ class WideStore(LocalStore):
         here = self._known_here()
         return found | {id_: keys for id_, keys in here.items() if id_ not in table.united}
 
-    async def look_for(self, keys: Collection[bytes]) -> None:
+    async def look_for(self, group_id: GroupId, key: bytes) -> bool:
         """Others may know of those that are elsewhere: the table here may be old, and its quorum lost."""
-        await super().look_for(keys)
-        for group_id, key in {self.ranges.group_of(key): key for key in keys}.items():
-            if self._router.has_table and self._here(group_id) is None:
-                row = await self._router.ask_around(key, group_id)
-                if row is not None:
-                    self._heard.pop(row.id, None)
-                    self._heard[row.id] = row
+        if not self._router.has_table or self._here(group_id) is not None:
+            return await super().look_for(group_id, key)
+        row = await self._router.ask_around(key, group_id)
+        if row is not None:
+            self._heard.pop(row.id, None)
+            self._heard[row.id] = row
+        return row is not None
 
     # --- writes -----------------------------------------------------------------------------------
 

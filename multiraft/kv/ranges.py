@@ -135,12 +135,15 @@ class Ranges:
         place = bisect_right(self.boundaries, key)
         return self.ids[place] if self.ids else FIRST_GROUP + place
 
+    def around(self, key: bytes) -> KeyRange:
+        """All keys of the group that has this one."""
+        place = bisect_right(self.boundaries, key)
+        start = self.boundaries[place - 1] if place else b""
+        return KeyRange(start, self.boundaries[place] if place < len(self.boundaries) else None)
+
     def has(self, group: GroupId, keys: KeyRange) -> bool:
         """Whether the group has exactly these keys."""
-        place = bisect_right(self.boundaries, keys.start)
-        start = self.boundaries[place - 1] if place else b""
-        end = self.boundaries[place] if place < len(self.boundaries) else None
-        return (self.groups[place], start, end) == (group, keys.start, keys.end)
+        return self.group_of(keys.start) == group and self.around(keys.start) == keys
 
     def parts(self, start: bytes = b"", end: bytes | None = None) -> Iterator[Part]:
         """The range from `start`, included, to `end`, excluded, group by group in key order."""

@@ -38,7 +38,7 @@ from multiraft.kv.commands import (
     encode_operations,
     undone,
 )
-from multiraft.kv.division import LOOK_S, Division
+from multiraft.kv.division import Division
 from multiraft.kv.keyspace import MomentPassed, OperationError, OtherGroup, TooMany
 from multiraft.kv.machine import KeyValueMachine, KeyValueMachines
 from multiraft.kv.pages import SUMS, Due, Names, Rows
@@ -79,7 +79,8 @@ class Store(Protocol):
 
     @property
     def ranges(self) -> object:
-        """Another one whenever keys have gone to other places."""
+        """Another one whenever keys have gone to other places. What is written from then on may overtake what
+        was written before: whoever relies on that order waits for it first."""
 
     def place(self, key: bytes) -> Hashable:
         """Commands may have several keys if these have the same place."""
@@ -102,6 +103,12 @@ class Store(Protocol):
 
     def moved(self, moved: Moved, waiter: Waiter) -> None:
         """Try again with a command whose outcome is `moved`: `waiter` gets another one."""
+
+    def in_order(self, keys: Collection[bytes], call: Callable[[], None]) -> None:
+        """Make `call` once writes of these keys would overtake none that were sent before: mostly at once.
+
+        For a command that came back and is to be sent in parts. Its client begins nothing meanwhile.
+        """
 
     def read(self, key: bytes, operations: Sequence[Operation], waiter: Waiter) -> None:
         """Carry out operations that change nothing (operations.py), linearizably; the outcome is a list.
@@ -144,7 +151,7 @@ class LocalStore:
         self.ranges = ranges
         """How the keys are divided now. Another object whenever that changes."""
         self._begun = ranges.spans()
-        self.division = Division(self, self._known)
+        self.division = Division(self, self._known, nursery)
         self._machines = machines
         self._nursery = nursery
         self._readers = trio.CapacityLimiter(READERS_MAX)
@@ -173,8 +180,6 @@ class LocalStore:
         return nullcontext()
 
     def submit(self, key: bytes, command: bytes, waiter: Waiter) -> None:
-        if self.division.changes and self.division.holds(key, command, waiter):
-            return
         group_id = self.ranges.group_of(key)
         try:
             self.submit_to(group_id, command, waiter)
@@ -185,13 +190,17 @@ class LocalStore:
         """The same, for a group by its id. Raises: GroupMerged."""
         reached(self.host.group(group_id)).start_proposal(command, waiter)
 
-    async def look_for(self, _: Collection[bytes]) -> None:
-        """Keys are not where they were thought to be: return when more may be known of them."""
-        await trio.sleep(LOOK_S)  # the groups here tell
+    async def look_for(self, group_id: GroupId, key: bytes) -> bool:  # noqa: ARG002 - the groups here tell
+        """The group does not have the key, as was thought. Returns whether more is known of it now."""
+        await trio.lowlevel.checkpoint()
+        return False
 
     def moved(self, moved: Moved, waiter: Waiter) -> None:
         """The outcome of a command is that its key belongs to another group by now: `waiter` gets another."""
         self.division.moved(moved, waiter)
+
+    def in_order(self, keys: Collection[bytes], call: Callable[[], None]) -> None:
+        self.division.in_order(keys, call)
 
     def asks_again(self, error: BaseException) -> bool:
         """Whether a read that ended so is asked again in a moment: it may find its keys then."""
@@ -403,7 +412,7 @@ class LocalStore:
                     raise NoLeader(f"not all groups answer as of one division of the keys: {error}") from None
                 astray = error.args[0] if isinstance(error, OtherGroup) else None
             else:
-                if self.ranges is ranges and not self.division.changes:
+                if self.ranges is ranges:
                     return found
             await self.division.wait(astray)
 

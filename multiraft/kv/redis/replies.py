@@ -177,7 +177,10 @@ class WrittenPart(Part):
     def resolve(self, value: object) -> None:
         if value != TWO_GROUPS:
             super().resolve(value)
-            return
+        else:
+            self.session.server.store.in_order([each[1] for each in self.operations], self._submit_each)
+
+    def _submit_each(self) -> None:
         self.whole.more(len(self.places) - 1)
         for number, operation in zip(self.places, self.operations, strict=True):
             self.session.submit([operation], True, Part(self.whole, [number]))

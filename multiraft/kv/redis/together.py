@@ -113,10 +113,10 @@ class Together:
         if type(value) is Moved:
             self._store.moved(value, self)
             return
-        self._end()
         if type(value) is Refused:  # so nothing was done
-            self._submit_each()
+            self._part()
             return
+        self._end()
         for reply in self._replies:
             reply.resolve(value)
 
@@ -125,12 +125,21 @@ class Together:
         if (moved := undone(trouble)) is not None:
             self._store.moved(moved, self)
             return
-        self._end()
         if isinstance(trouble, ProposalTooLarge):
-            self._submit_each()
+            self._part()
             return
+        self._end()
         for reply in self._replies:
             reply.fail(trouble)
+
+    def _part(self) -> None:
+        """Each has to go by itself."""
+
+        def send() -> None:
+            self._end()
+            self._submit_each()
+
+        self._store.in_order([key for key, _ in self._writes], send)
 
     def _end(self) -> None:
         for session in self._sessions:

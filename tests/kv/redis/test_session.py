@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
 import pytest
@@ -41,6 +41,9 @@ class Outcomes:
     def moved(self, moved: Moved, waiter: Waiter) -> None:
         self.again.append(moved.command)
         self.waiting.append(waiter)
+
+    def in_order(self, keys: Collection[bytes], call: Callable[[], None]) -> None:  # noqa: ARG002
+        call()
 
     def read(self, key: bytes, operations: Sequence[Operation], waiter: Waiter) -> None:  # noqa: ARG002
         self.waiting.append(waiter)

@@ -1,0 +1,198 @@
+"""Pipelined writes keep their order while groups divide and unite, whatever is learned when.
+
+Sessions and the store are the real ones. Groups are queues that the test serves in any order, since on real
+hosts a few of these orders come about in hours.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from itertools import count
+from random import Random
+from types import SimpleNamespace
+from typing import Any, cast
+
+import trio
+from trio.testing import MockClock, wait_all_tasks_blocked
+
+from multiraft.kv.commands import TWO_GROUPS, Moved, Operations, decode, is_for
+from multiraft.kv.division import FENCE, LOOK_ALL_S
+from multiraft.kv.ranges import Ranges
+from multiraft.kv.redis.session import Session
+from multiraft.kv.redis.together import Gathered
+from multiraft.kv.store import LocalStore, Waiter
+from multiraft.types import GroupId, KeyRange
+from tests.kv.redis.test_session import Server
+
+LETTERS = [bytes([letter]) for letter in b"abcdefgh"]
+PATIENCE_S = 1000.0
+CLIENTS = 3
+
+
+class Queues(LocalStore):
+    """A store whose groups do what they were sent when `serve` says so."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self.keys = {1: KeyRange()}
+        """What the groups have."""
+        self.told = dict(self.keys)
+        """What the store knows of that."""
+        self._ids = count(2)
+        self.queues = defaultdict[GroupId, deque[tuple[bytes, Waiter]]](deque)
+        self.written = defaultdict[bytes, list[bytes | None]](list)
+        _, events = trio.open_memory_channel[object](0)
+        host = SimpleNamespace(
+            groups={}, config=SimpleNamespace(leader_wait_s=PATIENCE_S), events=lambda: events
+        )
+        super().__init__(cast("Any", host), Ranges(), cast("Any", None), nursery)
+        self.server = Server()
+        self.server.store, self.server.gathered = self, Gathered(self)
+
+    def _known(self) -> dict[GroupId, KeyRange]:
+        return self.told
+
+    def submit_to(self, group_id: GroupId, command: bytes, waiter: Waiter) -> None:
+        self.queues[group_id].append((command, waiter))
+
+    def split(self, at: bytes) -> GroupId:
+        group, keys = next(each for each in self.keys.items() if at in each[1])
+        new = next(self._ids)
+        self.keys |= {group: KeyRange(keys.start, at), new: KeyRange(at, keys.end)}
+        return new
+
+    def merge(self, at: bytes) -> None:
+        """Not while writes are on their way to the left group that were sent before it gave these keys away:
+        a merge takes several rounds of all members."""
+        left = next(group for group, keys in self.keys.items() if keys.end == at)
+        right = next(group for group, keys in self.keys.items() if keys.start == at)
+        if self.told == self.keys and not self.queues[left]:
+            self.keys[left] = KeyRange(self.keys[left].start, self.keys.pop(right).end)
+
+    async def learn(self, *groups: GroupId) -> None:
+        for group in groups:
+            self.told.pop(group, None)
+            if group in self.keys:
+                self.told[group] = self.keys[group]
+        await self.division.wait()
+        await trio.sleep(2 * LOOK_ALL_S)
+
+    def serve(self, group: GroupId) -> None:
+        """As the machine does."""
+        data, waiter = self.queues[group].popleft()
+        command: Any = decode(data)
+        if group not in self.keys:
+            waiter.resolve(Moved(data, group))
+        elif not is_for(command, self.keys[group]):
+            moved = Moved(data, group)
+            waiter.resolve(TWO_GROUPS if moved.key in self.keys[group] else moved)
+        elif type(command) is Operations:
+            for _, key, *rest in () if data == FENCE else command.operations:
+                self.written[key].append(rest[0] if rest else None)
+            waiter.resolve([1] * len(command.operations))
+        else:
+            for key, value in command:
+                self.written[key].append(value)
+            waiter.resolve(1)
+
+
+@asynccontextmanager
+async def queues() -> AsyncIterator[Queues]:
+    async with trio.open_nursery() as nursery:
+        store = Queues(nursery)
+        nursery.start_soon(store.division.run)
+        await wait_all_tasks_blocked()
+        yield store
+        nursery.cancel_scope.cancel()
+
+
+def put(store: Queues, key: bytes, value: bytes) -> Session:
+    """By a client of its own."""
+    session = Session(store.server, 0)
+    assert session.take([b"SET", key, value])
+    store.server.gathered.submit()
+    return session
+
+
+def pipeline(random: Random, client: int, wanted: dict[bytes, list[bytes | None]]) -> deque[list[bytes]]:
+    """Commands on keys of its own. `wanted` gets what they write."""
+    commands = deque[list[bytes]]()
+    for number in range(25):
+        one, other = (b"%b%d" % (letter, client) for letter in random.sample(LETTERS, 2))
+        value = b"%d" % number
+        words = random.choice(
+            [[b"SET", one, value], [b"MSET", one, value, other, value], [b"DEL", one, other]]
+            + [[b"APPEND", one, value]] * 6
+        )
+        commands.append(words)
+        for key in {one, other}.intersection(words):
+            wanted[key].append(None if words[0] == b"DEL" else value)
+    return commands
+
+
+async def play(seed: int, store: Queues) -> None:
+    random, server = Random(seed), store.server
+    wanted = defaultdict[bytes, list[bytes | None]](list)
+    clients = {Session(server, number): pipeline(random, number, wanted) for number in range(CLIENTS)}
+    while any(commands or session.open for session, commands in clients.items()):
+        what = random.random()
+        if what < 0.3:
+            session, commands = random.choice([*clients.items()])
+            for _ in range(random.randint(1, 6)):
+                if commands and session.take(commands[0]):
+                    commands.popleft()
+            server.gathered.submit()
+        elif what < 0.36:
+            at = random.choice(LETTERS)
+            (store.merge if any(keys.start == at for keys in store.keys.values()) else store.split)(at)
+        elif what < 0.5 and (unknown := {*store.keys.items()} ^ {*store.told.items()}):
+            await store.learn(random.choice(sorted(group for group, _ in unknown)))
+        elif busy := [group for group, queue in store.queues.items() if queue]:
+            store.serve(random.choice(busy))
+        else:
+            await trio.sleep(LOOK_ALL_S)
+        if random.random() < 0.1:
+            await wait_all_tasks_blocked()
+    assert not any(b"-" in session.ready() for session in clients), seed
+    assert store.written == wanted, seed
+
+
+async def test_writes_of_a_client_take_effect_once_and_in_their_order(
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    for seed in range(150):
+        async with queues() as store:
+            with trio.fail_after(PATIENCE_S / 10):
+                await play(seed, store)
+
+
+async def test_a_slow_group_holds_up_only_what_was_sent_to_it(
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    async with queues() as store:
+        second = store.split(b"m")
+        await store.learn(second)
+        store.serve(1)
+        put(store, b"e", b"early")
+        put(store, b"x", b"other")
+        third, fourth = store.split(b"d"), store.split(b"t")
+        await store.learn(third, fourth)
+        put(store, b"f", b"late")
+        for group in (second, second, third, fourth):  # and the first one does nothing
+            store.serve(group)
+        assert store.written == {b"x": [b"other"], b"f": [b"late"]}
+
+
+async def test_a_write_whose_group_is_never_found_fails_in_the_end(
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    async with queues() as store:
+        store.host.config.leader_wait_s = 1.0  # type: ignore[misc]  # no real one
+        client = put(store, b"x", b"1")
+        store.split(b"m")
+        store.serve(1)
+        await trio.sleep(0.9)
+        assert client.ready() == b""
+        await trio.sleep(0.2)
+        assert b"key b'x' has gone to a group that was not found" in client.ready()
