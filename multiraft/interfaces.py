@@ -99,6 +99,10 @@ class StateMachine:
     snapshot is only taken when a member or a program needs one. `sync` and `discard` run in a worker thread,
     `sync` beside `apply`; unless `blocking`, nothing else does."""
 
+    syncs_any_time: bool = False
+    """True, for machines with `snapshot_on_demand`: `sync` may run while another worker syncs, restores or
+    discards other machines. Then the new half of a split does not wait for snapshots of other groups."""
+
     check_proposal: Callable[[bytes], None] | None = None
     """For machines that read only what one caller packs: raises for anything else before it is in the log,
     where it would stop the group on every host, at every start."""

@@ -157,6 +157,7 @@ class Guarded(Divisible):
         self.blocking = machine.blocking
         self.shares_store = machine.shares_store
         self.snapshot_on_demand = machine.snapshot_on_demand
+        self.syncs_any_time = machine.syncs_any_time
         divides = type(machine).check_split is not StateMachine.check_split
         self.written: deque[bytes] = deque(maxlen=WRITTEN_KEYS if divides else 0)
         """Empty for machines that cannot be split."""

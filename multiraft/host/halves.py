@@ -244,7 +244,7 @@ class _Birth:
                 state = captured(machine) if machine.blocking else chunks
                 self._file = files.write(self._id, self._meta.generation, self._point, state)
 
-        self._halves.scheduler.machine_access.run_apart(machine, write, self._written)
+        self._halves.scheduler.machine_access.run_urgent(machine, write, self._written)
 
     def _written(self, _: None, error: BaseException | None) -> None:
         scheduler, env = self._halves.scheduler, self._halves.env

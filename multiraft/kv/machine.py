@@ -271,6 +271,7 @@ class KeyValueMachine(Divisible):
     """The keys of one group. Made by `KeyValueMachines`."""
 
     snapshot_on_demand = True
+    syncs_any_time = True
     unites = True
 
     def __init__(self, machines: KeyValueMachines, group: GroupId) -> None:

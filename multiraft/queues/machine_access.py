@@ -54,7 +54,7 @@ class MachineAccess:
         """
         if machine.blocking:
             self._host.apply_executor.submit(job, done)
-        elif not self.shared or machine.snapshot_on_demand:
+        elif not self.holds_others(machine):
             self._host.snapshot_executor.submit(job, done)
         else:
             self.apart += 1
@@ -65,6 +65,21 @@ class MachineAccess:
                 self.make_calls()
 
             self._host.snapshot_executor.submit(job, over)
+
+    def holds_others(self, machine: StateMachine) -> bool:
+        """Whether other machines are not fed while a worker is at this one."""
+        return machine.blocking or (self.shared and not machine.snapshot_on_demand)
+
+    def run_urgent(self, machine: StateMachine, job: Callable[[], None], done: Done) -> None:
+        """As `run_apart`, for a `sync` that clients wait for.
+
+        The worker for snapshots may be at a large state for seconds. Where the machine allows it, the other
+        one does this: it feeds blocking machines, and is idle without them.
+        """
+        if machine.syncs_any_time and machine.snapshot_on_demand:
+            self._host.apply_executor.submit(job, done)
+        else:
+            self.run_apart(machine, job, done)
 
     def discard(self, machine: StateMachine, done: Done, *, urgent: bool) -> None:
         """Have the state of `machine` deleted in a worker, then call `done(None, error)`: it is durable.

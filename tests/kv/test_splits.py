@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import threading
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -257,4 +260,32 @@ async def test_a_read_of_several_keys_finds_them_when_their_group_has_divided(tm
         with trio.fail_after(5):
             assert await found.wait() == [b"A", b"X"]
         nursery.cancel_scope.cancel()
+    machines.close()
+
+
+async def test_a_split_waits_for_no_snapshot_of_another_group(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That of a large group takes minutes, and the keys of the new half would have no answer for so long."""
+    machines = KeyValueMachines(str(tmp_path / "kv"))
+    begun, may_end = threading.Event(), threading.Event()
+
+    def large() -> Iterator[bytes]:
+        begun.set()
+        may_end.wait()
+        yield b"rows"
+
+    async with open_host(config(tmp_path / "host"), machines) as host, trio.open_nursery() as nursery:
+        await host.create_groups({1: [Member(1, host.address)]}, key_ranges={1: KeyRange()})
+        other = await host.group(1).split(b"", at=b"m")
+        await other.propose(encode_put(b"x", b"1"))
+        monkeypatch.setattr(other.machine, "snapshot", partial(iter, large()))
+        nursery.start_soon(other.snapshot)
+        try:
+            with trio.fail_after(10):
+                assert await trio.to_thread.run_sync(begun.wait, 10)
+                half = await host.group(1).split(b"", at=b"f")
+                await half.propose(encode_put(b"g", b"1"))
+        finally:
+            may_end.set()
     machines.close()

@@ -307,6 +307,7 @@ class SimHost:
                 lambda machine, entry, right: self.cluster.merges.united(self, machine, entry, right),
             )
             machine.snapshot_on_demand = drive is not None and plan.seed % 3 > 0
+            machine.syncs_any_time = plan.seed % 3 == 2
             self.machines[group] = machine
             return machine
 
