@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 import attrs
@@ -89,4 +89,6 @@ class Environment:
     tracer: Tracer | None = None
     """None: no proposal is traced."""
     departed: Departed = attrs.field(factory=MemoryDeparted)
+    paced: Callable[[Iterable[bytes]], Iterable[bytes]] = iter
+    """Chunks of a snapshot go through it in the worker, which may be made to wait for the host's thread."""
     runner: PassRunner

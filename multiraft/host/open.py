@@ -51,7 +51,7 @@ from multiraft.host.replace import read_values, replace_values
 from multiraft.host.runner import Receiver, Runner
 from multiraft.host.sync_watch import SyncWatch
 from multiraft.host.tombstones import Tombstones
-from multiraft.host.workers import ThreadExecutor
+from multiraft.host.workers import RightOfWay, ThreadExecutor
 from multiraft.interfaces import Executor, Files, MachineFactory, Tracer
 from multiraft.logs import default_to_stdlib
 from multiraft.messages import Hello
@@ -161,6 +161,7 @@ class _Opening:
             promised_us=identity.promise_us,
             tracer=tracer,
             departed=tombstones,
+            paced=RightOfWay().paced,
             runner=self._runner,
         )
         scheduler = Scheduler(config, environment)

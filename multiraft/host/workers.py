@@ -4,10 +4,19 @@ from __future__ import annotations
 
 import queue
 import threading
-from collections.abc import Callable
-from typing import TypeVar
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TypeVar
 
 T = TypeVar("T")
+
+TURN_S: Final = 0.002
+"""Processor time after which a worker looks whether the host's thread needs it."""
+HOST_TIMES: Final = 4
+"""How many times as much the host's thread may have then. So a worker always keeps a fifth."""
+PAUSE_S: Final = 0.001
 
 Deliver = Callable[[Callable[[], object]], object]
 """Has a function called in the host's own thread; any thread may call it."""
@@ -48,3 +57,36 @@ class ThreadExecutor:
     def _run(self) -> None:
         while (run := self._jobs.get()) is not None:
             run()
+
+
+class RightOfWay:
+    """Has workers that write or read a snapshot let the host's thread go first. Made in that thread.
+
+    Only one thread runs Python at a time, and two that want to take turns. So a host that is busy would serve
+    half as many clients for as long as a large state takes. One that has time to spare holds up no worker.
+    """
+
+    def __init__(self) -> None:
+        self._clock = time.pthread_getcpuclockid(threading.get_ident())
+        self._stat = Path(f"/proc/self/task/{threading.get_native_id()}/stat")
+
+    def paced(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """The same chunks, with pauses. What the worker does with them counts as well."""
+        since = time.thread_time()
+        for chunk in chunks:
+            yield chunk
+            if (worked_s := time.thread_time() - since) >= TURN_S:
+                with suppress(OSError):  # there is no /proc, or the host's thread has ended
+                    self._wait(HOST_TIMES * worked_s)
+                since = time.thread_time()
+
+    def _wait(self, most_s: float) -> None:
+        """Return when the host's thread has nothing to do, or has had so much processor time."""
+        until = time.clock_gettime(self._clock) + most_s
+        # To read the state lets go of the global lock. A thread that waited for it is running by then.
+        while self._is_running() and time.clock_gettime(self._clock) < until:
+            time.sleep(PAUSE_S)
+
+    def _is_running(self) -> bool:
+        """Also if it waits for a processor: see proc_pid_stat(5)."""
+        return self._stat.read_bytes().rpartition(b") ")[2].startswith(b"R")

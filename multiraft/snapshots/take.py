@@ -151,7 +151,7 @@ class Snapshots:
             if durable:
                 group.machine.sync()
             try:
-                return self.store.write(group.id, group.generation, capture, chunks)
+                return self.store.write(group.id, group.generation, capture, self._host.paced(chunks))
             except OSError as error:
                 if error.errno in NO_ROOM:
                     raise _NoRoom(f"there is no room for a snapshot of group {group.id}: {error}") from error
@@ -233,7 +233,8 @@ class Snapshots:
 
     def _restore(self, machine: StateMachine, file: SnapshotFile) -> None:
         """In a worker."""
-        restore(machine, self.store.read(file))
+        chunks = self.store.read(file)
+        restore(machine, chunks if self._access.holds_others(machine) else self._host.paced(chunks))
 
     def _restored(
         self,
