@@ -145,7 +145,7 @@ class Cluster:
             TypeError: CBOR does not have the request or the answer.
         """
         _check_bytes(key, "a key")
-        return await self.router.at_key(key, "query", [key, plain(request), stale], again=True)
+        return await self.router.at_key(key, "query", [key, plain(request), stale], again=True, stale=stale)
 
     async def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
         """Ask each group with keys from `start`, included, to `end`, excluded; in the order of their keys.

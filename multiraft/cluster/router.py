@@ -159,18 +159,34 @@ class Router:
         keys = self._key_ranges(group)
         return keys is not None and key in keys and is_member(group)
 
-    async def at_key(self, key: bytes, verb: str, arguments: object, *, again: bool) -> Any:
+    def serves(self, group: Group, *, stale: bool = False) -> bool:
+        """Whether requests are carried out by the group's member here. Else they go to another host.
+
+        A member that lags answers only when it has caught up, and a snapshot may take minutes. Its leader
+        answers at once. `stale`: who asks takes the state as it is.
+        """
+        if not is_member(group) or group.id in self.leaving:
+            return False
+        if stale or group.caught_up:
+            return True
+        leader = group.leader
+        return leader is None or leader.id == group.member_id or self.host.is_silent(leader.address)
+
+    async def at_key(
+        self, key: bytes, verb: str, arguments: object, *, again: bool, stale: bool = False
+    ) -> Any:
         """Have `verb` done with the group that has `key`.
 
         Args:
             again: It does no harm to do it twice, where the first answer was lost.
+            stale: A member here does it even while it lags.
 
         Raises:
             NoLeader: For `leader_wait_s` nobody was found who has the group. Nothing was done.
             StateMachineFailed: On so many of the group's hosts that nobody can lead it. Nothing was done.
             OutcomeUnknown: Unless `again`: it may have been done.
         """
-        return await self._insist(lambda: self.find(key), key, verb, arguments, again)
+        return await self._insist(lambda: self.find(key), key, verb, arguments, again, stale)
 
     async def at_group(self, group: GroupId, verb: str, arguments: object, *, again: bool) -> Any:
         """The same, for a group by its id.
@@ -179,7 +195,7 @@ class Router:
             GroupMerged: It was taken into another group. With `again` that one is asked instead; without, the
                 caller may have to see to the order of what it asks.
         """
-        return await self._insist(lambda: self._row(group, again), None, verb, arguments, again)
+        return await self._insist(lambda: self._row(group, again), None, verb, arguments, again, False)
 
     def start_at_group(self, group: GroupId, verb: str, arguments: object) -> Later | None:
         """As `at_group`, for a group that is not here, and without a task.
@@ -205,7 +221,7 @@ class Router:
         now = taken_into(self.host, group) or group
         row = self.table.group(now) or self._learned.get(now)
         if row is None and now in self.host.groups:
-            row = GroupRow(now, KeyRange(), (0, 0), ())
+            row = GroupRow(now, KeyRange(), (0, 0), present(self.host.groups[now]))
         if row is not None and row.id != group and not follow:
             raise GroupMerged(group, row.id)
         return row
@@ -217,6 +233,7 @@ class Router:
         verb: str,
         arguments: object,
         again: bool,
+        stale: bool,
     ) -> Any:
         pause, until = PAUSE_S_MIN, trio.current_time() + self.host.config.leader_wait_s
         tried = "no group is known that has it"
@@ -228,7 +245,7 @@ class Router:
                 if row is None:
                     break
                 try:
-                    return await self._try(self._latest(row), key, verb, arguments, again)
+                    return await self._try(self._latest(row), key, verb, arguments, again, stale)
                 except _InVain as error:
                     if key is None and not again and error.row is not None and error.row.id != row.id:
                         raise GroupMerged(row.id, error.row.id) from None
@@ -276,11 +293,13 @@ class Router:
             del self._learned[row.id]
         return row
 
-    async def _try(self, row: GroupRow, key: bytes | None, verb: str, arguments: object, again: bool) -> Any:
+    async def _try(
+        self, row: GroupRow, key: bytes | None, verb: str, arguments: object, again: bool, stale: bool
+    ) -> Any:
         """Here, where it is led, and at its other members. Raises: _InVain."""
         group = self.host.groups.get(row.id)
         failed = {self.host.address: failure_of(None if group is None else group.failed)}
-        if group is not None and is_member(group) and row.id not in self.leaving:
+        if group is not None and self.serves(group, stale=stale):
             try:
                 value = await self.verbs[verb](group, arguments)
             except GroupMerged:
@@ -367,7 +386,7 @@ class Router:
         group_id, key, verb, arguments = cbor2.loads(body)
         group = self.host.groups.get(group_id)
         answer = _Answer(self, group_id, key)
-        if group is None or not is_member(group) or group_id in self.leaving:
+        if group is None or not self.serves(group):
             failure = None if group is None else group.failed
             answer.later.resolve(encode_elsewhere(self._now(group_id), failure))
             return answer.later

@@ -58,12 +58,14 @@ class WideStore(LocalStore):
         }
         self._router.verbs.update(verbs)
 
-    def _here(self, group_id: GroupId) -> Group | None:
-        """The group, if this host has it now. Raises: GroupNotFound, where nobody else could have it."""
+    def _here(self, group_id: GroupId, *, stale: bool = False) -> Group | None:
+        """The group, if this host serves it now. Raises: GroupNotFound, where nobody else could have it."""
         group = self.host.groups.get(group_id)
-        if group is not None and is_member(group) and group_id not in self._router.leaving:
+        if group is not None and self._router.serves(group, stale=stale):
             return group
-        return None if self._router.has_table else self.host.group(group_id)
+        if self._router.has_table or (group is not None and is_member(group)):
+            return None
+        return self.host.group(group_id)
 
     def _known(self) -> dict[GroupId, KeyRange]:
         table = self._router.table
@@ -173,7 +175,7 @@ class WideStore(LocalStore):
 
     async def _ask(self, key: bytes, operation: Operation, *, stale: bool) -> object:
         group_id = self.ranges.group_of(key)
-        if self._here(group_id) is not None:
+        if self._here(group_id, stale=stale) is not None:
             return await super()._ask(key, operation, stale=stale)
         found = loads(await self._router.at_group(group_id, "kv-ask", [key, operation, stale], again=True))
         if isinstance(found, Refused):
@@ -193,7 +195,7 @@ class WideStore(LocalStore):
 
     async def scan(self, wanted: Scan, group_id: GroupId, *, stale: bool = False) -> Page:
         try:
-            here = self._here(group_id) is not None
+            here = self._here(group_id, stale=stale) is not None
         except GroupMerged:
             raise OtherGroup(wanted.start) from None
         if here:

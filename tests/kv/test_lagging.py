@@ -1,0 +1,75 @@
+"""Clients of a host whose copy is far behind do not wait for it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from multiraft.cluster.standing import leads
+from multiraft.kv.machine import KeyValueMachine
+from multiraft.kv.ranges import Ranges
+from multiraft.messages import Envelope, Hello, Lane, has_entries
+from multiraft.scheduler.scheduler import Scheduler
+from multiraft.types import Member
+from tests.kv.hosts import free_addresses, open_one, wait_ready
+
+pytestmark = pytest.mark.slow
+
+SHORT_LOG: dict[str, Any] = {
+    "snapshot_interval_entries": 10,
+    "snapshot_keep_entries": 0,
+    "balance_leaders": False,
+}
+
+
+async def test_a_host_whose_copy_lags_has_its_leader_answer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It was away, and is sent a snapshot that takes long."""
+    addresses = free_addresses(3)
+    members = [Member(number, address) for number, address in enumerate(addresses, 1)]
+    begun, may_end, restore = threading.Event(), threading.Event(), KeyValueMachine.restore
+
+    def slowly(machine: KeyValueMachine, chunks: Iterable[bytes]) -> None:
+        begun.set()
+        may_end.wait()
+        restore(machine, chunks)
+
+    async with AsyncExitStack() as stack:
+        opened = [
+            await stack.enter_async_context(
+                open_one(
+                    tmp_path / str(number), listen=address, members=members, ranges=Ranges(), **SHORT_LOG
+                )
+            )
+            for number, address in enumerate(addresses)
+        ]
+        await wait_ready(*(client for _, client in opened))
+        opened.sort(key=lambda each: not leads(each[0].host.group(1)))
+        (first, client), _, (last, its_client) = opened
+        assert (await its_client.put("/kv/a", content="old")).status_code == 204
+        monkeypatch.setattr(KeyValueMachine, "restore", slowly)
+        stack.callback(may_end.set)
+        receive = Scheduler.receive
+
+        def lossy(scheduler: Scheduler, peer: Hello, lane: Lane, items: list[Envelope]) -> None:
+            if scheduler is last.host.group(1).host:
+                items = [item for item in items if not has_entries(item[2])]
+            receive(scheduler, peer, lane, items)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Scheduler, "receive", lossy)
+            while first.host.group(1).raft.first_index <= last.host.group(1).raft.last_index + 1:
+                assert (await client.put("/kv/b", content="missed")).status_code == 204
+        with trio.fail_after(20):
+            assert await trio.to_thread.run_sync(begun.wait, 20)
+            assert (await its_client.get("/kv/b")).text == "missed"
+            assert (await its_client.put("/kv/a", content="new")).status_code == 204
+            assert (await its_client.get("/kv/a")).text == "new"
+            assert [each["key"] for each in (await its_client.get("/kv")).json()["items"]] == ["a", "b"]
