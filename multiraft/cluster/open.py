@@ -15,6 +15,7 @@ import trio
 from multiraft.admin.open import open_with
 from multiraft.cluster.addresses import awaits_lists
 from multiraft.cluster.config import ClusterConfig
+from multiraft.cluster.dismissal import check_kept, tell_of_removal
 from multiraft.cluster.homes import STRANGE, Home, belongs, tell_strangers
 from multiraft.cluster.machines import DIRECTORY, guarded, machines_of
 from multiraft.cluster.outcomes import plain
@@ -30,8 +31,8 @@ from multiraft.cluster.standing import is_blank, key_range, own_groups, present,
 from multiraft.cluster.status import ClusterStatus
 from multiraft.cluster.table import HostRow, HostState
 from multiraft.cluster.uniter import Uniter
-from multiraft.cluster.verbs import VERBS, propose_in_order
-from multiraft.cluster.which import compare, tell_which
+from multiraft.cluster.verbs import PROGRAM_VERBS, VERBS, propose_in_order
+from multiraft.cluster.which import PROGRAM, check_alike, compare, tell_which
 from multiraft.config import dialable
 from multiraft.errors import (
     ConfigError,
@@ -57,7 +58,6 @@ FIRST_GROUP: Final[GroupId] = 1
 JOIN_S: Final = 5.0
 """How long one address may take to let a host in, before the next is asked."""
 PAUSE_S: Final = 0.25
-REMOVAL_S: Final = 1.0
 KNOWN_S: Final = 2.0
 """How long a host that starts again waits to find itself in its table."""
 
@@ -78,19 +78,22 @@ class Part:
 class Cluster:
     """An open host of a cluster. Made by `open_cluster`."""
 
-    def __init__(self, host: Host, key_ranges: Callable[[Group], KeyRange | None] = key_range) -> None:
-        self.host = host
+    def __init__(
+        self, host: Host, key_ranges: Callable[[Group], KeyRange | None] = key_range, runs: str = PROGRAM
+    ) -> None:
+        self.host, self._runs = host, runs
         self.router = Router(host, key_ranges)
         self.reconciler = Reconciler(self.router, key_ranges)
         self.splitter = Splitter(self.router)
         self.uniter = Uniter(self.router, self.splitter)
         self.overseer = Overseer(self.router, self.reconciler, self.uniter)
         self.router.verbs.update(VERBS | {"forget": self.reconciler.forget})
+        self.router.verbs.update(PROGRAM_VERBS if runs == PROGRAM else {})
         self.wanted: Callable[[], str] = lambda: "this host is not in a cluster itself yet"
         """Called when another host wants to join, and there is no directory here yet; it says why not."""
         host.answer(JOIN, self._let_in)
         answer_hosts(self.router)
-        tell_which(host)
+        tell_which(host, runs)
         self.home = Home(host)
         self.may_begin = False
         """Whether this host makes a new cluster, should nobody let it in."""
@@ -411,7 +414,7 @@ class Cluster:
             False: none of them did, and this host was told to begin a cluster (`multiraft cluster init`).
 
         Raises:
-            ClusterMismatch: One of the addresses is of another cluster.
+            ClusterMismatch: One of the addresses is of another cluster, or of another program.
         """
         said: dict[str, str] = {}
         others = [address for address in join if address != self.host.address]
@@ -440,6 +443,7 @@ class Cluster:
         body = cbor2.dumps([host.id, host.address, empty, groups, *attrs.astuple(site)])
         with trio.move_on_after(JOIN_S + host.config.leader_wait_s):
             try:
+                await check_alike(host, self._runs, address)
                 answer = cbor2.loads(await host.call(address, JOIN, body))
                 if isinstance(answer, str):
                     return f"{address}: {answer}"
@@ -505,36 +509,6 @@ async def on_host(host: Host, config: ClusterConfig, cluster: Cluster) -> AsyncI
         yield cluster
 
 
-def check_kept(host: Host) -> None:
-    """Raises: ConfigError when the host was removed from its cluster, as far as it knows."""
-    if (removal := _removal(host)) is not None:
-        raise ConfigError("data_dir", removal)
-
-
-def _removal(host: Host) -> str | None:
-    directory = host.groups.get(DIRECTORY)
-    if directory is None or directory.removed is None:
-        return None
-    return _removed(host)
-
-
-def _removed(host: Host) -> str:
-    return f"{host.config.data_dir} is of a host that was removed: join with an empty one"
-
-
-async def _tell_of_removal(host: Host) -> None:
-    """A host may hear of its removal only now: it ran meanwhile, or was stopped before word of that came."""
-    while _removal(host) is None:  # noqa: ASYNC110 - it comes with the log, or from other hosts
-        await trio.sleep(REMOVAL_S)
-    dismiss(host)  # its table stays as it was, so it would send clients astray
-
-
-def dismiss(host: Host) -> None:
-    """It serves nothing from now on, and says why."""
-    host.dismissed = _removed(host)
-    log.error(host.dismissed)
-
-
 @asynccontextmanager
 async def running(cluster: Cluster, site: Site, join: Sequence[str] = ()) -> AsyncIterator[None]:
     """What a host of a cluster does by itself, as long as the block runs, once it has the directory."""
@@ -548,7 +522,7 @@ async def running(cluster: Cluster, site: Site, join: Sequence[str] = ()) -> Asy
             nursery.start_soon(register, cluster.router, cluster.reconciler, site, join)
             nursery.start_soon(compare, cluster.host, join)
             nursery.start_soon(tell_strangers, cluster.router)
-            nursery.start_soon(_tell_of_removal, cluster.host)
+            nursery.start_soon(tell_of_removal, cluster.host)
         yield
         await cluster.host.stop_answering()
         nursery.cancel_scope.cancel()

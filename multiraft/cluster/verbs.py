@@ -110,11 +110,6 @@ async def _barrier(group: Group, _: object) -> None:
     await group.read_barrier()
 
 
-VERBS: Final[dict[str, Verb]] = {
-    "propose": _propose,
-    "propose_many": _propose_many,
-    "query": _query,
-    "split": _split,
-    "merge": _merge,
-    BARRIER: _barrier,
-}
+VERBS: Final[dict[str, Verb]] = {"split": _split, "merge": _merge, BARRIER: _barrier}
+PROGRAM_VERBS: Final[dict[str, Verb]] = {"propose": _propose, "propose_many": _propose_many, "query": _query}
+"""Only for machines behind `Guarded`: others could not read these proposals, and would stop."""

@@ -15,11 +15,15 @@ import trio
 
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.standing import is_blank, own_groups
-from multiraft.errors import HostClosed, MultiraftError
+from multiraft.errors import ClusterMismatch, HostClosed, HostUnreachable, MultiraftError
+from multiraft.host.calls import Later
 from multiraft.host.host import Host
 from multiraft.types import GroupId
 
 CALL: Final = "cluster-which"
+RUNS: Final = "cluster-runs"
+PROGRAM: Final = "a program with state machines of its own"
+"""What a host of `open_cluster` runs. Two such programs differ only by their `cluster_id`."""
 AGAIN_S: Final = 5.0
 ANSWER_S: Final = 2.0
 ALONE: Final = -1
@@ -33,8 +37,8 @@ OTHER: Final = (
 log = structlog.get_logger("multiraft.cluster")
 
 
-def tell_which(host: Host) -> None:
-    """Have others be told which cluster this host is in."""
+def tell_which(host: Host, runs: str) -> None:
+    """Have others be told which cluster this host is in, and what it runs."""
 
     async def which(body: bytes) -> bytes:
         await trio.lowlevel.checkpoint()
@@ -44,6 +48,26 @@ def tell_which(host: Host) -> None:
         return cbor2.dumps(own)
 
     host.answer(CALL, which)
+    host.answer(RUNS, lambda _: Later.of(runs.encode()))
+
+
+async def check_alike(host: Host, runs: str, address: str) -> None:
+    """Before this host asks to be let in. One of its proposals would stop the others' groups for good.
+
+    Raises:
+        ClusterMismatch: The host there runs something else.
+        HostUnreachable, OutcomeUnknown: It does not say.
+    """
+    try:
+        other = (await host.call(address, RUNS, b"")).decode(errors="replace")
+    except HostUnreachable as error:
+        if RUNS in str(error):
+            return  # it knows no such call, as it has an earlier version
+        raise
+    if other != runs:
+        raise ClusterMismatch(
+            f"the host at {address} runs {other}, and this one {runs}: name hosts of its own kind in `join`"
+        )
 
 
 def cluster_of(host: Host) -> int | None:

@@ -20,8 +20,9 @@ import cbor2
 import structlog
 import trio
 
+from multiraft.cluster.dismissal import dismiss
 from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.open import Cluster, dismiss
+from multiraft.cluster.open import Cluster
 from multiraft.cluster.reconciler import propose
 from multiraft.cluster.registration import was_given_up
 from multiraft.cluster.site import Site

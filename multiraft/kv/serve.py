@@ -22,7 +22,8 @@ from multiraft.admin.front import Front
 from multiraft.admin.guard import OPEN_ADDRESS
 from multiraft.admin.serve import Door, address_of, listening, open_door, serving
 from multiraft.cluster.machines import DIRECTORY, machines_of
-from multiraft.cluster.open import KNOWN_S, Cluster, check_kept, running
+from multiraft.cluster.dismissal import check_kept
+from multiraft.cluster.open import KNOWN_S, Cluster, running
 from multiraft.cluster.site import Site
 from multiraft.cluster.standing import key_range
 from multiraft.config import HostConfig
@@ -54,6 +55,8 @@ ASK_S = 1.0
 RANGES_CALL = "kv-ranges"
 RANGES = "ranges (--groups)"
 """The note that other hosts have to share before groups begin, beside the list of members."""
+RUNS = "the key-value store"
+
 log = structlog.get_logger("multiraft.kv")
 
 
@@ -158,7 +161,7 @@ async def open_kv(
         ):
             spans: dict[GroupId, KeyRange] = {}
             # Groups that were made before there was a directory do not know their keys themselves.
-            cluster = Cluster(host, lambda group: key_range(group) or spans.get(group.id))
+            cluster = Cluster(host, lambda group: key_range(group) or spans.get(group.id), RUNS)
             site = site or Site()
             check_kept(host)
             cluster.home.joins = join is not False

@@ -1,0 +1,46 @@
+"""A host that was removed from its cluster serves nothing, and does not start again."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import structlog
+import trio
+
+from multiraft.cluster.machines import DIRECTORY
+from multiraft.errors import ConfigError
+from multiraft.host.host import Host
+
+REMOVAL_S: Final = 1.0
+
+log = structlog.get_logger("multiraft.cluster")
+
+
+def check_kept(host: Host) -> None:
+    """Raises: ConfigError when the host was removed from its cluster, as far as it knows."""
+    if (removal := _removal(host)) is not None:
+        raise ConfigError("data_dir", removal)
+
+
+def _removal(host: Host) -> str | None:
+    directory = host.groups.get(DIRECTORY)
+    if directory is None or directory.removed is None:
+        return None
+    return _removed(host)
+
+
+def _removed(host: Host) -> str:
+    return f"{host.config.data_dir} is of a host that was removed: join with an empty one"
+
+
+async def tell_of_removal(host: Host) -> None:
+    """A host may hear of its removal only now: it ran meanwhile, or was stopped before word of that came."""
+    while _removal(host) is None:  # noqa: ASYNC110 - it comes with the log, or from other hosts
+        await trio.sleep(REMOVAL_S)
+    dismiss(host)  # its table stays as it was, so it would send clients astray
+
+
+def dismiss(host: Host) -> None:
+    """It serves nothing from now on, and says why."""
+    host.dismissed = _removed(host)
+    log.error(host.dismissed)
