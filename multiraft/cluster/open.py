@@ -207,7 +207,10 @@ class Cluster:
         Raises:
             MembershipRejected: There is no such group or host, or one is named twice.
             NoLeader: The directory has no quorum; nothing was changed.
+            TypeError: `group` is no id, or `to` no list of hosts.
         """
+        if type(group) is not int or isinstance(to, (str, bytes)):
+            raise TypeError(f"give a group's id and a list of hosts, not {group!r:.40} and {to!r:.40}")
         await propose(self.router, "target", group, [self._number(each) for each in to])
 
     @property
@@ -230,7 +233,7 @@ class Cluster:
 
     # --- what people tell it ----------------------------------------------------------------------
 
-    async def configure(self, **settings: object) -> Settings:
+    async def configure(self, /, **settings: object) -> Settings:
         """Change settings of the whole cluster: `Settings` has them. Returns all of them.
 
         Raises:
@@ -365,7 +368,7 @@ class Cluster:
                 raise MembershipRejected("this host is not in the cluster's table yet")
             return self.reconciler.own.number
         if isinstance(host, int):
-            if host not in self.router.table.hosts:
+            if isinstance(host, bool) or host not in self.router.table.hosts:
                 raise MembershipRejected(f"there is no host {host}")
             return host
         found = self.router.table.host_at(dialable(host, "host"))

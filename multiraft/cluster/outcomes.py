@@ -65,21 +65,24 @@ def is_elsewhere(error: BaseException) -> bool:
 
 def plain(value: object) -> Any:
     """`value` as another host would get it. Raises: TypeError when CBOR does not have it."""
-    if value is None or type(value) in (bytes, str, int, bool):
+    if value is None or type(value) in (bytes, int, bool) or (type(value) is str and value.isascii()):
         return value
     try:
         return cbor2.loads(cbor2.dumps(value))
-    except cbor2.CBOREncodeError as error:
+    except (cbor2.CBOREncodeError, UnicodeEncodeError) as error:
         raise TypeError(_stays(error)) from None
 
 
-def _stays(error: cbor2.CBOREncodeError) -> str:
+def _stays(error: Exception) -> str:
     return f"it cannot go to other hosts: {error}"
 
 
 def encode_value(value: object, leader: str | None) -> bytes:
     """`leader`: where the group was led, so that the next question goes there."""
-    return cbor2.dumps([VALUE, value, leader])
+    try:
+        return cbor2.dumps([VALUE, value, leader])
+    except UnicodeEncodeError as error:
+        raise cbor2.CBOREncodeError(str(error)) from None
 
 
 def failure_of(error: BaseException | None) -> str | None:

@@ -373,7 +373,7 @@ class Table:
 
     def aim(self, group: GroupId, target: Sequence[int]) -> None:
         """Say which hosts are to carry a group. Raises: Refusal."""
-        row = self.groups.get(group)
+        row = self.groups.get(group) if type(group) is int else None  # earlier versions let anything in
         if row is None:
             raise Refusal(f"there is no group {group}")
         if len(set(target)) < len(target):

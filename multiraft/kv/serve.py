@@ -21,8 +21,8 @@ import trio
 from multiraft.admin.front import Front
 from multiraft.admin.guard import OPEN_ADDRESS
 from multiraft.admin.serve import Door, address_of, listening, open_door, serving
-from multiraft.cluster.machines import DIRECTORY, machines_of
 from multiraft.cluster.dismissal import check_kept
+from multiraft.cluster.machines import DIRECTORY, machines_of
 from multiraft.cluster.open import KNOWN_S, Cluster, running
 from multiraft.cluster.site import Site
 from multiraft.cluster.standing import key_range
