@@ -289,11 +289,6 @@ class Reconciler:
         members = present(group)
         return self._next_step(row, members, {each.id for each in members}) is not None
 
-    def _numbers(self, members: tuple[Member, ...]) -> dict[MemberId, int]:
-        table = self._router.table
-        hosts = {each.id: table.host_at(each.address) for each in members}
-        return {id_: host.number for id_, host in hosts.items() if host is not None}
-
     # --- the four lines -------------------------------------------------------------------------------
 
     async def _join(self, row: GroupRow) -> str | None:
@@ -372,7 +367,7 @@ class Reconciler:
     def _next_step(
         self, row: GroupRow, members: tuple[Member, ...], ready: Set[MemberId]
     ) -> Step | str | None:
-        return next_step(members, self._numbers(members), row.target, ready)
+        return next_step(members, self._router.table.numbers(members), row.target, ready)
 
     async def _step(self, row: GroupRow, group: Group, before: Mark) -> Step | str | None:
         """The change to be made, by what the members say now. Ready is who has all from `before`."""
@@ -394,7 +389,7 @@ class Reconciler:
         if self._ending.get(row.id, ((), now))[0] != row.target:
             self._ending[row.id] = row.target, now
         waited_s = now - self._ending[row.id][1]
-        hosts, numbers = self._router.table.hosts, self._numbers(present(group))
+        hosts, numbers = self._router.table.hosts, self._router.table.numbers(present(group))
         gone = {id_ for id_, number in numbers.items() if hosts[number].state is HostState.GONE}
         for id_ in {*step.remove} - gone - {group.member_id}:  # the own one sees to that itself
             stands = said.get(id_)
@@ -584,8 +579,8 @@ class Reconciler:
                     self._heard[member.id] = now
             silent = {each.id for each in members if now - self._heard.setdefault(each.id, now) > SILENT_S}
             ready = {id_ for id_, each in answers.items() if each.applied >= needed}
-            numbers, hosts = self._numbers(members), self._router.table.hosts
-            leaving = {id_ for id_, host in numbers.items() if hosts[host].state is not HostState.UP}
+            numbers, voteless = self._router.table.numbers(members), self._router.table.voteless()
+            leaving = {id_ for id_, host in numbers.items() if host in voteless}
             step = directory_step(members, ready, silent, leaving, group.member_id)
             if step is not None:
                 try:

@@ -260,6 +260,25 @@ class Table:
             self._carried = Counter(host for row in self.groups.values() for host in _carriers(row, places))
         return self._carried[number]
 
+    def numbers(self, members: Iterable[Member]) -> dict[MemberId, int]:
+        """The number of each one's host, where that is known."""
+        places = self.places()
+        return {each.id: places[each.address] for each in members if each.address in places}
+
+    def voteless(self) -> set[int]:
+        """Hosts that are not to vote in the directory: those that are gone, or drained.
+
+        With fewer than three others a single voter would be left. So a host keeps its vote then for as long as
+        it has copies: such a drain may wait for room for ever.
+        """
+        few = sum(each.state is HostState.UP for each in self.hosts.values()) < 3
+        return {
+            number
+            for number, host in self.hosts.items()
+            if host.state is HostState.GONE
+            or (host.state is HostState.DRAINING and not (few and self.carried_by(number)))
+        }
+
     def lists(self, row: GroupRow, host: HostRow) -> bool:
         """Whether nobody has moved the group yet, and a member of it is on that host.
 

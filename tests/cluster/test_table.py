@@ -270,3 +270,18 @@ def test_a_move_is_not_over_before_the_new_copies_vote() -> None:
     table.report(GroupRow(1, KeyRange(b"", None), (0, 2), all_vote))
     (place,) = status_of(table, 1, {}).groups
     assert place.waits is None
+
+
+def test_a_drain_that_waits_for_room_costs_the_directory_no_voter() -> None:
+    table = Table()
+    for number in (1, 2, 3):
+        table.register(number, f"h{number}:1", "")
+    members = tuple(Member(number, f"h{number}:1") for number in (1, 2, 3))
+    table.report(GroupRow(1, KeyRange(), (0, 1), members))
+    table.mark(3, HostState.DRAINING)
+    assert table.voteless() == set()
+    other = table.copy()
+    other.register(4, "h4:1", "")
+    assert other.voteless() == {3}, "another one can take its vote"
+    table.report(GroupRow(1, KeyRange(), (0, 2), members[:2]))
+    assert table.voteless() == {3}, "it has nothing more, and is to be switched off"
