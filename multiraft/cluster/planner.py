@@ -97,6 +97,11 @@ class GroupView(NamedTuple):
     leaving: tuple[int, ...] = ()
     """Others whose member has a vote, and is to go."""
 
+    @property
+    def is_alone(self) -> bool:
+        """It is to have one copy, so it is led where that is: all of its load goes with it."""
+        return len(self.hosts) == 1 and self.leader != 0
+
 
 class Plan(NamedTuple):
     """What is to change."""
@@ -183,14 +188,14 @@ class _Planner:
         them, and take that back."""
         staying = [row for id_, row in groups.items() if id_ not in self.ending] if small else rows
         self.copies = Counter(chain.from_iterable([row.hosts for row in staying]))
-        self.leaders = Counter([row.leader for row in rows])
+        self.leaders = Counter([row.hosts[0] if row.is_alone else row.leader for row in rows])
         self.load: defaultdict[int, float] = defaultdict(float)
         self.arriving: Counter[int] = Counter()
         for row in rows:
             if row.load:
                 for host in row.hosts:
                     self.load[host] += row.load * FOLLOWS
-                self.load[row.leader] += row.load * (1 - FOLLOWS)
+                self.load[row.hosts[0] if row.is_alone else row.leader] += row.load * (1 - FOLLOWS)
             if row.coming and row.leader:  # without one it stays on its way, and must not keep others back
                 self.arriving.update(row.coming)
         room = sum(hosts[number].capacity for number in self.up) or 1.0
@@ -255,6 +260,9 @@ class _Planner:
         row = self.groups[group]
         self.plan.leaders[group] = target
         self.plan.why[why] += 1
+        self.count_leader(row, target)
+
+    def count_leader(self, row: GroupView, target: int) -> None:
         self.leaders[row.leader] -= 1
         self.leaders[target] += 1
         moved = row.load * (1 - FOLLOWS)
@@ -354,6 +362,8 @@ class _Planner:
         row = self.groups[group]
         self.plan.hosts[group] = hosts
         self.plan.why[why] += 1
+        if row.is_alone and len(hosts) == 1:
+            self.count_leader(row._replace(leader=row.hosts[0]), hosts[0])
         one = group not in self.ending
         for host in set(row.hosts).difference(hosts):
             self.copies[host] -= one
@@ -509,7 +519,7 @@ class _Planner:
                 carried[source] = [
                     group
                     for group in self.some(len(self.up) / self.settings.copies)
-                    if self.follows(source, self.groups[group]) and group not in uniting
+                    if self.may_go(source, self.groups[group]) and group not in uniting
                 ]
             found = self.look(source, target, carried[source])
             if found is None:
@@ -520,8 +530,9 @@ class _Planner:
                 targets = {h for h in targets if self.open_to(h)}
 
     @staticmethod
-    def follows(host: int, row: GroupView) -> bool:
-        return host in row.hosts and row.leader != host and row.settled
+    def may_go(host: int, row: GroupView) -> bool:
+        """Whether its copy may move for balance. That of a leader does not, if another one could lead."""
+        return host in row.hosts and (row.leader != host or row.is_alone) and row.settled
 
     def pairs(self, targets: set[int], failed: set[tuple[int, int]]) -> Iterator[tuple[float, int, int]]:
         """The fullest and the emptiest host, of all and of each zone: often nothing may leave its zone."""
@@ -543,21 +554,22 @@ class _Planner:
                     yield share[most] - share[least] - one - band, most, least
 
     def look(self, source: int, target: int, mine: list[GroupId]) -> tuple[GroupId, tuple[int, ...]] | None:
-        """The best of some groups that a host follows to bring to another."""
-        best, found, gains = 0.0, None, dict[float, float]()
+        """The best of some groups of a host to bring to another."""
+        best, found, gains = 0.0, None, dict[tuple[int, float], float]()
         full = source if self.hosts[source].burden is Burden.FULL else 0
         for group in mine:
             row = self.groups[group]
             if target in row.hosts or group in self.plan.hosts or group in self.plan.leaders:
                 continue
             load = 0.0 if self.plan.leaders else row.load * FOLLOWS
-            if load not in gains:
-                gains[load] = self.benefit(source, target, 1, 0, load)
-            if gains[load] <= best or len(row.hosts) < min(self.settings.copies, len(self.up)):
+            moved = (1, row.load) if row.is_alone else (0, load)
+            if moved not in gains:
+                gains[moved] = self.benefit(source, target, 1, *moved)
+            if gains[moved] <= best or len(row.hosts) < min(self.settings.copies, len(self.up)):
                 continue
             if not all(self.hosts[h].takes_part or h == full for h in row.hosts):
                 continue  # with a member silent, another one's move is a risk that mere balance is not worth
             after = (*(h for h in row.hosts if h != source), target)
             if crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):
-                best, found = gains[load], (group, after)
+                best, found = gains[moved], (group, after)
         return found

@@ -298,6 +298,8 @@ class Reconciler:
             if member.address == address and (copy is None or copy.member_id != member.id):
                 if copy is None and (reason := self._awaits_half(row, member.id)) is not None:
                     return reason
+                if len(row.members) == 1:
+                    return f"its only copy was at {address}, and that data is lost: bring the folder back"
                 # This host had a member before its data was lost, or was given up. That one can never come
                 # back.
                 await self._router.at_group(row.id, "forget", [member.id], again=True)

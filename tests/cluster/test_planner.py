@@ -117,6 +117,16 @@ def test_few_groups_settle_as_well(groups: int) -> None:
     assert (paper.copies_moved, paper.leaders_moved) == moved
 
 
+@pytest.mark.parametrize("groups", [3, 12, 300])
+def test_groups_of_one_copy_are_spread_too(groups: int) -> None:
+    paper = Paper(machines(3), groups, Settings(copies=1))
+    paper.load = dict.fromkeys(paper.load, 1.0)
+    paper.settle()
+    assert all(abs(paper.carried(host) - groups / 3) <= groups / 30 for host in paper.hosts)
+    assert paper.copies_moved <= groups * 2 / 3
+    assert paper.back == 0
+
+
 def test_a_host_of_twice_the_capacity_carries_twice_as_much() -> None:
     hosts = machines(6)
     hosts[1] = hosts[1]._replace(capacity=2.0)
@@ -343,9 +353,10 @@ def score(
     return wrong, draining, led, close, apart, uneven
 
 
-def test_every_plan_lowers_the_score() -> None:
+@pytest.mark.parametrize("copies", [1, 3])
+def test_every_plan_lowers_the_score(copies: int) -> None:
     """So two plans never undo each other. On random clusters, each until nothing is planned any more."""
-    settings = Settings()
+    settings = Settings(copies=copies)
     for seed in range(80):
         chance = random.Random(seed)
         hosts = {}
