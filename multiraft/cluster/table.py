@@ -160,6 +160,8 @@ class Table:
         """None: nobody has said anything yet, and the planner does nothing."""
         self.united: dict[GroupId, GroupId] = dict(united or {})
         """Groups that were taken into others, and these. They never come back, whatever is reported late."""
+        self.divisions = 0
+        """How often groups have come to begin at other keys, in this object."""
         self._order: list[tuple[bytes, GroupId]] | None = None
         self._places: dict[str, int] | None = None
         self._left: Set[str] | None = None
@@ -379,6 +381,7 @@ class Table:
             self._put(attrs.evolve(row, target=() if known is None else known.target))
             if known is None or known.key_range.start != row.key_range.start:
                 self._order = None
+                self.divisions += 1
 
     def unite(self, group: GroupId, into: GroupRow) -> None:
         """A group was taken into another one, of which this is known since."""
@@ -388,6 +391,7 @@ class Table:
                 del self.united[next(iter(self.united))]
             self.groups.pop(group, None)
             self._order = self._arriving = self._carried = None
+            self.divisions += 1
         self.report(into)
 
     def aim(self, group: GroupId, target: Sequence[int]) -> None:

@@ -108,6 +108,10 @@ class Division:
         self._want()
         await trio.sleep(LOOK_S)
 
+    def hear(self) -> None:
+        """More may be known of the ranges. Nobody waits for that."""
+        self._news.set()
+
     def _want(self) -> None:
         self._wanted.set()
         self._news.set()
@@ -135,7 +139,7 @@ class Division:
             if isinstance(event, (GroupSplit, GroupUnited)) or (
                 isinstance(event, (MembersChanged, SnapshotInstalled)) and self._is_news(event.group)
             ):
-                self._news.set()
+                self.hear()
 
     def _is_news(self, group_id: GroupId) -> bool:
         """Whether a group here has other keys than was known. Members change several times for each copy that
@@ -194,6 +198,9 @@ class Division:
             fences.append((group, fence))
         # Only now: one that comes back at once sends writes on, and these have to find the others out.
         for group, fence in fences:
+            if not self._store.is_written(group):
+                fence.resolve(None)  # most hosts of a large cluster have nothing to do with the group
+                continue
             self._nursery.start_soon(self._give_up, fence)
             try:
                 self._store.submit_to(group, FENCE, fence)

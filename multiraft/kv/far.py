@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
-from typing import Any, cast
+from typing import Any, Final, cast
 
 import trio
 
@@ -34,6 +34,9 @@ from multiraft.kv.rows import Row
 from multiraft.kv.store import AGAIN, LocalStore, Read, Waiter, reached
 from multiraft.kv.values import dumps, loads
 from multiraft.types import GroupId, KeyRange
+
+TABLE_S: Final = 5.0
+"""Between two looks at a table that is not there yet, or that came as a snapshot: nothing tells of these."""
 
 
 class WideStore(LocalStore):
@@ -92,6 +95,24 @@ class WideStore(LocalStore):
             self._heard.pop(row.id, None)
             self._heard[row.id] = row
         return row is not None
+
+    async def follow_table(self) -> None:
+        """Go by the table when it has other ranges, for as long as the host is open.
+
+        Nothing else tells a host without a copy that keys have come together: no command is sent anywhere
+        that seems to have keys of two groups.
+        """
+        seen: object = None
+        while True:
+            table, directory = self._router.table, self._router.directory
+            if seen != (table, table.divisions):
+                seen = table, table.divisions
+                self.division.hear()
+            with trio.move_on_after(TABLE_S):
+                await (trio.sleep_forever if directory is None else directory.moved.park)()
+
+    def is_written(self, group_id: GroupId) -> bool:
+        return group_id in self._writes or group_id in self.host.groups
 
     # --- writes -----------------------------------------------------------------------------------
 
@@ -345,6 +366,7 @@ async def open_store(
         store = WideStore(cluster, ranges, machines, nursery)
         nursery.start_soon(store.sweep)
         nursery.start_soon(store.division.run)
+        nursery.start_soon(store.follow_table)
         yield store
         await cluster.host.stop_answering()  # what others asked for still needs these tasks
         nursery.cancel_scope.cancel()

@@ -195,6 +195,10 @@ class LocalStore:
         await trio.lowlevel.checkpoint()
         return False
 
+    def is_written(self, group_id: GroupId) -> bool:  # noqa: ARG002 - all groups are here
+        """Whether anything that was given to `submit_to` may be on its way to the group."""
+        return True
+
     def moved(self, moved: Moved, waiter: Waiter) -> None:
         """The outcome of a command is that its key belongs to another group by now: `waiter` gets another."""
         self.division.moved(moved, waiter)

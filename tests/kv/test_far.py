@@ -1,0 +1,58 @@
+"""A host without a copy answers as those with one do."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+import trio
+
+from multiraft.cli.redis_door import RedisDoor
+from multiraft.host.host import Host
+from multiraft.kv.config import RedisPort
+from multiraft.kv.ranges import Ranges
+from multiraft.kv.serve import open_kv
+from tests.kv.hosts import config, open_one, wait_ready
+
+pytestmark = pytest.mark.slow
+
+SMALL: dict[str, Any] = {"max_proposal_bytes": 32_768}
+
+
+@asynccontextmanager
+async def far(folder: Path) -> AsyncIterator[tuple[Host, RedisDoor, httpx.AsyncClient]]:
+    """The host that has all groups, and two doors of one that has none."""
+    async with AsyncExitStack() as stack:
+        stack.enter_context(trio.fail_after(60))
+        near, client = await stack.enter_async_context(open_one(folder / "near", ranges=Ranges(), **SMALL))
+        await wait_ready(client)
+        redis, given = RedisPort(address="127.0.0.1:0"), config(folder / "far", **SMALL)
+        other = await stack.enter_async_context(open_kv(given, join=[near.host.address], redis=redis))
+        for what, body in (("settings", {"paused": True}), ("move", {"group": 1, "to": [near.host.address]})):
+            assert (await client.post(f"/admin/cluster/{what}", json=body)).status_code == 200
+        while 1 in other.host.groups or len(near.host.group(1).raft.progress) > 1:  # noqa: ASYNC110 - moves
+            await trio.sleep(0.05)
+        assert other.redis is not None
+        door = RedisDoor(other.redis)
+        stack.push_async_callback(door.aclose)
+        client.base_url = httpx.URL(f"http://{other.http}")
+        await wait_ready(client)
+        yield near.host, door, client
+
+
+async def test_transactions_follow_splits_and_merges_that_no_write_has_met(tmp_path: Path) -> None:
+    async with far(tmp_path) as (near, door, _):
+
+        async def until_it_begins(word: str) -> None:
+            commands = [[b"MULTI"], [b"SET", b"a", b"1"], [b"SET", b"z", b"1"], [b"EXEC"]]
+            while not str((await door.ask(commands))[-1]).startswith(word):  # noqa: ASYNC110 - its table
+                await trio.sleep(0.05)
+
+        right = await near.group(1).split(b"", at=b"m")
+        await until_it_begins("CROSSSLOT")
+        await near.group(1).merge(right.id)
+        await until_it_begins("[b'OK'")
