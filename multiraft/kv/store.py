@@ -426,9 +426,12 @@ class LocalStore:
         """What each of these groups has, read in one thread. Raises: OtherGroup, see `_of_one_division`."""
         spans = self.ranges.spans()
         groups = [self.host.group(group) for group in group_ids]
-        async with trio.open_nursery() as nursery:
-            for group in groups:
-                nursery.start_soon(group.read_barrier)
+        try:
+            async with trio.open_nursery() as nursery:
+                for group in groups:
+                    nursery.start_soon(group.read_barrier)
+        except ExceptionGroup as errors:
+            raise bare(errors) from None  # another host may have asked, and has to know what it is
         now = now_ms()
         found: list[T] = []
 

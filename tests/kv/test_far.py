@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from multiraft.cli.redis_door import RedisDoor
+from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.kv.config import RedisPort
 from multiraft.kv.ranges import Ranges
@@ -56,3 +57,21 @@ async def test_transactions_follow_splits_and_merges_that_no_write_has_met(tmp_p
         await until_it_begins("CROSSSLOT")
         await near.group(1).merge(right.id)
         await until_it_begins("[b'OK'")
+
+
+async def test_keys_are_counted_while_their_group_is_taken_into_another(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with far(tmp_path) as (near, door, _):
+        right = await near.group(1).split(b"", at=b"m")
+        assert await door.ask([[b"SET", b"a", b"1"], [b"SET", b"z", b"1"]]) == [b"OK"] * 2
+        barrier = Group.read_barrier
+
+        async def merged_meanwhile(group: Group) -> object:
+            if group is right:
+                await near.group(1).merge(right.id)
+            return await barrier(group)
+
+        monkeypatch.setattr(Group, "read_barrier", merged_meanwhile)
+        assert await door.ask([[b"DBSIZE"]]) == [2]
+        assert right.id not in near.groups
