@@ -22,6 +22,7 @@ from multiraft.errors import (
     SnapshotUnavailable,
     StateMachineFailed,
     StorageFailed,
+    StorageFull,
 )
 
 VALUE, ELSEWHERE, ERROR = range(3)
@@ -49,13 +50,17 @@ _KINDS: Final[dict[str, type[Exception]]] = {
 class Elsewhere(Exception):
     """The group is not at this host; certainly nothing was done.
 
-    `row` is what that host knows of it. `failure`: it is there, and what its state machine died of.
+    `row` is what that host knows of it. `failure`: it is there, and what its state machine died of. `full`: it
+    is there, and why its disk takes no writes.
     """
 
-    def __init__(self, row: GroupRow | None = None, failure: str | None = None) -> None:
+    def __init__(
+        self, row: GroupRow | None = None, failure: str | None = None, full: str | None = None
+    ) -> None:
         super().__init__(row)
         self.row = row
         self.failure = failure
+        self.full = full
 
 
 def is_elsewhere(error: BaseException) -> bool:
@@ -90,9 +95,14 @@ def failure_of(error: BaseException | None) -> str | None:
     return str(error) if isinstance(error, StateMachineFailed) else None
 
 
+def full_of(error: BaseException | None) -> str | None:
+    """Why a disk takes no writes. None: it is another error."""
+    return str(error) if isinstance(error, StorageFull) else None
+
+
 def encode_elsewhere(row: GroupRow | None, error: BaseException | None = None) -> bytes:
     """`error`: why the group does nothing here, if it is here."""
-    return cbor2.dumps([ELSEWHERE, None if row is None else row.encoded(), failure_of(error)])
+    return cbor2.dumps([ELSEWHERE, None if row is None else row.encoded(), failure_of(error), full_of(error)])
 
 
 def encode_error(error: Exception) -> bytes:
@@ -118,5 +128,5 @@ def decode(answer: bytes) -> tuple[Any, str | None]:
     if row[0] == VALUE:
         return row[1], row[2]
     if row[0] == ELSEWHERE:
-        raise Elsewhere(None if row[1] is None else GroupRow.decoded(row[1]), *row[2:3])
+        raise Elsewhere(None if row[1] is None else GroupRow.decoded(row[1]), *row[2:4])
     raise _KINDS.get(row[1], MultiraftError)(*row[2])

@@ -22,6 +22,7 @@ from multiraft.cluster.outcomes import (
     encode_error,
     encode_value,
     failure_of,
+    full_of,
     is_elsewhere,
     plain,
 )
@@ -37,6 +38,7 @@ from multiraft.errors import (
     NoLeader,
     OutcomeUnknown,
     StateMachineFailed,
+    StorageFull,
 )
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
@@ -184,6 +186,7 @@ class Router:
         Raises:
             NoLeader: For `leader_wait_s` nobody was found who has the group. Nothing was done.
             StateMachineFailed: On so many of the group's hosts that nobody can lead it. Nothing was done.
+            StorageFull: The same of full disks.
             OutcomeUnknown: Unless `again`: it may have been done.
         """
         return await self._insist(lambda: self.find(key), key, verb, arguments, again, stale)
@@ -299,6 +302,7 @@ class Router:
         """Here, where it is led, and at its other members. Raises: _InVain."""
         group = self.host.groups.get(row.id)
         failed = {self.host.address: failure_of(None if group is None else group.failed)}
+        full: dict[str, str | None] = {}
         if group is not None and self.serves(group, stale=stale):
             try:
                 value = await self.verbs[verb](group, arguments)
@@ -307,7 +311,7 @@ class Router:
             except MultiraftError as error:
                 if not is_elsewhere(error):
                     raise
-                failed[self.host.address] = failure_of(error)
+                failed[self.host.address], full[self.host.address] = failure_of(error), full_of(error)
             else:
                 if value is not NOT_MINE:
                     return plain(value)
@@ -321,7 +325,7 @@ class Router:
                 self.forget(row.id, address)
             except Elsewhere as error:
                 self.forget(row.id, address)
-                failed[address] = error.failure
+                failed[address], full[address] = error.failure, error.full
                 if error.row is not None and (error.row.id != row.id or error.row.stamp > row.stamp):
                     self.learn(error.row)
                     raise _InVain(address, error.row) from None  # on with what it said, at once
@@ -332,14 +336,20 @@ class Router:
             else:
                 self.answered(row.id, address, leader)
                 return value
-        voters = [failed.get(self._now_at(each)) for each in row.members if each.role is Role.VOTER]
-        reasons = [each for each in voters if each is not None]
-        if reasons and 2 * len(reasons) >= len(voters):
-            reason = f"group {row.id} is stopped where it could be led: {reasons[0]}"
+        if (reason := self._of_most(row, failed)) is not None:
+            reason = f"group {row.id} is stopped where it could be led: {reason}"
             raise StateMachineFailed(reason, everywhere=True)
+        if (reason := self._of_most(row, full)) is not None:
+            raise StorageFull(f"on a host of group {row.id} {reason}")
         if group is not None and group.failed is not None:
             asked.append(f"and here it is stopped: {group.failed}")
         raise _InVain(", ".join(asked) or "none but this one is known")
+
+    def _of_most(self, row: GroupRow, said: Mapping[str, str | None]) -> str | None:
+        """One of the reasons that voters gave, by address, if the others are no majority."""
+        voters = [said.get(self._now_at(each)) for each in row.members if each.role is Role.VOTER]
+        reasons = [each for each in voters if each is not None]
+        return reasons[0] if reasons and 2 * len(reasons) >= len(voters) else None
 
     def _addresses(self, row: GroupRow) -> list[str]:
         """Where the group may be asked: its leader, as far as that is known, then voters, then learners; and

@@ -270,8 +270,8 @@ class Table:
     def voteless(self) -> set[int]:
         """Hosts that are not to vote in the directory: those that are gone, or drained.
 
-        With fewer than three others a single voter would be left. So a host keeps its vote then for as long as
-        it has copies: such a drain may wait for room for ever.
+        With fewer than three others a single voter would be left. So a host keeps its vote then for as long
+        as it has copies: such a drain may wait for room for ever.
         """
         few = sum(each.state is HostState.UP for each in self.hosts.values()) < 3
         return {

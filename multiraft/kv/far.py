@@ -8,6 +8,7 @@ from typing import Any, Final, cast
 
 import trio
 
+from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.open import Cluster
 from multiraft.cluster.outcomes import Elsewhere, is_elsewhere
 from multiraft.cluster.router import Verb
@@ -18,14 +19,13 @@ from multiraft.errors import (
     HostClosed,
     MultiraftError,
     OutcomeUnknown,
-    ProposalDropped,
     StateMachineFailed,
     StorageFailed,
 )
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.kv.commands import Moved, Operation, Page, Refused, Scan
-from multiraft.kv.far_writes import DONE, UNKNOWN, WRITE, FarWrites, answer_writes
+from multiraft.kv.far_writes import DONE, WRITE, FarWrites, answer_writes, error_of
 from multiraft.kv.keyspace import OperationError, OtherGroup
 from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.pages import Names
@@ -37,6 +37,8 @@ from multiraft.types import GroupId, KeyRange
 
 TABLE_S: Final = 5.0
 """Between two looks at a table that is not there yet, or that came as a snapshot: nothing tells of these."""
+HEARD_S: Final = 10.0
+"""How long what others said counts more than a table with a quorum, which misses groups that end at once."""
 
 
 class WideStore(LocalStore):
@@ -49,8 +51,9 @@ class WideStore(LocalStore):
         self.cluster = cluster
         self._router = cluster.router
         self._writes = FarWrites(cluster.router, nursery)
-        self._heard: dict[GroupId, GroupRow] = {}
-        """Groups that others named when keys were not where the table here has them; the latest last."""
+        self._heard: dict[GroupId, tuple[GroupRow, float]] = {}
+        """Groups that others named when keys were not where the table here has them, and when; the latest
+        last."""
         verbs: dict[str, Verb] = {
             WRITE: answer_writes,
             "kv-read": self._read_here,
@@ -76,7 +79,7 @@ class WideStore(LocalStore):
         for row in table.groups.values():
             if row.id in self.host.groups or taken_into(self.host, row.id) is None:
                 found[row.id] = row.key_range
-        for row in [*self._heard.values()]:
+        for row, _ in [*self._heard.values()]:
             known = table.groups.get(row.id)
             if row.id in table.united or (known is not None and _is_later(known, row)):
                 del self._heard[row.id]
@@ -92,9 +95,17 @@ class WideStore(LocalStore):
             return await super().look_for(group_id, key)
         row = await self._router.ask_around(key, group_id)
         if row is not None:
-            self._heard.pop(row.id, None)
-            self._heard[row.id] = row
+            self._forget(lambda other, _: other.id == row.id or other.key_range.start in row.key_range)
+            self._heard[row.id] = row, trio.current_time()
         return row is not None
+
+    def _forget(self, is_old: Callable[[GroupRow, float], bool]) -> bool:
+        """Forget some of what was heard. Returns whether there was any such."""
+        before, self._heard = (
+            self._heard,
+            {id_: each for id_, each in self._heard.items() if not is_old(*each)},
+        )
+        return len(self._heard) < len(before)
 
     async def follow_table(self) -> None:
         """Go by the table when it has other ranges, for as long as the host is open.
@@ -105,7 +116,9 @@ class WideStore(LocalStore):
         seen: object = None
         while True:
             table, directory = self._router.table, self._router.directory
-            if seen != (table, table.divisions):
+            is_led = directory is not None and self.host.group(DIRECTORY).leader is not None
+            forgot = is_led and self._forget(lambda _, at: trio.current_time() - at > HEARD_S)
+            if forgot or seen != (table, table.divisions):
                 seen = table, table.divisions
                 self.division.hear()
             with trio.move_on_after(TABLE_S):
@@ -144,7 +157,7 @@ class WideStore(LocalStore):
         ((kind, value),) = loads(answer)
         if kind == DONE:
             return cast("object", value)
-        raise OutcomeUnknown(value) if kind == UNKNOWN else ProposalDropped(value)
+        raise error_of(kind, value)
 
     # --- reads ------------------------------------------------------------------------------------
 
@@ -297,7 +310,7 @@ class WideStore(LocalStore):
             part, keys = loads(await self._router.at_group(group, verb, arguments, again=True))
             known = spans.get(group)
             if known is None or keys not in (None, [known.start, known.end]):
-                astray.append(OtherGroup(b"" if known is None else known.start))
+                astray.append(OtherGroup(b"" if known is None else _first_astray(known, *keys)))
             else:
                 found[group] = pick(part)
 
@@ -349,6 +362,11 @@ class _FarRead:
             self._store.read_there(self._group, self._operations, self._waiter)
         else:
             self._waiter.fail(error)
+
+
+def _first_astray(known: KeyRange, start: bytes, end: bytes | None) -> bytes:
+    """A key that is not where it was thought to be, if a group has these keys instead of those `known`."""
+    return known.start if start != known.start else min(each for each in (known.end, end) if each is not None)
 
 
 def _is_later(known: GroupRow, heard: GroupRow) -> bool:

@@ -24,6 +24,8 @@ from multiraft.errors import (
     MultiraftError,
     OutcomeUnknown,
     ProposalDropped,
+    ProposalTooLarge,
+    StorageFull,
     fresh,
 )
 from multiraft.groups.group import Group
@@ -43,8 +45,8 @@ CALL_BYTES: Final = 1 << 20
 CALL_WRITES: Final = 1024
 """In one call."""
 
-DONE, FAILED, UNKNOWN = range(3)
-"""What became of one write."""
+DONE, FAILED, UNKNOWN, TOO_LARGE, FULL = range(5)
+"""What became of one write. Earlier versions take the last two for FAILED."""
 
 Write = tuple[bytes, Waiter]
 
@@ -160,7 +162,7 @@ class _Part:
             if kind == DONE:
                 waiter.resolve(value)
             else:
-                waiter.fail(OutcomeUnknown(value) if kind == UNKNOWN else ProposalDropped(value))
+                waiter.fail(error_of(kind, value))
         self._writes.go_on(self._group)
 
     def fail(self, error: Exception) -> None:
@@ -248,5 +250,20 @@ class _Outcome:
         if (moved := undone(error)) is not None:
             self.resolve(moved)
         else:
-            kind = UNKNOWN if isinstance(error, OutcomeUnknown) else FAILED
-            self._outcomes.ended(self._place, (kind, str(error)), error)
+            self._outcomes.ended(self._place, _row_of(error), error)
+
+
+def _row_of(error: Exception) -> tuple[int, object]:
+    """What clients are told differently: after some errors it does not help to try again."""
+    if isinstance(error, OutcomeUnknown):
+        return UNKNOWN, str(error)
+    if isinstance(error, ProposalTooLarge):
+        return TOO_LARGE, [error.size, error.limit]
+    return FULL if isinstance(error, StorageFull) else FAILED, str(error)
+
+
+def error_of(kind: int, value: Any) -> MultiraftError:
+    """The same on the host that asked."""
+    if kind == TOO_LARGE:
+        return ProposalTooLarge(*value)
+    return {UNKNOWN: OutcomeUnknown, FULL: StorageFull}.get(kind, ProposalDropped)(value)

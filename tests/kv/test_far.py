@@ -14,9 +14,11 @@ import trio
 from multiraft.cli.redis_door import RedisDoor
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
+from multiraft.kv import far as far_store
 from multiraft.kv.config import RedisPort
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
+from multiraft.storage.reserve import Reserve
 from tests.kv.hosts import config, open_one, wait_ready
 
 pytestmark = pytest.mark.slow
@@ -45,7 +47,11 @@ async def far(folder: Path) -> AsyncIterator[tuple[Host, RedisDoor, httpx.AsyncC
         yield near.host, door, client
 
 
-async def test_transactions_follow_splits_and_merges_that_no_write_has_met(tmp_path: Path) -> None:
+async def test_transactions_follow_splits_and_merges_that_no_write_has_met(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(far_store, "HEARD_S", 0.5)
+    monkeypatch.setattr(far_store, "TABLE_S", 0.5)
     async with far(tmp_path) as (near, door, _):
 
         async def until_it_begins(word: str) -> None:
@@ -54,7 +60,7 @@ async def test_transactions_follow_splits_and_merges_that_no_write_has_met(tmp_p
                 await trio.sleep(0.05)
 
         right = await near.group(1).split(b"", at=b"m")
-        await until_it_begins("CROSSSLOT")
+        await until_it_begins("EXECABORT")
         await near.group(1).merge(right.id)
         await until_it_begins("[b'OK'")
 
@@ -75,3 +81,21 @@ async def test_keys_are_counted_while_their_group_is_taken_into_another(
         monkeypatch.setattr(Group, "read_barrier", merged_meanwhile)
         assert await door.ask([[b"DBSIZE"]]) == [2]
         assert right.id not in near.groups
+
+
+async def test_what_is_too_large_is_not_to_be_tried_again(tmp_path: Path) -> None:
+    async with far(tmp_path) as (_, door, client):
+        together = [[b"SET", b"k%d" % number, b"x" * 1000] for number in range(50)]
+        assert await door.ask(together) == [b"OK"] * 50, "only the entry that they would share is too large"
+        (reply,) = await door.ask([[b"SET", b"k", b"x" * 40_000]])
+        assert str(reply).startswith("ERR proposal of")
+        assert (await client.put("/kv/k", content=b"x" * 40_000)).status_code == 413
+
+
+async def test_a_full_disk_elsewhere_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with far(tmp_path) as (near, _, client):
+        monkeypatch.setattr(Reserve, "free", lambda own: 0 if str(own._folder).endswith("near") else 1 << 40)
+        while near.disk_full is None:  # noqa: ASYNC110 - it looks with each tick
+            await trio.sleep(0.05)
+        with trio.fail_after(5):
+            assert (await client.put("/kv/k", content=b"x")).status_code == 507
