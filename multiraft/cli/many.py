@@ -11,8 +11,9 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final, Literal
 
 import structlog
 import trio
@@ -23,7 +24,7 @@ from multiraft.errors import ConfigError, MultiraftError
 HOSTS_MAX: Final = 64
 PORT_MAX: Final = 65_535
 SOON_S: Final = 10.0
-"""A process that ends so soon after its first start was told something wrong: then all of them end."""
+"""A process that ends so soon after its start was told something wrong, or cannot use its data folder."""
 AGAIN_S: Final = 1.0
 """Before a process that ended is started again; twice as long each time that it did not last."""
 AGAIN_S_MAX: Final = 30.0
@@ -34,6 +35,28 @@ log = structlog.get_logger("multiraft.kv")
 def cores() -> int:
     """Those that this process may use."""
     return min(HOSTS_MAX, len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else 1)
+
+
+def folder_of(data_dir: str, place: int) -> str:
+    """The data folder of the process with this place, from 0 on."""
+    return f"{data_dir.rstrip('/')}-{place + 1}" if place else data_dir
+
+
+def count_for(asked: int | Literal["auto"], data_dir: str) -> int:
+    """How many processes run. Hosts that ran here before have copies, and perhaps the majority of them.
+
+    So `auto` starts all of those, also on fewer cores. A number that leaves some out gets a warning.
+    """
+    before = [place for place in range(1, HOSTS_MAX) if os.path.isdir(folder_of(data_dir, place))]
+    if asked == "auto":
+        return max(cores(), 1 + max(before, default=0))
+    if left := [folder_of(data_dir, place) for place in before if place >= asked]:
+        log.warning(
+            "hosts that ran here before are not started: unless they were drained, groups may lack a quorum. "
+            "Raise --hosts, or delete the folders of those that were removed",
+            folders=" ".join(left),
+        )
+    return asked
 
 
 def command_of(place: int, options: Mapping[str, Any]) -> list[str]:
@@ -49,7 +72,7 @@ def command_of(place: int, options: Mapping[str, Any]) -> list[str]:
         "advertise": options["advertise"] and counted(options["advertise"], place, "advertise"),
         "http": counted(options["http"], 1 + place, "http"),
         "shared-http": options["http"],
-        "data-dir": options["data_dir"] if not place else f"{options['data_dir'].rstrip('/')}-{place + 1}",
+        "data-dir": folder_of(options["data_dir"], place),
     }
     redis = [name for name in options if name.startswith("redis")]
     same = (*redis, "cluster_id", "zone", "machine", "capacity")
@@ -81,23 +104,35 @@ async def serve_many(count: int, options: Mapping[str, Any], logs: list[str]) ->
         logs: How they log: options of `multiraft serve`.
 
     Raises:
-        MultiraftError: One ended right after its start. The log has the reason.
+        MultiraftError: A new one ended right after its start, or all did. The log has the reason.
     """
+    # One that was removed from the cluster, or whose disk is bad, must not keep the others from starting.
+    folders = [folder_of(options["data_dir"], place) for place in range(count)]
+    new = {place for place, folder in enumerate(folders) if not await trio.Path(folder).is_dir()}
+    failed: set[int] = set()
+
+    def ends_all(place: int) -> bool:
+        failed.add(place)
+        return place in new or len(failed) == count
+
     commands = [[*command_of(place, options), *logs] for place in range(count)]
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         async with trio.open_nursery() as nursery:
-            for command in commands:
-                nursery.start_soon(keep, command)
+            for place, command in enumerate(commands):
+                nursery.start_soon(keep, command, partial(ends_all, place))
             async for number in signals:
                 log.info("stopping all hosts", signal=signal.Signals(number).name)
                 nursery.cancel_scope.cancel()
                 break
 
 
-async def keep(command: list[str]) -> None:
+async def keep(command: list[str], ends_all: Callable[[], bool]) -> None:
     """Run a host, again and again.
 
     Once it has lasted, others go on without it, whatever befalls it: a full disk, or a port that is taken.
+
+    Args:
+        ends_all: Asked if its first start fails. False: it is tried again all the same.
     """
     pause_s = 0.0
     while True:
@@ -117,8 +152,8 @@ async def keep(command: list[str]) -> None:
                     await process.wait()  # in bounded time: it sees to that itself
         if trio.current_time() - began >= SOON_S:
             pause_s = AGAIN_S
-        elif pause_s:
-            pause_s = min(2 * pause_s, AGAIN_S_MAX)
+        elif pause_s or not ends_all():
+            pause_s = min(max(2 * pause_s, AGAIN_S), AGAIN_S_MAX)
         else:
             raise MultiraftError(f"the host at {command[0].partition('=')[2]} ended with status {status}")
         log.warning("a host has ended, and is started again", host=command[0], status=status, after_s=pause_s)

@@ -28,13 +28,11 @@ from multiraft.logs import LEVELS, log_to_stderr
 from multiraft.transport.visits import raise_file_limit
 
 
-def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | None:
-    if text is None:
-        return None
-    from multiraft.cli.many import HOSTS_MAX, cores  # not for who only asks for help
+def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str | None:
+    if text is None or text == "auto":
+        return text
+    from multiraft.cli.many import HOSTS_MAX  # not for who only asks for help
 
-    if text == "auto":
-        return cores()
     if not (text.isascii() and text.isdecimal() and 1 <= int(text) <= HOSTS_MAX):
         raise click.BadParameter(f"{text!r} is neither auto nor a number from 1 to {HOSTS_MAX}")
     return int(text)
@@ -120,12 +118,13 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
 
     check_limits(wanted.host.data_dir)
     try:
-        if options["hosts"] is not None and options["hosts"] > 1:
-            from multiraft.cli.many import serve_many
+        if options["hosts"] is not None:
+            from multiraft.cli.many import count_for, serve_many
 
-            logs = [f"--log-level={log_level}", f"--log-format={log_format}"]
-            trio.run(serve_many, options["hosts"], options, logs)
-            return
+            if (count := count_for(options["hosts"], wanted.host.data_dir)) > 1:
+                logs = [f"--log-level={log_level}", f"--log-format={log_format}"]
+                trio.run(serve_many, count, options, logs)
+                return
         with _traces(wanted.host):
             trio.run(_serve, wanted, options["shared_http"])
     except BaseExceptionGroup as group:

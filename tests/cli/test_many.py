@@ -8,12 +8,14 @@ import signal
 import subprocess
 import time
 from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from multiraft.cli import many
 from multiraft.cli.many import command_of
@@ -71,7 +73,7 @@ async def test_a_process_that_has_lasted_is_started_again_whatever_befalls_it(
     monkeypatch.setattr(many, "SOON_S", 0)
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(many.keep, command)
+            nursery.start_soon(many.keep, command, lambda: True)
             await kill(1)
             while len(started) < 2:  # noqa: ASYNC110 - as above
                 await trio.sleep(0.01)
@@ -81,9 +83,45 @@ async def test_a_process_that_has_lasted_is_started_again_whatever_befalls_it(
             nursery.cancel_scope.cancel()
         with pytest.raises(ExceptionGroup) as told:  # noqa: PT012 - one that ends at its first start
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(many.keep, command)
+                nursery.start_soon(many.keep, command, lambda: True)
                 await kill(len(started) + 1)
         assert told.group_contains(MultiraftError, match="ended with status")
+
+
+def test_hosts_that_ran_here_before_are_not_left_out_without_a_word(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(many, "cores", lambda: 2)
+    data_dir = str(tmp_path / "data")
+    assert many.count_for("auto", data_dir) == 2
+    (tmp_path / "data-4").mkdir()
+    with capture_logs() as logs:
+        assert (many.count_for("auto", data_dir), many.count_for(4, data_dir), logs) == (4, 4, [])
+        assert many.count_for(3, data_dir) == 3
+    assert [each["folders"] for each in logs] == [f"{data_dir}-4"]
+
+
+async def test_a_host_that_cannot_start_again_ends_the_others_only_if_none_can(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may have been drained and removed."""
+    ends: list[bool] = []
+
+    async def keep(_: list[str], ends_all: Callable[[], bool]) -> None:
+        ends.append(ends_all())
+        await trio.lowlevel.checkpoint()
+
+    monkeypatch.setattr(many, "keep", keep)
+    for folders, expected in (((), [True, True]), (("data", "data-2"), [False, True])):
+        for name in folders:
+            (tmp_path / name).mkdir()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(many.serve_many, 2, OPTIONS | {"data_dir": str(tmp_path / "data")}, [])
+            while len(ends) < 2:  # noqa: ASYNC110 - another task starts them
+                await trio.sleep(0.01)
+            nursery.cancel_scope.cancel()
+        assert ends == expected
+        ends.clear()
 
 
 @pytest.mark.waits
