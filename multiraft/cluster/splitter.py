@@ -22,7 +22,7 @@ from multiraft.cluster.loads import Loads
 from multiraft.cluster.machines import Divisible
 from multiraft.cluster.router import Router
 from multiraft.cluster.settings import Settings
-from multiraft.cluster.standing import key_range, present
+from multiraft.cluster.standing import key_range, present, written
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.threads import run_in_thread
@@ -35,6 +35,8 @@ SHARE: Final = 8
 """A group is not busy below one part in so many of all that its host leads."""
 GROWN_ENTRIES: Final = 1000
 """Entries after which a group is measured again."""
+GROWN_SHARE: Final = 8
+"""Or fewer, if they weigh one part in so many of what divides a group."""
 MEASURED_S: Final = 300.0
 """And in any case after so long, if there were entries."""
 AGAIN_S: Final = 30.0
@@ -60,6 +62,8 @@ class Splitter:
         """Entries since it was measured, of each of them that has any, or is to be measured in any case."""
         self._sizes: dict[GroupId, tuple[int, float]] = {}
         """About how many bytes a group had, 0 where nobody knows, and when that was."""
+        self._written: dict[GroupId, tuple[int, int]] = {}
+        """What `written` said then."""
         self._large: dict[GroupId, bytes] = {}
         """Where to divide those that are too large."""
         self._limit = 0
@@ -96,6 +100,7 @@ class Splitter:
                 self.led,
                 self._wrote,
                 self._sizes,
+                self._written,
                 self._large,
                 self._since,
                 self._not_before,
@@ -121,6 +126,7 @@ class Splitter:
         due = (group for group, wrote in self._wrote.items() if self._has_changed(group, wrote, now))
         for group_id in [*islice(due, AT_ONCE)] if limit else ():
             del self._wrote[group_id]
+            self._written[group_id] = written(self.led[group_id][0])
             measure = self.led[group_id][1].measure()
             size, middle = (0, None) if measure is None else await run_in_thread(measure)
             self._sizes[group_id] = size, now
@@ -132,7 +138,10 @@ class Splitter:
         """Whether the group may have another size than when it was measured."""
         size = self._sizes.get(group)
         # A few entries may delete much.
-        return size is None or wrote >= GROWN_ENTRIES or now - size[1] > MEASURED_S
+        if size is None or wrote >= GROWN_ENTRIES or now - size[1] > MEASURED_S:
+            return True
+        (before, had), (snapshot, has) = self._written.get(group, (0, 0)), written(self.led[group][0])
+        return snapshot != before or GROWN_SHARE * (has - had) >= self._limit
 
     def _due(self) -> list[Group]:
         """Those that have been large or busy for long enough, the busiest first."""
@@ -198,16 +207,16 @@ class Splitter:
         assert isinstance(machine, Divisible)
         middle = self._large.get(group.id)
         if middle is None:
-            written = sorted(key for key in machine.written if keys is None or key in keys)
-            if len(written) < JUDGED_KEYS:
+            last = sorted(key for key in machine.written if keys is None or key in keys)
+            if len(last) < JUDGED_KEYS:
                 measure = machine.measure()
                 _, middle = (0, None) if measure is None else await run_in_thread(measure)
             else:
-                ((hot, times),) = Counter(written).most_common(1)
-                if 2 * times > len(written):
+                ((hot, times),) = Counter(last).most_common(1)
+                if 2 * times > len(last):
                     log.warning("most writes of a group are of one key: dividing it would not help", key=hot)
                     return None
-                middle = written[len(written) // 2]
+                middle = last[len(last) // 2]
         if middle is None:
             return None
         return None if keys is None or middle == keys.start or middle not in keys else middle

@@ -175,7 +175,6 @@ async def test_a_large_range_divides_by_itself_and_unites_when_it_is_small_again
     """In the middle of its keys, until no part is large."""
     small = Settings(split_bytes=100_000, split_operations=0, split_after_s=0)
     monkeypatch.setattr(Splitter, "settings", small)
-    monkeypatch.setattr(splitter, "GROWN_ENTRIES", 10)
     monkeypatch.setattr(splitter, "LOOK_S", 0.1)
     monkeypatch.setattr(uniter, "LOOK_S", 0.1)
     keys = [f"{number:04}" for number in range(400)]
@@ -183,11 +182,14 @@ async def test_a_large_range_divides_by_itself_and_unites_when_it_is_small_again
         await wait_ready(client)
         with trio.fail_after(60):
             number = 0
-            while len(served.host.groups) < 4 or number < len(keys):
-                writes = [{"op": "put", "key": key, "value": "x" * 1000} for key in keys[number % 400 :][:20]]
+            while number < len(keys):
+                writes = [{"op": "put", "key": key, "value": "x" * 1000} for key in keys[number:][:20]]
                 answer = await client.post("/kv", json=writes)
                 assert answer.status_code == 200, answer.text
                 number += 20
+                await trio.sleep(0.02)  # it is measured meanwhile, and not again for its few entries
+            while len(served.host.groups) < 4:  # noqa: ASYNC110 - they do it by themselves
+                await trio.sleep(0.05)
         starts = sorted(
             group.machine.key_range.start for group in served.host.groups.values() if group.machine.key_range
         )
