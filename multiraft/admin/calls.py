@@ -22,6 +22,7 @@ from multiraft.admin.status import (
     members_status,
     plain,
 )
+from multiraft.errors import GroupNotFound
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.types import GroupId, Member, Role
@@ -39,7 +40,12 @@ class Call:
     @property
     def group(self) -> Group:
         """Raises: GroupNotFound."""
-        return self.host.group(self.group_id)
+        try:
+            return self.host.group(self.group_id)
+        except GroupNotFound as error:
+            if hosts := self.host.hosts_of(self.group_id):
+                error.args = (f"{error}: ask one of the hosts at {', '.join(hosts)}",)
+            raise
 
 
 # --- looking ---------------------------------------------------------------------------------------

@@ -361,6 +361,11 @@ class Cluster:
             "`drain` or `remove`"
         )
 
+    def hosts_of(self, group: GroupId) -> list[str]:
+        """See `Keeper`."""
+        row = self.router.table.group(group)
+        return [] if row is None else [each.address for each in row.members]
+
     def _number(self, host: int | str | None) -> int:
         """Raises: MembershipRejected."""
         if host is None:

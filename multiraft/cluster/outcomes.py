@@ -50,8 +50,8 @@ _KINDS: Final[dict[str, type[Exception]]] = {
 class Elsewhere(Exception):
     """The group is not at this host; certainly nothing was done.
 
-    `row` is what that host knows of it. `failure`: it is there, and what its state machine died of. `full`: it
-    is there, and why its disk takes no writes.
+    `row` is what that host knows of it. `failure`: it is there, and what its state machine died of. `full`:
+    it is there, and why its disk takes no writes.
     """
 
     def __init__(

@@ -60,6 +60,9 @@ class Keeper(Protocol):
     def instead(self, group: GroupId) -> str | None:
         """What to use where a program or a person would place a group. None: nobody else does that."""
 
+    def hosts_of(self, group: GroupId) -> list[str]:
+        """Addresses of the hosts that have a group, as far as is known."""
+
 
 class HostState(ABC):
     """One host, as its parts know it.

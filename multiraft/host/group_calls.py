@@ -105,6 +105,10 @@ class GroupCalls:
         """Have `keeper` place groups here, and programs told so."""
         self._scheduler.keeper = keeper
 
+    def hosts_of(self, group_id: GroupId) -> list[str]:
+        """Addresses of the hosts that have a group, if whoever places groups here knows them."""
+        return [] if self._scheduler.keeper is None else self._scheduler.keeper.hosts_of(group_id)
+
     async def create_group(
         self, group_id: GroupId, members: Sequence[Member] | None = None, **limits: int
     ) -> Group:

@@ -40,6 +40,9 @@ from multiraft.types import GroupId, Index, MemberId
 SPLITS_PROTOCOL: Final = 2
 """The first version of the protocol whose hosts know what a split is."""
 
+KEY_SHARE: Final = 4
+"""A key that divides has at most one part in so many of a proposal: a cluster reports two of them in one."""
+
 YOUNG_MAX: Final = 4
 """New groups led by one host that some hosts lack which do answer. It splits no more until they have them."""
 
@@ -149,6 +152,8 @@ class Splits:
         split = change.split
         if split is None:
             return None
+        if len(split.at or b"") > (longest := self._host.config.max_proposal_bytes // KEY_SHARE):
+            return f"a group is divided at a key of {longest} bytes at most: give the beginning of this one"
         if self._host.disk_full is not None:
             return self._host.disk_full
         if split.group in self._host.groups or self.births.under_way(split.group):

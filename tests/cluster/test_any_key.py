@@ -409,6 +409,21 @@ async def test_a_host_that_lost_its_data_gets_its_copies_again(tmp_path: Path) -
                 assert await fourth.query(b"a", "word") == 1
 
 
+async def test_a_group_whose_only_copy_is_lost_is_not_said_to_be_well(tmp_path: Path) -> None:
+    with trio.fail_after(60):
+        async with clusters(tmp_path, 1) as (first,):
+            await first.configure(copies=1, paused=True)
+            address, join = f"127.0.0.1:{free_ports(1)[0]}", [first.host.address]
+            given = ClusterConfig(host=config(tmp_path / "had", listen=address), join=join)
+            async with open_cluster(given, words):
+                await first.move(1, [address])
+                await until(lambda: place(first, 1) == ((2,), None))
+            async with open_cluster(
+                attrs.evolve(given, host=config(tmp_path / "empty", listen=address)), words
+            ) as empty:
+                await until(lambda: "its only copy was at" in (place(empty, 1)[1] or ""), 5)
+
+
 async def test_who_asks_to_join_once_more_is_in(tmp_path: Path) -> None:
     """It was stopped in the middle of it, or lost its patience, and has the table since."""
     async with clusters(tmp_path, 2) as (first, second):

@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from multiraft.cli.redis_door import RedisDoor
+from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.kv import far as far_store
@@ -99,3 +100,11 @@ async def test_a_full_disk_elsewhere_is_named(tmp_path: Path, monkeypatch: pytes
             await trio.sleep(0.05)
         with trio.fail_after(5):
             assert (await client.put("/kv/k", content=b"x")).status_code == 507
+
+
+async def test_a_split_that_cannot_be_made_says_what_would_do(tmp_path: Path) -> None:
+    async with far(tmp_path) as (near, _, client):
+        answer = await client.post("/admin/groups/1/split", json={"at": "m"})
+        assert f"is not on this host: ask one of the hosts at {near.address}" in answer.text
+        with pytest.raises(MembershipRejected, match="at a key of 8192 bytes at most"):
+            await near.group(1).split(b"", at=b"m" * 20_000)  # two of them would never reach the table
