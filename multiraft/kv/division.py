@@ -17,6 +17,8 @@ to answer holds up nothing but what was sent to it.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
+from copy import copy
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -201,11 +203,8 @@ class Division:
             if not self._store.is_written(group):
                 fence.resolve(None)  # most hosts of a large cluster have nothing to do with the group
                 continue
-            self._nursery.start_soon(self._give_up, fence)
-            try:
-                self._store.submit_to(group, FENCE, fence)
-            except MultiraftError as error:
-                fence.fail(error)  # then the others fail as well, or nobody knows what became of them
+            self._nursery.start_soon(self._await, group, fence)
+            fence.send(partial(self._store.submit_to, group))
 
     # --- fences -----------------------------------------------------------------------------------
 
@@ -216,9 +215,13 @@ class Division:
         """The group from which earlier writes of the key may still come back. None: there is none."""
         return next((each for each, keys in self._fences.values() if keys is not None and key in keys), None)
 
-    async def _give_up(self, fence: Fence) -> None:
+    async def _await(self, group: GroupId, fence: Fence) -> None:
+        """See to it that the fence comes back; in the end, that nothing waits for it any more."""
         with trio.move_on_after(self._store.host.config.leader_wait_s):
-            await fence.wait()
+            while not await fence.has_passed():
+                # Writes have gone to the group since the change. Rule 1 has to hold for their clients, too.
+                self._store.ranges = copy(self._store.ranges)
+                fence.send(partial(self._store.submit_to, group))
         self._came_back(fence)
 
     def _came_back(self, fence: Fence) -> None:
@@ -259,22 +262,40 @@ def givers(before: Ranges, after: Ranges) -> list[GroupId]:
 
 
 class Fence:
-    """Waits for any outcome.
+    """Waits for the outcome of `FENCE`. Any will do, but that a busy group had no room for it.
+
+    After other errors those before it have failed as well, or nobody knows what became of them.
 
     Args:
-        then: Is called with it in that very moment.
+        then: Is called with it in the very moment that it has passed.
     """
 
     def __init__(self, then: Callable[[Fence], None] = lambda _: None) -> None:
         self._back = trio.Event()
+        self._passed = False
         self._then = then
 
+    def send(self, submit: Callable[[bytes, Waiter], object]) -> None:
+        self._back = trio.Event()
+        try:
+            submit(FENCE, self)
+        except MultiraftError as error:
+            self.fail(error)
+
     def resolve(self, _: object) -> None:
+        self._passed = True
         self._back.set()
         self._then(self)
 
-    def fail(self, _: Exception) -> None:
-        self.resolve(None)
+    def fail(self, error: Exception) -> None:
+        if isinstance(error, ProposalDropped):
+            self._back.set()
+        else:
+            self.resolve(None)
 
-    async def wait(self) -> None:
+    async def has_passed(self) -> bool:
+        """Wait for it. False, after a pause: it has to be sent again."""
         await self._back.wait()
+        if not self._passed:
+            await trio.sleep(LOOK_ALL_S)
+        return self._passed

@@ -140,6 +140,11 @@ class WideStore(LocalStore):
                 return
         self._writes.add(group_id, command, waiter)
 
+    def moved(self, moved: Moved, waiter: Waiter) -> None:
+        is_handed_back = moved.group is None
+        if not (is_handed_back and self._writes.add_earlier(self.place(moved.key), moved.command, waiter)):
+            super().moved(moved, waiter)
+
     async def propose_to(self, group_id: GroupId, command: bytes) -> object:
         try:
             try:

@@ -11,7 +11,7 @@ that brought it, and its outcome reaches whoever waits within the turn that brin
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any, Final
 
 import trio
@@ -31,7 +31,7 @@ from multiraft.errors import (
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.kv.commands import Moved, undone
-from multiraft.kv.division import FENCE, Fence
+from multiraft.kv.division import Fence
 from multiraft.kv.store import Waiter, reached
 from multiraft.kv.values import dumps, loads
 from multiraft.types import GroupId
@@ -63,6 +63,8 @@ class FarWrites:
         self._nursery = nursery
         self._waiting: dict[GroupId, list[Write]] = {}
         """By group, while a call is under way there, or about to leave: what goes with the next one."""
+        self._handed_back: dict[GroupId, int] = {}
+        """By group whose writes wait for those of its member here: how many of these it has handed back."""
         self._turn: list[GroupId] | None = None
         """Groups whose first call leaves at the end of the turn. None: there is no turn."""
 
@@ -76,7 +78,8 @@ class FarWrites:
         if waiting is None:
             self._waiting[group] = [(command, waiter)]
             here = self.router.host.groups.get(group)
-            if here is not None and here.awaited:
+            if here is not None and here.proposals.awaited:
+                self._handed_back[group] = 0
                 self._nursery.start_soon(self._follow, here)
             elif self._turn is None:
                 self._nursery.start_soon(self._begin, group)
@@ -86,6 +89,14 @@ class FarWrites:
             waiting.append((command, waiter))
         else:
             raise ProposalDropped(f"{WAITING_MAX} writes wait for group {group}, which is on other hosts")
+
+    def add_earlier(self, group: GroupId, command: bytes, waiter: Waiter) -> bool:
+        """The member here has handed back a write: it goes before those that wait for it. False: none do."""
+        count = self._handed_back.get(group)
+        if count is not None:
+            self._waiting[group].insert(count, (command, waiter))
+            self._handed_back[group] += 1
+        return count is not None
 
     @contextmanager
     def turn(self) -> Iterator[None]:
@@ -100,12 +111,14 @@ class FarWrites:
                 self.go_on(group)
 
     async def _follow(self, group: Group) -> None:
-        """The group is to leave this host. What was written to it here has to take effect first: what goes to
-        its leader would overtake that."""
+        """The member here is to leave, or lags. What was written to it has to take effect first: what goes to
+        the leader would overtake that."""
         fence = Fence()
-        with suppress(MultiraftError):  # it has left, and told everybody
-            group.start_proposal(FENCE, fence)
-            await fence.wait()
+        while group.proposals.awaited:
+            fence.send(group.start_proposal)
+            if await fence.has_passed():
+                break
+        del self._handed_back[group.id]
         self.go_on(group.id)
 
     async def _begin(self, group: GroupId) -> None:
@@ -113,9 +126,10 @@ class FarWrites:
         self.go_on(group)
         await trio.lowlevel.checkpoint()
 
-    def go_on(self, group: GroupId) -> None:
-        """No call is under way to the group: send what waits."""
+    def go_on(self, group: GroupId, first: Iterable[Write] = ()) -> None:
+        """No call is under way to the group: send what waits, behind `first`."""
         waiting = self._waiting[group]
+        waiting[:0] = first
         if not waiting:
             del self._waiting[group]
             return
@@ -158,12 +172,15 @@ class _Part:
 
     def resolve(self, answer: Any) -> None:
         """See `Waiter`."""
+        again: list[Write] = []
         for waiter, (kind, value) in zip(self._waiters, loads(answer), strict=True):
-            if kind == DONE:
+            if type(value) is Moved and value.group is None:
+                again.append((value.command, waiter))  # the member there was removed: others have it
+            elif kind == DONE:
                 waiter.resolve(value)
             else:
                 waiter.fail(error_of(kind, value))
-        self._writes.go_on(self._group)
+        self._writes.go_on(self._group, again)
 
     def fail(self, error: Exception) -> None:
         """See `Waiter`."""

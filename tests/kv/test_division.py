@@ -7,7 +7,7 @@ hosts a few of these orders come about in hours.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from itertools import count
 from random import Random
@@ -17,6 +17,7 @@ from typing import Any, cast
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from multiraft.errors import ProposalDropped
 from multiraft.kv.commands import TWO_GROUPS, Moved, Operations, decode, is_for
 from multiraft.kv.division import FENCE, LOOK_ALL_S
 from multiraft.kv.ranges import Ranges
@@ -39,6 +40,7 @@ class Queues(LocalStore):
         """What the groups have."""
         self.told = dict(self.keys)
         """What the store knows of that."""
+        self.is_busy: Callable[[], bool] = lambda: False
         self._ids = count(2)
         self.queues = defaultdict[GroupId, deque[tuple[bytes, Waiter]]](deque)
         self.written = defaultdict[bytes, list[bytes | None]](list)
@@ -54,6 +56,8 @@ class Queues(LocalStore):
         return self.told
 
     def submit_to(self, group_id: GroupId, command: bytes, waiter: Waiter) -> None:
+        if command == FENCE and self.is_busy():
+            raise ProposalDropped("too many wait")
         self.queues[group_id].append((command, waiter))
 
     def split(self, at: bytes) -> GroupId:
@@ -133,6 +137,7 @@ def pipeline(random: Random, client: int, wanted: dict[bytes, list[bytes | None]
 
 async def play(seed: int, store: Queues) -> None:
     random, server = Random(seed), store.server
+    store.is_busy = lambda: random.random() < 0.7 * (seed % 2)
     wanted = defaultdict[bytes, list[bytes | None]](list)
     clients = {Session(server, number): pipeline(random, number, wanted) for number in range(CLIENTS)}
     while any(commands or session.open for session, commands in clients.items()):

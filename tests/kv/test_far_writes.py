@@ -1,0 +1,71 @@
+"""Writes to a group on other hosts leave in their order, whatever comes back, and whoever is busy."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from typing import Any, cast
+
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from multiraft.errors import ProposalDropped
+from multiraft.host.calls import Later
+from multiraft.kv.commands import Moved
+from multiraft.kv.far_writes import DONE, FarWrites
+from multiraft.kv.store import Outcome, Waiter
+from multiraft.kv.values import dumps
+
+
+class Ways:
+    """In the router's place: it keeps the calls. And in that of a member here, with writes under way."""
+
+    id = 1
+
+    def __init__(self) -> None:
+        self.host = SimpleNamespace(groups={})
+        self.calls: list[tuple[list[bytes], Later]] = []
+        self.proposals = SimpleNamespace(awaited=True)
+        self.refusals = 0
+        self.fences = trio.open_memory_channel[Waiter](1)
+
+    def start_at_group(self, _: int, __: str, commands: list[bytes]) -> Later:
+        self.calls.append((commands, Later()))
+        return self.calls[-1][1]
+
+    def start_proposal(self, _: bytes, waiter: Waiter) -> None:
+        self.refusals -= 1
+        if self.refusals >= 0:
+            raise ProposalDropped("too many wait")
+        self.fences[0].send_nowait(waiter)
+
+
+@asynccontextmanager
+async def far_writes() -> AsyncIterator[tuple[FarWrites, Ways]]:
+    ways = Ways()
+    with trio.fail_after(10):
+        async with trio.open_nursery() as nursery:
+            yield FarWrites(cast("Any", ways), nursery), ways
+
+
+async def test_what_a_removed_member_hands_back_goes_before_what_waits() -> None:
+    async with far_writes() as (writes, ways):
+        with writes.turn():
+            writes.add(1, b"first", Outcome())
+        writes.add(1, b"second", Outcome())
+        ways.calls[0][1].resolve(dumps([(DONE, Moved(b"first", None))]))
+        assert ways.calls[1][0] == [b"first", b"second"]
+
+
+async def test_nothing_leaves_before_the_writes_to_the_member_here_are_back() -> None:
+    async with far_writes() as (writes, ways):
+        ways.host.groups[1], ways.refusals = ways, 2
+        writes.add(1, b"third", Outcome())
+        fence = await ways.fences[1].receive()
+        assert all(writes.add_earlier(1, each, Outcome()) for each in (b"first", b"second"))
+        assert not ways.calls
+        fence.resolve(None)
+        await wait_all_tasks_blocked()
+        assert [commands for commands, _ in ways.calls] == [[b"first", b"second", b"third"]]
+        assert not writes.add_earlier(1, b"fourth", Outcome())
