@@ -292,7 +292,8 @@ class WideStore(LocalStore):
                 (found,) = await self._list([group.id], start, share, read)
             except OtherGroup:
                 await self.division.wait()  # this host has divided it just now
-            else:
+                continue
+            if key_range(group) == keys:  # else the barrier has brought a split, and this is one half
                 return dumps([found, None if keys is None else [keys.start, keys.end]])
 
     async def _of(
