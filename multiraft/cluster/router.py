@@ -354,7 +354,9 @@ class Router:
     def _addresses(self, row: GroupRow) -> list[str]:
         """Where the group may be asked: its leader, as far as that is known, then voters, then learners; and
         hosts that are silent after all others."""
-        first = self._leaders.get(row.id)
+        here = self.host.groups.get(row.id)
+        leader = None if here is None or not is_member(here) else here.leader
+        first = self._leaders.get(row.id) if leader is None else leader.address
         members = sorted(row.members, key=lambda each: (each.address != first, each.role is not Role.VOTER))
         addresses = map(self._now_at, members)
         return sorted((each for each in addresses if each != self.host.address), key=self.host.is_silent)
