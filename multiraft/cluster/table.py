@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence, Set
 from functools import cached_property
 from typing import Any, Final, cast
 
@@ -396,7 +396,8 @@ class Table:
 
     def aim(self, group: GroupId, target: Sequence[int]) -> None:
         """Say which hosts are to carry a group. Raises: Refusal."""
-        row = self.groups.get(group) if type(group) is int else None  # earlier versions let anything in
+        # Earlier versions let anything into the log.
+        row = self.groups.get(group) if isinstance(group, Hashable) else None
         if row is None:
             raise Refusal(f"there is no group {group}")
         if len(set(target)) < len(target):
