@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Protocol
 
 import attrs
@@ -71,6 +71,14 @@ class PassRunner(Protocol):
         """Stop the host: it cannot go on. Called once."""
 
 
+class Pacer:
+    """May have a worker that is at a snapshot wait for the host's thread. This one does not."""
+
+    def paced(self, chunks: Iterable[bytes]) -> Iterable[bytes]:
+        """The same chunks, for the worker to read."""
+        return chunks
+
+
 @attrs.define(kw_only=True)
 class Environment:
     """Everything a scheduler needs from outside; the simulator brings its own."""
@@ -89,6 +97,5 @@ class Environment:
     tracer: Tracer | None = None
     """None: no proposal is traced."""
     departed: Departed = attrs.field(factory=MemoryDeparted)
-    paced: Callable[[Iterable[bytes]], Iterable[bytes]] = iter
-    """Chunks of a snapshot go through it in the worker, which may be made to wait for the host's thread."""
+    pacer: Pacer = attrs.field(factory=Pacer)
     runner: PassRunner

@@ -121,7 +121,7 @@ class HostState(ABC):
         self._calls: deque[Callable[[], None]] = deque()
         self.apply_executor = PassExecutor(self, environment.apply_executor)
         self.snapshot_executor = PassExecutor(self, environment.snapshot_executor)
-        self.paced = environment.paced
+        self.pacer = environment.pacer
 
     def check_thread(self) -> None:
         """Raises: RuntimeError where no call may wait: trio wakes tasks only in their own thread."""

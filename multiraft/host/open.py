@@ -161,7 +161,7 @@ class _Opening:
             promised_us=identity.promise_us,
             tracer=tracer,
             departed=tombstones,
-            paced=RightOfWay().paced,
+            pacer=RightOfWay(),
             runner=self._runner,
         )
         scheduler = Scheduler(config, environment)

@@ -10,6 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
+from multiraft.environment import Pacer
+
 T = TypeVar("T")
 
 TURN_S: Final = 0.002
@@ -59,7 +61,7 @@ class ThreadExecutor:
             run()
 
 
-class RightOfWay:
+class RightOfWay(Pacer):
     """Has workers that write or read a snapshot let the host's thread go first. Made in that thread.
 
     Only one thread runs Python at a time, and two that want to take turns. So a host that is busy would serve

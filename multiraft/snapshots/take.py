@@ -151,7 +151,7 @@ class Snapshots:
             if durable:
                 group.machine.sync()
             try:
-                return self.store.write(group.id, group.generation, capture, self._host.paced(chunks))
+                return self.store.write(group.id, group.generation, capture, self._host.pacer.paced(chunks))
             except OSError as error:
                 if error.errno in NO_ROOM:
                     raise _NoRoom(f"there is no room for a snapshot of group {group.id}: {error}") from error
@@ -234,7 +234,7 @@ class Snapshots:
     def _restore(self, machine: StateMachine, file: SnapshotFile) -> None:
         """In a worker."""
         chunks = self.store.read(file)
-        restore(machine, chunks if self._access.holds_others(machine) else self._host.paced(chunks))
+        restore(machine, chunks if self._access.holds_others(machine) else self._host.pacer.paced(chunks))
 
     def _restored(
         self,
