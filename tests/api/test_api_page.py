@@ -41,7 +41,7 @@ NOT_FOR_PROGRAMS = {
         "warn",
         "watch_leader",
     },  # the scheduler's: see its docstring
-    Host: {"keep"},  # for `multiraft.cluster`
+    Host: {"keep", "hosts_of"},  # for `multiraft.cluster`
     EventReader: {"put", "wake"},
     errors: {"LogCompacted", "LogUnavailable"},  # between the core and its log
 }

@@ -353,10 +353,16 @@ def score(
     return wrong, draining, led, close, apart, uneven
 
 
-@pytest.mark.parametrize("copies", [1, 3])
-def test_every_plan_lowers_the_score(copies: int) -> None:
+def test_every_plan_lowers_the_score_with_one_copy() -> None:
+    lowers_the_score(Settings(copies=1))
+
+
+def test_every_plan_lowers_the_score() -> None:
+    lowers_the_score(Settings())
+
+
+def lowers_the_score(settings: Settings) -> None:
     """So two plans never undo each other. On random clusters, each until nothing is planned any more."""
-    settings = Settings(copies=copies)
     for seed in range(80):
         chance = random.Random(seed)
         hosts = {}

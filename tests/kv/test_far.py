@@ -74,10 +74,10 @@ async def test_keys_are_counted_while_their_group_is_taken_into_another(
         assert await door.ask([[b"SET", b"a", b"1"], [b"SET", b"z", b"1"]]) == [b"OK"] * 2
         barrier = Group.read_barrier
 
-        async def merged_meanwhile(group: Group) -> object:
+        async def merged_meanwhile(group: Group) -> None:
             if group is right:
                 await near.group(1).merge(right.id)
-            return await barrier(group)
+            await barrier(group)
 
         monkeypatch.setattr(Group, "read_barrier", merged_meanwhile)
         assert await door.ask([[b"DBSIZE"]]) == [2]

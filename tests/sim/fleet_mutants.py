@@ -164,8 +164,8 @@ def lost_answers_are_asked_for_again() -> Iterator[None]:
     """A proposal goes to the next host, though the one before may have taken it."""
     at_key = Router.at_key
 
-    async def again(self: Router, key: bytes, verb: str, arguments: object, *, again: bool) -> Any:  # noqa: ARG001
-        return await at_key(self, key, verb, arguments, again=True)
+    async def again(self: Router, key: bytes, verb: str, arguments: object, **how: bool) -> Any:
+        return await at_key(self, key, verb, arguments, **how | {"again": True})
 
     with replaced(Router, "at_key", again):
         yield
