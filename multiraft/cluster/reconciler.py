@@ -23,7 +23,7 @@ import trio
 
 from multiraft.cluster.addresses import moved, next_address, tell
 from multiraft.cluster.machines import DIRECTORY, FORMAT
-from multiraft.cluster.moves import Step, directory_step, next_step
+from multiraft.cluster.moves import Step, next_step
 from multiraft.cluster.news import News
 from multiraft.cluster.pace import Turns
 from multiraft.cluster.router import Router
@@ -42,6 +42,7 @@ from multiraft.cluster.standing import (
     taken_into,
 )
 from multiraft.cluster.table import GroupRow, HostRow, HostState, leaves_out
+from multiraft.cluster.voters import keep_voters
 from multiraft.errors import HostClosed, MemberRemoved, MembershipRejected, MultiraftError
 from multiraft.events import Event, GroupUnited
 from multiraft.groups.group import Group
@@ -54,8 +55,6 @@ LOOK_S: Final = 0.25
 """Between two looks, at most, while something is to be done."""
 IDLE_S: Final = 1.0
 """The same while nothing is. What happens to groups here is noticed then."""
-VOTERS_S: Final = 5.0
-"""Between two looks at who votes on the table, each of which asks every host."""
 AGAIN_S: Final = 0.5
 """Before a group is looked at again whose move waits for something."""
 USUAL_S: Final = 3.0
@@ -72,8 +71,6 @@ ANSWER_S_MAX: Final = 8.0
 """The same where too few answered: twice as long each time. On a busy machine nothing would ever move."""
 BUSY_TIMES: Final = 4
 """See `Reconciler._busy_at`. There is a bound, as programs may go on proposing past the cluster."""
-SILENT_S: Final = 30.0
-"""A voter of the directory that has not answered for so long gives its vote to another."""
 HALF_S: Final = 60.0
 """How late a host may come to a split before its member of the new group counts as lost."""
 SAVE_S: Final = 1.0
@@ -123,8 +120,6 @@ class Reconciler:
         """Since when members outside of a target have been given time to end what is under way there."""
         self._patience_s: dict[GroupId, float] = {}
         """For the members of groups of which too few answered."""
-        self._heard: dict[MemberId, float] = {}
-        """When members of the directory answered last."""
         self.waits: dict[GroupId, str] = {}
         """What moves wait for, as far as this host has to do with them."""
         self._waited: dict[GroupId, tuple[float, str]] = {}
@@ -146,7 +141,7 @@ class Reconciler:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._report)
                 nursery.start_soon(self._save)
-                nursery.start_soon(self._keep_directory)
+                nursery.start_soon(keep_voters, self._router, self._ask)
                 await self._look(nursery)
         except* HostClosed:
             pass
@@ -561,35 +556,3 @@ class Reconciler:
     def _changes(self) -> int:
         directory = self._router.directory
         return 0 if directory is None else directory.changes
-
-    async def _keep_directory(self) -> None:
-        """See to it that the right number of hosts votes on the table."""
-        while True:
-            await trio.sleep(VOTERS_S)
-            group = self._host.groups.get(DIRECTORY)
-            if group is None or not leads(group):
-                self._heard.clear()
-                continue
-            members = present(group)
-            if len(members) == 1:
-                continue
-            needed = committed(group)
-            answers = await self._ask(group, members)
-            now = trio.current_time()
-            for member in members:
-                if member.id in answers:
-                    self._heard[member.id] = now
-            silent = {each.id for each in members if now - self._heard.setdefault(each.id, now) > SILENT_S}
-            ready = {id_ for id_, each in answers.items() if each.applied >= needed}
-            numbers, voteless = self._router.table.numbers(members), self._router.table.voteless()
-            leaving = {id_ for id_, host in numbers.items() if host in voteless}
-            step = directory_step(members, ready, silent, leaving, group.member_id)
-            if step is not None:
-                try:
-                    await group.change_membership(
-                        promote=step.promote, demote=step.demote, expected=stamp(group)[1]
-                    )
-                except HostClosed:
-                    return
-                except MultiraftError as error:
-                    log.info("the directory's voters stay as they are", reason=str(error))

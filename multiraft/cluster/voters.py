@@ -1,0 +1,84 @@
+"""Who votes on the table: the right number of hosts, that answer, as far apart as they can be."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
+from typing import Final
+
+import structlog
+import trio
+
+from multiraft.cluster.machines import DIRECTORY
+from multiraft.cluster.moves import Step, directory_step
+from multiraft.cluster.planner import HostView, crowding
+from multiraft.cluster.router import Router
+from multiraft.cluster.standing import Stand, committed, leads, present, stamp
+from multiraft.cluster.table import HostState, Table
+from multiraft.errors import HostClosed, MultiraftError
+from multiraft.groups.group import Group
+from multiraft.types import Member, MemberId, Role
+
+VOTERS_S: Final = 5.0
+"""Between two looks, each of which asks every host."""
+SILENT_S: Final = 30.0
+"""A voter that has not answered for so long gives its vote to another."""
+
+Ask = Callable[[Group, tuple[Member, ...]], Awaitable[Mapping[MemberId, Stand]]]
+"""How each member stands that answers now."""
+
+log = structlog.get_logger("multiraft.cluster")
+
+
+async def keep_voters(router: Router, ask: Ask) -> None:
+    """Make one change after the other while the directory is led here, as long as the host is open."""
+    heard: dict[MemberId, float] = {}
+    while True:
+        await trio.sleep(VOTERS_S)
+        group = router.host.groups.get(DIRECTORY)
+        if group is None or not leads(group):
+            heard.clear()
+            continue
+        members = present(group)
+        if len(members) == 1:
+            continue
+        needed = committed(group)
+        answers = await ask(group, members)
+        now = trio.current_time()
+        heard |= dict.fromkeys(answers, now)
+        silent = {each.id for each in members if now - heard.setdefault(each.id, now) > SILENT_S}
+        ready = {id_ for id_, each in answers.items() if each.applied >= needed}
+        step = next_change(router.table, members, ready, silent, group.member_id)
+        if step is not None:
+            try:
+                await group.change_membership(
+                    promote=step.promote, demote=step.demote, expected=stamp(group)[1]
+                )
+            except HostClosed:
+                return
+            except MultiraftError as error:
+                log.info("the directory's voters stay as they are", reason=str(error))
+
+
+def next_change(
+    table: Table, members: Sequence[Member], ready: Set[MemberId], silent: Set[MemberId], leader: MemberId
+) -> Step | None:
+    """First who has to go, and how many vote; then where they stand. Pure. Arguments: `directory_step`."""
+    numbers, voteless = table.numbers(members), table.voteless()
+    leaving = {id_ for id_, host in numbers.items() if host in voteless}
+    step = directory_step(members, ready, silent, leaving, leader)
+    voters = [each.id for each in members if each.role is Role.VOTER]
+    if step is not None or not all(id_ in ready and id_ in numbers for id_ in voters):
+        return step  # with a voter silent, a better place for another is not worth the risk
+    hosts = {number: HostView(host.zone, host.machine) for number, host in table.hosts.items()}
+    learners = [
+        id_
+        for id_, host in numbers.items()
+        if id_ in ready and id_ not in voters and table.hosts[host].state is HostState.UP
+    ]
+    least = crowding(hosts, [numbers[id_] for id_ in voters])
+    for old in (id_ for id_ in voters if id_ != leader):
+        for new in learners:
+            after = crowding(hosts, [numbers[new if id_ == old else id_] for id_ in voters])
+            if after < least:
+                least, step = after, Step(promote=(new,), demote=(old,))
+    return step
