@@ -231,10 +231,10 @@ class Reconciler:
         if group is None and row is not None and (into := taken_into(self._host, group_id)) is not None:
             taker = self._host.groups.get(into)
             if taker is not None and is_member(taker):
-                known = self._own_row(taker)
-            else:
-                known = self._router.table.group(into)  # it has moved on
-            if known is not None and row.key_range.start in known.key_range:
+                known = self._own_row(taker)  # it may have divided again since
+            else:  # it has moved on, and its row may be one from before
+                known = self._router.table.group(into) if self._router.table.is_covered(row) else None
+            if known is not None:
                 self._news.united(group_id, known)
                 self._due[group_id] = trio.current_time() + AGAIN_S
             return None

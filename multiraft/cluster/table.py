@@ -199,6 +199,12 @@ class Table:
         now, start = self._now(id_), here[id_].start
         return not any(keys.start < start and self._now(each) == now for each, keys in here.items())
 
+    def is_covered(self, row: GroupRow) -> bool:
+        """Whether another group is listed with the first key of this one."""
+        return any(
+            row.key_range.start in each.key_range for each in self.groups.values() if each.id != row.id
+        )
+
     def _now(self, id_: GroupId) -> GroupId:
         while id_ in self.united:
             id_ = self.united[id_]

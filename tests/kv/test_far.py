@@ -108,3 +108,24 @@ async def test_a_split_that_cannot_be_made_says_what_would_do(tmp_path: Path) ->
         assert f"is not on this host: ask one of the hosts at {near.address}" in answer.text
         with pytest.raises(MembershipRejected, match="at a key of 8192 bytes at most"):
             await near.group(1).split(b"", at=b"m" * 20_000)  # two of them would never reach the table
+
+
+async def test_a_group_that_was_taken_in_leaves_the_table_though_the_other_divides_at_once(
+    tmp_path: Path,
+) -> None:
+    async with far(tmp_path) as (near, door, client):
+
+        async def until_listed(*groups: int) -> None:
+            while True:
+                if [each["id"] for each in (await client.get("/admin/cluster")).json()["groups"]] == [
+                    *groups
+                ]:
+                    return
+                await trio.sleep(0.05)
+
+        ended = await near.group(1).split(b"", at=b"m")
+        await until_listed(1, ended.id)
+        await near.group(1).merge(ended.id)
+        new = await near.group(1).split(b"", at=b"g")
+        await until_listed(1, new.id)
+        assert await door.ask([[b"SET", b"y", b"1"], [b"DBSIZE"]]) == [b"OK", 1]
