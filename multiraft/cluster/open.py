@@ -354,7 +354,7 @@ class Cluster:
         if here is not None:
             if row is None and group != DIRECTORY and key_range(here) is None:
                 return None  # it is no group of the cluster's, and nothing else takes it away
-            if here.failed is not None or (row is not None and row.stamp[0] > stamp(here)[0]):
+            if here.failed is not None or (row is not None and row.stamp[0] > stamp(here, row)[0]):
                 return None  # it is stopped, or went on alone elsewhere: somebody has to look at what is here
         return (
             f"the cluster keeps the members of group {group} itself: use `multiraft cluster move`, "

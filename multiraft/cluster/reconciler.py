@@ -34,6 +34,7 @@ from multiraft.cluster.standing import (
     having,
     is_blank,
     is_member,
+    is_outdated,
     is_settled,
     leads,
     present,
@@ -87,6 +88,12 @@ async def propose(router: Router, *command: object) -> object:
     if isinstance(result, str):
         raise MembershipRejected(result)
     return result
+
+
+async def _outdated() -> str:
+    """Nothing deletes such a copy by itself: it may have acknowledged writes that the group lacks."""
+    await trio.lowlevel.checkpoint()
+    return "its copy here is from before the group went on alone elsewhere: `multiraft remove` it"
 
 
 @attrs.frozen
@@ -243,6 +250,9 @@ class Reconciler:
                 return lambda: self._clear_away(group)
             self._due[group_id] = trio.current_time() + AGAIN_S
             return None
+        if group is not None and not is_blank(group) and is_outdated(group, row):
+            self._router.leaving.add(group_id)  # its members might take writes that nobody else ever sees
+            return _outdated
         wanted = row is not None and own.number in row.target
         if group is None or wanted or row is None or not row.target or is_blank(group) or leads(group):
             self._router.leaving.discard(group_id)
@@ -260,7 +270,7 @@ class Reconciler:
                 self._due[group_id] = now + AGAIN_S
             if row is not None and moves:
                 return lambda: self._lead(row, group)
-        elif row is not None and row.target and leaves_out(row, stamp(group), group.member_id):
+        elif row is not None and row.target and leaves_out(row, stamp(group, row), group.member_id):
             return lambda: self._delete(row, group)
         self._done(group_id)
         return None
@@ -277,7 +287,7 @@ class Reconciler:
             # Not one of the cluster's. Or those that are being removed would delete their copies too early:
             # what ends a joint change still needs a majority of the members before.
             return None
-        return GroupRow(group.id, keys, stamp(group), present(group))
+        return GroupRow(group.id, keys, stamp(group, self._router.table.groups.get(group.id)), present(group))
 
     def _waiting(self, row: GroupRow, group: Group) -> bool:
         """Whether the group is not yet where it is to be."""
@@ -294,7 +304,7 @@ class Reconciler:
                 if copy is None and (reason := self._awaits_half(row, member.id)) is not None:
                     return reason
                 if len(row.members) == 1:
-                    return f"its only copy was at {address}, and that data is lost: bring the folder back"
+                    return f"its only copy was at {address}, and is lost: see `multiraft recover --help`"
                 # This host had a member before its data was lost, or was given up. That one can never come
                 # back.
                 await self._router.at_group(row.id, "forget", [member.id], again=True)

@@ -26,7 +26,7 @@ from multiraft.cluster.outcomes import (
     is_elsewhere,
     plain,
 )
-from multiraft.cluster.standing import is_blank, is_member, present, stamp, taken_into
+from multiraft.cluster.standing import TAGS, is_blank, is_member, present, stamp, taken_into
 from multiraft.cluster.table import GroupRow, Table
 from multiraft.errors import (
     ClusterMismatch,
@@ -91,7 +91,7 @@ class Router:
         """Where leaders answered themselves when they were last asked. What others say of them may be old: a
         host may have moved."""
         self._patience_s = WHERE_S
-        host.keys_taken = self._keys_taken
+        host.keys_taken, host.replaced = self._keys_taken, self._replaced
         host.answer(CALL, self._asked)
         host.answer(WHERE, self._where)
 
@@ -137,6 +137,11 @@ class Router:
                 taken[group] = row.key_range
         return taken
 
+    def _replaced(self, group: GroupId) -> int | None:
+        """See `Host.replaced`, and `stamp` for what becomes of it."""
+        row = self.table.groups.get(group)
+        return None if row is None else TAGS + row.stamp[0] % TAGS
+
     def find(self, key: bytes) -> GroupRow | None:
         """The group that has `key`, as this host knows it."""
         row = self.table.find(key)
@@ -148,7 +153,7 @@ class Router:
         keys = None if group is None else self._key_ranges(group)
         if group is None or keys is None:
             return row
-        return GroupRow(group.id, keys, stamp(group), present(group))
+        return GroupRow(group.id, keys, stamp(group, self.table.groups.get(group.id)), present(group))
 
     def _may_have(self, id_: GroupId, key: bytes) -> bool:
         """Whether nothing here says that the group does not have the key."""
@@ -430,7 +435,7 @@ class Router:
         keys = None if group is None or not is_member(group) else self._key_ranges(group)
         if group is None or keys is None:
             return self.table.group(group_id)
-        return GroupRow(group.id, keys, stamp(group), present(group))
+        return GroupRow(group.id, keys, stamp(group, self.table.groups.get(group.id)), present(group))
 
 
 class _Asked:

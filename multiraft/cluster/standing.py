@@ -6,12 +6,15 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final, NamedTuple
 
+from multiraft.cluster.table import GroupRow
 from multiraft.errors import GroupMerged, GroupNotFound
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
 GROUPS_NAMED_MAX: Final = 64
+TAGS: Final = 1 << 32
+"""An epoch names its generation by the remainder of a division by this."""
 
 
 class Stand(NamedTuple):
@@ -91,9 +94,28 @@ def home_of(group: Group, member: MemberId, own: int) -> int | None:
     return own if member == group.member_id else group.meta.hosts.get(member)
 
 
-def stamp(group: Group) -> tuple[int, Index]:
-    """Which of two memberships of a group is the later one: how often it went on alone, and the version."""
-    return len(group.meta.former), group.membership.version
+def stamp(group: Group, row: GroupRow | None = None) -> tuple[int, Index]:
+    """Which of two memberships of a group is the later one: its epoch, and the version.
+
+    The *epoch* is 0 until the group goes on alone, or is restored. Then it is how often that has happened,
+    with the end of the new generation below it. Only the host where it happened knows of that. Members that
+    join later find their generation in the group's `row`, and take its epoch.
+    """
+    former, listed = group.meta.former, 0 if row is None else row.stamp[0]
+    if listed >= TAGS and listed % TAGS == group.generation % TAGS:
+        epoch = listed
+    elif former:
+        follows = any(each % TAGS == listed % TAGS for each in former)
+        epoch = max(len(former), listed // TAGS + 1 if follows else 0) * TAGS + group.generation % TAGS
+    else:  # earlier versions gave the bare count
+        is_listed = row is not None and any(each.id == group.member_id for each in row.members)
+        epoch = listed if listed < TAGS and is_listed else 0
+    return epoch, group.membership.version
+
+
+def is_outdated(group: Group, row: GroupRow | None) -> bool:
+    """Whether the group has gone on alone elsewhere: what is here is of another history."""
+    return row is not None and row.stamp[0] >= TAGS and row.stamp[0] > stamp(group, row)[0]
 
 
 def version_for_good(group: Group) -> int:

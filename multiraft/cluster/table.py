@@ -106,7 +106,7 @@ class GroupRow:
     id: GroupId
     key_range: KeyRange
     stamp: tuple[int, Index]
-    """How often the group was forced to go on alone, and its membership's version. The highest counts."""
+    """The group's epoch (standing.py), and its membership's version. The highest counts."""
     members: tuple[Member, ...]
     """Without those removed."""
     target: tuple[int, ...] = ()

@@ -45,6 +45,8 @@ class RecoveryCalls(GroupCalls):
     keys_taken: Callable[[GroupId], Awaitable[Mapping[GroupId, KeyRange]]] | None = None
     """In a cluster: the keys of all groups but that one, unless that is at work elsewhere. What is restored
     must not have any of them."""
+    replaced: Callable[[GroupId], int | None] | None = None
+    """In a cluster: a name for the generation whose place a restored group takes. None: there was none."""
 
     def __init__(
         self,
@@ -228,7 +230,9 @@ class RecoveryCalls(GroupCalls):
         self._scheduler.check_call()
         self._check_limits(limits)
         own, generation = pick_id(), random_id()
-        meta = GroupMeta(own, generation, dict(limits))
+        replaced = None if self.replaced is None else self.replaced(group_id)
+        # No entry of that one counts. But the cluster has to know which of the two is the later.
+        meta = GroupMeta(own, generation, dict(limits), former={} if replaced is None else {replaced: -1})
         taken = {} if self.keys_taken is None else await self.keys_taken(group_id)
         point = partial(point_of, path=path, member=own, address=self.address, taken=taken)
         write = partial(self._importer.write, path, group_id, generation, point)

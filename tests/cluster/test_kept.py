@@ -24,6 +24,7 @@ from multiraft import (
 )
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.machines import DIRECTORY
+from multiraft.cluster.standing import TAGS
 from multiraft.types import Entry, Member, Role
 from tests.cluster.gate import Gated
 from tests.cluster.test_any_key import Words, until, words
@@ -69,7 +70,9 @@ async def test_what_is_left_of_a_group_that_went_on_alone_elsewhere_can_be_remov
         with pytest.raises(MembershipRejected):
             await cluster.host.remove_group(1)
         table = cluster.router.table
-        table.groups[1] = attrs.evolve(table.groups[1], stamp=(1, 1))
+        table.groups[1] = attrs.evolve(
+            table.groups[1], stamp=(TAGS + (cluster.host.group(1).generation + 1) % TAGS, 1)
+        )
         await cluster.host.remove_group(1)
 
 
