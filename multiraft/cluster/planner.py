@@ -390,12 +390,13 @@ class _Planner:
                 stay = tuple(host for host in stay if host != worst)
             self.move(group, stay, "more copies than wanted")
 
-    def worth(self, host: int, on: tuple[int, ...], row: GroupView) -> tuple[bool, bool, int, bool, float]:
-        """Of a copy, beside those on `on`: on hosts that stay, then away from others, then the leader's."""
+    def worth(self, host: int, on: tuple[int, ...], row: GroupView) -> tuple[float, ...]:
+        """Of a copy, beside those on `on`: on hosts that stay and answer, away from others, the leader's."""
         view = self.hosts[host]
         others = [each for each in on if each != host]
         close = crowding(self.hosts, on) - crowding(self.hosts, others)
-        return view.state is not GONE, view.state is UP, -close, host == row.leader, -self.fullness(host)
+        stays = view.state is not GONE, view.state is UP, view.takes_part
+        return *stays, -close, host == row.leader, -self.fullness(host)
 
     def mend(self) -> int:
         """Copies that are missing, on draining hosts, or too close together; in this order. Returns how many

@@ -280,8 +280,13 @@ class Presence:
         return silent > len(sizes) / 3 + 1e-9
 
     def complete(self, hosts: Iterable[int], settings: Settings, now: float) -> bool:
-        """Whether each host has reported, or is silent: until then nobody knows who leads what."""
+        """Whether each host has reported, or is silent: until then nobody knows who leads what.
+
+        One that others hear may never report, as it has another directory. Repairs do not wait for ever.
+        """
         patience_s = REPORTS_MISSED * report_s(settings)
+        if now - self.since > patience_s + settings.gone_after_s:
+            return True
         return all(number in self.reports or self.silent_s(number, now) > patience_s for number in hosts)
 
     def not_ready(self, number: int, now: float) -> str | None:

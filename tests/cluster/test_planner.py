@@ -407,3 +407,8 @@ def test_settings_that_make_no_sense_are_named() -> None:
     ):
         with pytest.raises(ConfigError, match=named.replace("(", "[(]")):
             settings.changed(changes)
+
+
+def test_of_more_copies_than_wanted_those_on_silent_hosts_go() -> None:
+    hosts = {1: HostView("a", "1"), 2: HostView("a", "2"), 3: HostView("b", "3", ready=False)}
+    assert plan(hosts, {1: GroupView((1, 2, 3), 1)}, Settings(copies=1)).hosts == {1: (1,)}

@@ -282,3 +282,10 @@ def test_nobody_is_silent_for_having_reported_as_seldom_as_wanted() -> None:
     clock.now += 2
     clock.presence.look(clock.hosts, changed, clock.now)
     assert clock.presence.silent == {1, 2, 3}, "if they do not report more often then"
+
+
+def test_a_host_that_is_heard_and_never_reports_does_not_hold_up_all_plans() -> None:
+    presence = Presence(0.0)
+    for now, is_complete in ((SETTINGS.gone_after_s / 2, False), (2 * SETTINGS.gone_after_s, True)):
+        presence.hear(Report(1, None, (2,), {}), now)
+        assert presence.complete([1, 2], SETTINGS, now) == is_complete
