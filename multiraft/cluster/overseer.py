@@ -400,7 +400,13 @@ class Overseer:
         if overview is not None:
             waits = {**overview.waits, **waits}
         number, parted = None if own is None else own.number, () if overview is None else overview.parted
-        return partial(status_of, self._router.table.copy(), number, waits, parted, self._judged)
+        hosts = () if overview is None else overview.hosts.values()
+        return partial(
+            status_of,
+            *(self._router.table.copy(), number, waits, parted, self._judged),
+            silent={each.number for each in hosts if each.silent_s is not None},
+            cut_off=overview is not None and overview.cut_off,
+        )
 
     async def overview(self) -> Overview | None:
         """What the directory's leader knows. None: it does not answer, or there is none."""

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from typing import Final
 
 import attrs
 
@@ -14,6 +15,11 @@ from multiraft.cluster.table import GroupRow, HostRow, HostState, Table
 from multiraft.cluster.views import group_view
 from multiraft.counts import count
 from multiraft.types import GroupId, KeyRange, Member, Role
+
+CUT_OFF: Final = (
+    "more than a third of the machines are silent, so nothing is repaired: that may be the network. For "
+    "hosts that are lost for good there is `multiraft cluster remove`"
+)
 
 
 @attrs.frozen
@@ -69,9 +75,12 @@ def status_of(
     waits: Mapping[GroupId, str],
     parted: Iterable[tuple[int, int]] = (),
     judged: Judged | None = None,
+    *,
+    silent: Set[int] = frozenset(),
+    cut_off: bool = False,
 ) -> ClusterStatus:
     """`waits`: what moves wait for, and `parted`: hosts that cannot talk with each other, as far as it is
-    known. `judged`: what earlier calls have left."""
+    known. `judged`: what earlier calls have left. `silent`, `cut_off`: as `Presence` has them."""
     places, settings = table.places(), table.settings or Settings()
     hosts = {
         number: HostView(host.zone, host.machine, host.capacity, host.state)
@@ -94,13 +103,24 @@ def status_of(
         return attrs.evolve(group, waits=": ".join(filter(None, (group.waits, waits[group.id]))))
 
     groups = (judged or Judged()).of(table, place)
+    if silent:
+        groups = [attrs.evolve(each, waits=_stopped(each, places, silent) or each.waits) for each in groups]
     return ClusterStatus(
         own,
         tuple(table.hosts[number] for number in sorted(table.hosts)),
         tuple([with_reason(each) if each.id in waits else each for each in groups]),
         settings,
-        (*warnings(table.hosts, settings), *map(_broken, parted)),
+        (*([CUT_OFF] if cut_off else []), *warnings(table.hosts, settings), *map(_broken, parted)),
     )
+
+
+def _stopped(group: GroupPlace, places: Mapping[str, int], silent: Set[int]) -> str | None:
+    """Why a group answers nothing, and cannot be repaired either. None: a majority of its voters is heard."""
+    voters = [places.get(each.address, 0) for each in group.members if each.role is Role.VOTER]
+    lost = sorted(silent & {*voters})
+    if not lost or 2 * len(lost) < len(voters):
+        return None
+    return f"it has no majority without {_hosts(lost)}: start that again, or see `multiraft recover --help`"
 
 
 def lacks(view: GroupView, hosts: Mapping[int, HostView], settings: Settings, least: int) -> str | None:

@@ -115,3 +115,11 @@ def test_what_a_table_has_counted_follows_its_changes() -> None:
         assert [*table.in_order()] == [*fresh.in_order()]
         assert table.arriving() == fresh.arriving()
         assert [*map(table.carried_by, table.hosts)] == [*map(fresh.carried_by, fresh.hosts)]
+
+
+def test_silent_hosts_that_stop_a_group_or_all_repairs_are_named() -> None:
+    table = cluster(*APART)
+    assert status_of(table, 1, {}, silent={3, 4}).groups[0].waits is None
+    found = status_of(table, 1, {}, silent={2, 3}, cut_off=True)
+    assert (found.groups[0].waits or "").startswith("it has no majority without hosts 2, 3: start")
+    assert "nothing is repaired" in found.warnings[0]
