@@ -14,7 +14,7 @@ from typing import Final
 import pytest
 import trio
 
-from multiraft.cluster import overseer, reconciler, verbs, voters
+from multiraft.cluster import overseer, reconciler, verbs
 from multiraft.cluster.machines import DIRECTORY, Directory
 from multiraft.cluster.moves import VOTERS_MAX, voters_for
 from multiraft.cluster.table import GroupRow, Table
@@ -327,7 +327,7 @@ def run_fleet(fleet: Fleet, lines: int = 60) -> Outcome:
                 patch.setattr(module, "run_in_thread", in_simulated_thread)
             patch.setattr(overseer, "_no_room", lambda _: None)  # it would look at a real disk
             patch.setattr(overseer, "thread_time", lambda: 0.0)  # and at a real clock
-            patch.setattr(voters, "SILENT_S", 5.0)
+            patch.setattr("multiraft.cluster.voters.SILENT_S", 5.0)
             patch.setattr(reconciler, "PIECE_GROUPS", 2)  # these hosts have few
             if seed % 2:  # what a host knows of keys may be old; then those behind the log are asked
                 patch.setattr(verbs, "_is_elsewhere", lambda *_: False)
