@@ -78,6 +78,8 @@ SAVE_S: Final = 1.0
 """The table is saved once it has not changed for so long."""
 SAVE_S_MAX: Final = 10.0
 """Or once that was so long ago: while hundreds of groups move it changes all the time."""
+OUTDATED: Final = "its copy here is from before the group went on alone elsewhere: `multiraft remove` it"
+"""Nothing deletes such a copy by itself: it may have acknowledged writes that the group lacks."""
 
 log = structlog.get_logger("multiraft.cluster")
 
@@ -88,12 +90,6 @@ async def propose(router: Router, *command: object) -> object:
     if isinstance(result, str):
         raise MembershipRejected(result)
     return result
-
-
-async def _outdated() -> str:
-    """Nothing deletes such a copy by itself: it may have acknowledged writes that the group lacks."""
-    await trio.lowlevel.checkpoint()
-    return "its copy here is from before the group went on alone elsewhere: `multiraft remove` it"
 
 
 @attrs.frozen
@@ -252,7 +248,7 @@ class Reconciler:
             return None
         if group is not None and not is_blank(group) and is_outdated(group, row):
             self._router.leaving.add(group_id)  # its members might take writes that nobody else ever sees
-            return _outdated
+            return lambda: Later.of(OUTDATED)
         wanted = row is not None and own.number in row.target
         if group is None or wanted or row is None or not row.target or is_blank(group) or leads(group):
             self._router.leaving.discard(group_id)
