@@ -157,6 +157,8 @@ class Presence:
         """Small groups that others lead by now, and when that was seen. Their new leaders judge anew."""
         self._parted_since: dict[tuple[int, int], float] = {}
         """Pairs of hosts of which the first does not hear the second, though others do."""
+        self._awaited: dict[int, float] = {}
+        """Since when plans wait for hosts that have not reported yet."""
         self._patience_s = 0.0
         """After how long without a word a host was silent at the last look."""
 
@@ -282,12 +284,14 @@ class Presence:
     def complete(self, hosts: Iterable[int], settings: Settings, now: float) -> bool:
         """Whether each host has reported, or is silent: until then nobody knows who leads what.
 
-        One that others hear may never report, as it has another directory. Repairs do not wait for ever.
+        One that others hear may never report, as it has another directory. It is awaited for `gone_after_s`.
         """
         patience_s = REPORTS_MISSED * report_s(settings)
-        if now - self.since > patience_s + settings.gone_after_s:
-            return True
-        return all(number in self.reports or self.silent_s(number, now) > patience_s for number in hosts)
+        self._awaited = {each: self._awaited.get(each, now) for each in hosts if each not in self.reports}
+        return all(
+            self.silent_s(number, now) > patience_s or now - since > settings.gone_after_s
+            for number, since in self._awaited.items()
+        )
 
     def not_ready(self, number: int, now: float) -> str | None:
         """Why a host gets no further copies. None: it may."""

@@ -289,3 +289,5 @@ def test_a_host_that_is_heard_and_never_reports_does_not_hold_up_all_plans() -> 
     for now, is_complete in ((SETTINGS.gone_after_s / 2, False), (2 * SETTINGS.gone_after_s, True)):
         presence.hear(Report(1, None, (2,), {}), now)
         assert presence.complete([1, 2], SETTINGS, now) == is_complete
+    presence.hear(Report(1, None, (2, 3), {}), now)
+    assert not presence.complete([1, 2, 3], SETTINGS, now), "one that has just come is awaited all the same"
