@@ -283,7 +283,7 @@ class Reconciler:
             # Not one of the cluster's. Or those that are being removed would delete their copies too early:
             # what ends a joint change still needs a majority of the members before.
             return None
-        return GroupRow(group.id, keys, stamp(group, self._router.table.groups.get(group.id)), present(group))
+        return self._router.row_of(group, keys)
 
     def _waiting(self, row: GroupRow, group: Group) -> bool:
         """Whether the group is not yet where it is to be."""

@@ -153,6 +153,10 @@ class Router:
         keys = None if group is None else self._key_ranges(group)
         if group is None or keys is None:
             return row
+        return self.row_of(group, keys)
+
+    def row_of(self, group: Group, keys: KeyRange) -> GroupRow:
+        """What the member here says of its group."""
         return GroupRow(group.id, keys, stamp(group, self.table.groups.get(group.id)), present(group))
 
     def _may_have(self, id_: GroupId, key: bytes) -> bool:
@@ -435,7 +439,7 @@ class Router:
         keys = None if group is None or not is_member(group) else self._key_ranges(group)
         if group is None or keys is None:
             return self.table.group(group_id)
-        return GroupRow(group.id, keys, stamp(group, self.table.groups.get(group.id)), present(group))
+        return self.row_of(group, keys)
 
 
 class _Asked:

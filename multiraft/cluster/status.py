@@ -104,7 +104,9 @@ def status_of(
 
     groups = (judged or Judged()).of(table, place)
     if silent:
-        groups = [attrs.evolve(each, waits=_stopped(each, places, silent) or each.waits) for each in groups]
+        groups = [
+            each if silent.isdisjoint(each.hosts) else _stopped(each, places, silent) for each in groups
+        ]
     return ClusterStatus(
         own,
         tuple(table.hosts[number] for number in sorted(table.hosts)),
@@ -114,13 +116,14 @@ def status_of(
     )
 
 
-def _stopped(group: GroupPlace, places: Mapping[str, int], silent: Set[int]) -> str | None:
-    """Why a group answers nothing, and cannot be repaired either. None: a majority of its voters is heard."""
+def _stopped(group: GroupPlace, places: Mapping[str, int], silent: Set[int]) -> GroupPlace:
+    """The group; if no majority of its voters is heard, with that as what it waits for."""
     voters = [places.get(each.address, 0) for each in group.members if each.role is Role.VOTER]
     lost = sorted(silent & {*voters})
     if not lost or 2 * len(lost) < len(voters):
-        return None
-    return f"it has no majority without {_hosts(lost)}: start that again, or see `multiraft recover --help`"
+        return group
+    waits = f"it has no majority without {_hosts(lost)}: start that again, or see `multiraft recover --help`"
+    return attrs.evolve(group, waits=waits)
 
 
 def lacks(view: GroupView, hosts: Mapping[int, HostView], settings: Settings, least: int) -> str | None:

@@ -101,11 +101,9 @@ class WideStore(LocalStore):
 
     def _forget(self, is_old: Callable[[GroupRow, float], bool]) -> bool:
         """Forget some of what was heard. Returns whether there was any such."""
-        before, self._heard = (
-            self._heard,
-            {id_: each for id_, each in self._heard.items() if not is_old(*each)},
-        )
-        return len(self._heard) < len(before)
+        before = len(self._heard)
+        self._heard = {id_: each for id_, each in self._heard.items() if not is_old(*each)}
+        return len(self._heard) < before
 
     async def follow_table(self) -> None:
         """Go by the table when it has other ranges, for as long as the host is open.
