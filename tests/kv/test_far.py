@@ -19,6 +19,7 @@ from multiraft.kv import far as far_store
 from multiraft.kv.config import RedisPort
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
+from multiraft.kv.store import LocalStore
 from multiraft.storage.reserve import Reserve
 from tests.kv.hosts import config, open_one, wait_ready
 
@@ -129,3 +130,21 @@ async def test_a_group_that_was_taken_in_leaves_the_table_though_the_other_divid
         new = await near.group(1).split(b"", at=b"g")
         await until_listed(1, new.id)
         assert await door.ask([[b"SET", b"y", b"1"], [b"DBSIZE"]]) == [b"OK", 1]
+
+
+async def test_half_a_group_is_not_counted_as_the_whole(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with far(tmp_path) as (near, door, _):
+        assert await door.ask([[b"SET", b"a", b"1"], [b"SET", b"z", b"1"]]) == [b"OK"] * 2
+        listed = LocalStore._list
+
+        async def divided_first(store: LocalStore, *given: Any) -> Any:
+            if store.host is near and store.place(b"z") == 1:
+                await near.group(1).split(b"", at=b"m")
+                while store.place(b"z") == 1:
+                    await store.division.wait()
+            return await listed(store, *given)
+
+        monkeypatch.setattr(LocalStore, "_list", divided_first)
+        assert await door.ask([[b"DBSIZE"]]) == [2]
