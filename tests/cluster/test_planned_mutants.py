@@ -122,8 +122,8 @@ BUGS: list[Bug] = [
     (
         "a new planner begins before it knows who leads what",
         presence,
-        "return all(number in self.reports",
-        "return True or all(number in self.reports",
+        "or now - since > settings.gone_after_s",
+        "or True",
         test_presence.test_a_new_planner_waits_until_all_have_reported_or_are_silent,
     ),
 ]
