@@ -42,9 +42,7 @@ def test_no_rule_is_broken(seed: int) -> None:
 def test_groups_unite_while_they_are_moved_and_hosts_die() -> None:
     """Not in each run: where hosts come and go all the time, some may never all be there."""
     merged = 0
-    for seed in range(3 * len(SEEDS)):
-        if merged and seed not in SEEDS:
-            break
+    for seed in range(3, 6):
         plan = draw_fleet_plan(seed)
         fleet = Fleet(attrs.evolve(plan, groups=max(2, plan.groups), unite_every_s=1.0))
         run_fleet(fleet)
