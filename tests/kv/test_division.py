@@ -201,3 +201,36 @@ async def test_a_write_whose_group_is_never_found_fails_in_the_end(
         assert client.ready() == b""
         await trio.sleep(0.2)
         assert b"key b'x' has gone to a group that was not found" in client.ready()
+
+
+async def test_a_write_of_two_keys_stays_behind_an_earlier_one_after_an_unknown_merge(
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    async with queues() as store:
+        client = put(store, b"x", b"first")
+        assert client.take([b"DEL", b"e", b"x"])
+        left, right = store.split(b"d"), store.split(b"m")
+        store.serve(1)
+        store.serve(1)
+        await store.learn(1, left, right)
+        store.keys[left] = KeyRange(b"d", store.keys.pop(right).end)
+        store.serve(1)  # the fence
+        while client.open:
+            store.serve(next(group for group in (left, right) if store.queues[group]))
+            if not store.queues[left] and not store.queues[right]:
+                await store.learn(left, right)
+        assert store.written[b"x"] == [b"first", None]
+
+
+async def test_a_fence_that_is_sent_again_stops_clients_that_have_written_since(
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    """What it sends on may be theirs, and their next write would be there before it."""
+    async with queues() as store:
+        store.is_busy = lambda: True
+        await store.learn(store.split(b"m"))
+        client = put(store, b"e", b"first")
+        store.is_busy = lambda: False
+        await trio.sleep(2 * LOOK_ALL_S)
+        assert store.queues[1][-1][0] == FENCE
+        assert not client.take([b"SET", b"e", b"second"])
