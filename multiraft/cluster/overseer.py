@@ -287,7 +287,7 @@ class Overseer:
             if table.complete:
                 await propose(self._router, "settings", {})
             return False
-        for number, state in self._presence.look(table.hosts, table.settings, now):
+        for number, state in self._presence.look(table, table.settings, now):
             log.warning("a host is gone" if state is HostState.GONE else "a host is back", number=number)
             await propose(self._router, "state", number, state.value)
         # First of all: a host that cannot reach this one does not report, and plans wait for that.
@@ -449,7 +449,7 @@ class Overseer:
                 leading[number],
                 round(load[number], 1),
             )
-        return Overview(found, presence.waits(), presence.cut_off(table.hosts), presence.pairs_parted(now))
+        return Overview(found, presence.waits(), presence.cut_off(table), presence.pairs_parted(now))
 
     async def _copies(self, _: bytes) -> bytes:
         """How many copies of data this host has, whatever the table says."""

@@ -16,7 +16,7 @@ from typing import Any, Final
 import attrs
 
 from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import HostRow, HostState
+from multiraft.cluster.table import HostState, Table
 from multiraft.types import GroupId
 
 REPORT_S_MAX: Final = 5.0
@@ -207,10 +207,12 @@ class Presence:
     def silent_s(self, number: int, now: float) -> float:
         return now - self._heard.get(number, self.since)
 
-    def look(
-        self, hosts: Mapping[int, HostRow], settings: Settings, now: float
-    ) -> list[tuple[int, HostState]]:
-        """The hosts whose state has to be another one now: gone, or back."""
+    def look(self, table: Table, settings: Settings, now: float) -> list[tuple[int, HostState]]:
+        """The hosts whose state has to be another one now: gone, or back.
+
+        One that was drained is never gone. It would come back as any other host, and be filled again.
+        """
+        hosts = table.hosts
         for number in self.reports.keys() - hosts.keys():  # removed: nothing that it led is led there
             del self.reports[number]
         self._parted_since = {pair: self._parted_since.get(pair, now) for pair in self._parted()}
@@ -235,10 +237,10 @@ class Presence:
         ]
         lost = [
             (number, HostState.GONE)
-            for number, host in hosts.items()
+            for number, host in table.needed().items()
             if host.state is not HostState.GONE and self.silent_s(number, now) > settings.gone_after_s
         ]
-        return changed + ([] if self.cut_off(hosts) else lost)
+        return changed + ([] if self.cut_off(table) else lost)
 
     def _parted(self) -> set[tuple[int, int]]:
         heard = [each for each in self.reports.values() if each.number not in self.silent]
@@ -274,9 +276,9 @@ class Presence:
         self._breaks[number] += 1
         self._steady_at[number] = now + wait_s
 
-    def cut_off(self, hosts: Mapping[int, HostRow]) -> bool:
+    def cut_off(self, table: Table) -> bool:
         """Whether more than a third of the machines are silent. Then it is probably the network."""
-        there = [(number, host) for number, host in hosts.items() if host.state is not HostState.GONE]
+        there = [(number, host) for number, host in table.needed().items() if host.state is not HostState.GONE]
         sizes = Counter(host.machine for _, host in there)
         silent = sum(1 / sizes[host.machine] for number, host in there if number in self.silent)
         return silent > len(sizes) / 3 + 1e-9

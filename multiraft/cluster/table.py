@@ -273,6 +273,14 @@ class Table:
         places = self.places()
         return {each.id: places[each.address] for each in members if each.address in places}
 
+    def needed(self) -> dict[int, HostRow]:
+        """The hosts, without those that were drained and have nothing left: these may be switched off."""
+        return {
+            number: host
+            for number, host in self.hosts.items()
+            if host.state is not HostState.DRAINING or self.carried_by(number)
+        }
+
     def voteless(self) -> set[int]:
         """Hosts that are not to vote in the directory: those that are gone, or drained.
 

@@ -101,7 +101,7 @@ BUGS: list[Bug] = [
     (
         "a broken network is taken for dead hosts",
         presence,
-        "([] if self.cut_off(hosts) else lost)",
+        "([] if self.cut_off(table) else lost)",
         "lost",
         test_presence.test_when_more_than_a_third_of_the_machines_are_silent_nobody_is_gone,
     ),

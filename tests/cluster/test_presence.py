@@ -10,7 +10,7 @@ import pytest
 from multiraft.cluster.planner import GroupView, plan
 from multiraft.cluster.presence import CLOSING, STARTING, Presence, Report, report_s
 from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import GroupRow, HostRow, HostState
+from multiraft.cluster.table import GroupRow, HostRow, HostState, Table
 from multiraft.cluster.views import host_views, small_neighbours
 from multiraft.types import KeyRange
 
@@ -28,6 +28,11 @@ class Clock:
             number: HostRow(number, number, f"h{number}:1", machine=str(machine))
             for number, machine in enumerate(machines, 1)
         }
+        self.groups: list[GroupRow] = []
+
+    @property
+    def table(self) -> Table:
+        return Table(self.hosts.values(), self.groups)
 
     def run(self, seconds: float, *silent: int, hears: tuple[int, ...] = ()) -> list[tuple[int, HostState]]:
         """What changed by then. `hears`: those that others hear, although they do not report."""
@@ -38,7 +43,7 @@ class Clock:
             for number in self.hosts:
                 if number not in silent:
                     self.presence.hear(Report(number, None, hears, {100 + number: 1.5}), self.now)
-            for number, state in self.presence.look(self.hosts, SETTINGS, self.now):
+            for number, state in self.presence.look(self.table, SETTINGS, self.now):
                 changed.append((number, state))
                 row = self.hosts[number]
                 self.hosts[number] = HostRow(number, row.id, row.address, machine=row.machine, state=state)
@@ -61,6 +66,17 @@ def test_a_host_that_people_say_is_gone_is_back_when_it_is_heard_after_that() ->
     clock.hosts[2] = HostRow(2, 2, "h2:1", machine="2", state=GONE)
     assert clock.run(100, 2) == []
     assert clock.run(5) == [(2, UP)]
+
+
+def test_hosts_that_were_drained_and_switched_off_stay_drained_and_are_no_broken_network() -> None:
+    clock = Clock([1, 2, 3, 4, 5, 6, 7, 8, 9])
+    for number in (6, 7, 8, 9):
+        clock.hosts[number] = attrs.evolve(clock.hosts[number], state=HostState.DRAINING)
+    clock.groups.append(GroupRow(1, KeyRange(), (0, 1), (), target=(1, 2, 6)))
+    clock.run(20)
+    assert clock.run(100, 6, 7, 8, 9) == [(6, GONE)], "it died with a copy"
+    assert clock.run(100, 2, 6, 7, 8, 9) == [(2, GONE)]
+    assert clock.run(5, 2, 6) == []
 
 
 def test_a_host_that_was_removed_leads_nothing() -> None:
@@ -218,7 +234,7 @@ def test_hosts_that_miss_each_other_are_parted_once_that_lasts_and_others_hear_b
             if number in misses:
                 hears = tuple({*hosts} - {number, *misses[number]})
                 presence.hear(Report(number, None, hears, {}, misses=misses[number]), now)
-        presence.look(hosts, SETTINGS, now)
+        presence.look(Table(hosts.values()), SETTINGS, now)
         return presence.pairs_parted(now)
 
     broken = {1: (2,), 2: (1,), 3: (), 4: ()}
@@ -277,10 +293,10 @@ def test_nobody_is_silent_for_having_reported_as_seldom_as_wanted() -> None:
     clock.run(20, 3)
     changed = attrs.evolve(SETTINGS, gone_after_s=3)
     clock.now += report_s(SETTINGS) - 0.1
-    assert clock.presence.look(clock.hosts, changed, clock.now) == [(3, GONE)]
+    assert clock.presence.look(clock.table, changed, clock.now) == [(3, GONE)]
     assert clock.presence.silent == {3}
     clock.now += 2
-    clock.presence.look(clock.hosts, changed, clock.now)
+    clock.presence.look(clock.table, changed, clock.now)
     assert clock.presence.silent == {1, 2, 3}, "if they do not report more often then"
 
 
