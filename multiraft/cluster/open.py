@@ -505,7 +505,12 @@ async def on_host(host: Host, config: ClusterConfig, cluster: Cluster) -> AsyncI
     if not again and any(key_range(each) is None for each in host.groups.values() if not is_blank(each)):
         raise ConfigError("data_dir", f"{host.config.data_dir} has groups of a program: use open_host")
     cluster.home.joins = bool(config.join)
-    if not again and not (config.join and await cluster.enter(config.join, config.site)):
+
+    def tell(reason: str) -> None:
+        host.why_closed = lambda: reason
+
+    tell("it is not in the cluster yet")
+    if not again and not (config.join and await cluster.enter(config.join, config.site, tell)):
         if not (config.join or host.groups):
             await cluster.home.listen()
         await _begin(host, config)
@@ -514,6 +519,7 @@ async def on_host(host: Host, config: ClusterConfig, cluster: Cluster) -> AsyncI
         with trio.move_on_after(KNOWN_S if again else float("inf")):
             while cluster.reconciler.own is None or not cluster.router.table.complete:  # noqa: ASYNC110
                 await trio.sleep(PAUSE_S / 10)
+        host.why_closed = None
         yield cluster
 
 

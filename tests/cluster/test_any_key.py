@@ -462,13 +462,17 @@ async def test_where_all_hosts_join_one_is_told_to_begin(tmp_path: Path) -> None
         async with trio.open_nursery() as nursery, httpx.AsyncClient(verify=False) as client:
             for host in hosts:
                 nursery.start_soon(run, host)
-            told: httpx.Response | None = None
-            while told is None:
+            ready: httpx.Response | None = None
+            while ready is None or listen[1] not in ready.text:
                 with suppress(httpx.TransportError):  # it is still to listen there
-                    told = await client.post(f"http://{http}/admin/cluster/init", json={})
+                    ready = await client.get(f"http://{http}/ready")
+                    assert ready.status_code == 503
                 await trio.sleep(0.05)
+            assert "not in the cluster yet" in ready.text
+            told = await client.post(f"http://{http}/admin/cluster/init", json={})
             assert told.status_code == 200
             await until(lambda: len(opened) == 2)
+            assert "not in the cluster yet" not in (await client.get(f"http://{http}/ready")).text
             await until(lambda: all(len(each.hosts) == 2 for each in opened.values()))
             told = await client.post(f"http://{http}/admin/cluster/init", json={})
             assert "in a cluster already" in told.json()["reason"]
