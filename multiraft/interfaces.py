@@ -83,7 +83,9 @@ class StateMachine:
 
     key_range: KeyRange | None = None
     """Set by the engine before the first `apply`, where the group was made for a range of keys
-    (`Host.create_groups`): the same on all members."""
+    (`Host.create_groups`): the same on all members. It is right in `apply`, `split`, `merge` and `snapshot`.
+    After a start it is None at first, and then that of an earlier entry until the log is replayed. So a
+    machine that deletes rows of a shared table in `restore` or `discard` keeps its range with its state."""
 
     blocking: bool = False
     """True: it does I/O, so `apply`, `query` and `snapshot` run in a worker thread, in order. Machines that

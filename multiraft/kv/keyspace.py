@@ -254,7 +254,7 @@ class Keyspace:
     def clear(self, space: Space) -> None:
         """Delete all keys, however many: go on in `space`, which has no rows, with the claim alone."""
         before = self.parts
-        self.left.append(before)
+        self.left.append(before.having(before.keys))
         self.lie_in(Parts((space,), keys=before.keys))
         claim = self.find(before.spaces[0].keys)
         if claim is not None and (before.keys is None or not before.keys.start):  # else it is another group's

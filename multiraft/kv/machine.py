@@ -54,7 +54,6 @@ from multiraft.kv.rows import (
     FORMAT,
     FORMAT_ROW,
     FORMAT_SHARED,
-    FORMAT_UNITED,
     FORMATS,
     HEAD_BYTES,
     KEY_AT,
@@ -165,11 +164,10 @@ class KeyValueMachines:
         assert self._spaces is not None
         return self._spaces
 
-    def write_parts(self, machine: KeyValueMachine, parts: Parts | None, least_format: bytes) -> None:
+    def write_parts(self, machine: KeyValueMachine, parts: Parts | None) -> None:
         """Where a group has its keys from now on. Written together with all that is staged; None: nowhere."""
         self.staged[part_row(machine.group)] = None if parts is None else parts.encode()
-        if (self.find(FORMAT_ROW) or b"") < least_format:
-            self.staged[FORMAT_ROW] = least_format
+        self.staged[FORMAT_ROW] = FORMAT_SHARED
 
     def drop(self, parts: Parts) -> None:
         """Delete keys that a group gives up and no other takes, once that is written."""
@@ -481,8 +479,7 @@ class KeyValueMachine(Divisible):
 
         The rows get a space of their own, beside those that are still there, and then count all at once.
         A small state is durable with the next `sync`, like what is applied. Until then the host keeps the
-        snapshot, and restores it again after a power cut. For a large one that would take too long. And
-        at a start a machine does not know its keys yet, so it could not give up those in a shared space.
+        snapshot, and restores it again after a power cut. For a large one that would take too long.
 
         Raises:
             SnapshotInvalid: The chunks are no snapshot, or not all of one.
@@ -502,10 +499,10 @@ class KeyValueMachine(Divisible):
         changes, delete = machines.spaces.leave(self.keys.parts)
         changes |= {deleted: None, part_row(self.group): parts.encode(), self.standing_row: standing.encode()}
         if standing.ahead:
-            changes[FORMAT_ROW] = FORMAT_UNITED
+            changes[FORMAT_ROW] = FORMAT_SHARED
         database.write(changes)
         self.last_write = database.written
-        if is_large or self.keys.parts.shared:
+        if is_large:
             self.sync()
         self._stands(parts, standing)
         delete()
@@ -552,16 +549,17 @@ class KeyValueMachine(Divisible):
         left, given = before.cut(self._key_range.end)
         machines.spaces.changed(before.spaces, left.spaces + given.spaces)
         self.seen = entry.index
-        keys.lie_in(attrs.evolve(left, keys=self._key_range))
-        machines.write_parts(self, left, FORMAT_SHARED)
+        keys.lie_in(left.having(self._key_range))
+        machines.write_parts(self, keys.parts)
         if right is None:
-            machines.drop(attrs.evolve(given, keys=KeyRange(self._key_range.end)))
+            had = before.own if before.shared else KeyRange()
+            machines.drop(given.having(None if had is None else KeyRange(self._key_range.end, had.end)))
             machines.stage({}, self)
         else:
             assert isinstance(right, KeyValueMachine)
-            right._stands(given, Standing(0, keys.time, keys.mixed, ahead))
+            right._stands(given.having(right.key_range), Standing(0, keys.time, keys.mixed, ahead))
             right.seen = entry.index
-            machines.write_parts(right, given, FORMAT_SHARED)
+            machines.write_parts(right, right.keys.parts)
             machines.stage({}, self, right)
 
     def check_merge(self, right: StateMachine) -> None:
@@ -587,11 +585,11 @@ class KeyValueMachine(Divisible):
         self.seen = entry.index
         keys.time, keys.mixed = max(keys.time, others.time), keys.mixed or others.mixed
         keys.next_moment = min(keys.next_moment, others.next_moment)
-        keys.lie_in(attrs.evolve(united, keys=self._key_range))
+        keys.lie_in(united.having(self._key_range))
         others.lie_in(Parts())
         machines.expiring.pop(right.group, None)
         if keys.mixed:
             machines.expiring[self.group] = self
-        machines.write_parts(right, None, FORMAT_UNITED)
-        machines.write_parts(self, united, FORMAT_UNITED)
+        machines.write_parts(right, None)
+        machines.write_parts(self, keys.parts)
         machines.stage({}, self)

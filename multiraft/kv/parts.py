@@ -5,6 +5,10 @@ its space, so a row there may be another group's. A group that takes in another 
 for the keys that were there. In tables in the order of keys a group reads its pieces one after the other. In
 the other tables it reads all of its spaces at once, and passes over rows of other groups. A member that gets
 its group's state anew has it in a space of its own.
+
+Which keys of a shared space are a group's is written with its rows, and deleting goes by that alone. After a
+start the engine names the keys of an earlier entry, until it has replayed the log: a half that went by those
+would delete the rows of the other one.
 """
 
 from __future__ import annotations
@@ -18,7 +22,7 @@ from typing import Final
 import attrs
 import cbor2
 
-from multiraft.kv.rows import KEY_AT, NUMBER, SHARED, SUM_BYTES, Row, Space, after
+from multiraft.kv.rows import KEY_AT, NUMBER, SHARED, SHARED_UNSAID, SUM_BYTES, Row, Space, after
 from multiraft.kv.shares import Iterate, ranges_in_order
 from multiraft.types import KeyRange
 
@@ -40,21 +44,32 @@ class Parts:
     shared: bool = False
     """Other groups may have keys there."""
     keys: KeyRange | None = None
-    """The group's, where that is known."""
+    """The group's, as far as the engine has said."""
+    own: KeyRange | None = None
+    """The group's in shared spaces, as of the rows. None: they are not shared, or nobody wrote it down."""
 
     @classmethod
     def decode(cls, row: bytes) -> Parts:
         """What `encode` made."""
         first = Space.of(NUMBER.unpack_from(row)[0])
-        more = row[NUMBER.size + len(SHARED) :]
-        flat = cbor2.loads(more) if more else []
-        return cls((first, *map(Space.of, flat[1::2])), tuple(flat[::2]), len(row) > NUMBER.size)
+        mark, more = row[NUMBER.size : NUMBER.size + 1], row[NUMBER.size + 1 :]
+        flat, own = cbor2.loads(more) if more else [], None
+        if mark not in (b"", SHARED_UNSAID):
+            flat, own = flat[2:], KeyRange(*flat[:2])
+        return cls((first, *map(Space.of, flat[1::2])), tuple(flat[::2]), bool(mark), own=own)
 
     def encode(self) -> bytes:
-        """Without the group's keys, which the engine knows."""
+        """Without `keys`."""
+        if not self.shared:
+            return self.spaces[0].start
+        assert self.own is not None, "whoever shares spaces says which keys are the group's"
         numbers = [space.number for space in self.spaces]
         flat = [each for pair in zip(self.starts, numbers[1:], strict=True) for each in pair]
-        return self.spaces[0].start + (SHARED if self.shared else b"") + (cbor2.dumps(flat) if flat else b"")
+        return self.spaces[0].start + SHARED + cbor2.dumps([self.own.start, self.own.end, *flat])
+
+    def having(self, keys: KeyRange | None) -> Parts:
+        """The same, of a group whose rows are those of these keys."""
+        return attrs.evolve(self, keys=keys, own=keys)
 
     def of(self, key: bytes) -> Space:
         """Where that key is."""

@@ -10,7 +10,8 @@ unite, and be received anew without a row being written again: that changes "p" 
       "a" group                    how far the group has applied, its time, whether it is mixed, and by how
                                    much it is ahead of its log, if it is
       "p" group                    the space where the group's keys are; then SHARED if others may be there,
-                                   and, as CBOR, further first keys and the spaces from there on (parts.py)
+                                   and, as CBOR, its first key, its end, and further first keys and the spaces
+                                   from there on (parts.py)
       "d" space                    a space whose rows are being deleted
       "d" space start              keys from `start` on that are (shares.py)
     space n, 8 bytes, then
@@ -41,11 +42,10 @@ import attrs
 from multiraft.types import GroupId, Index
 
 FORMAT: Final = b"multiraft kv 2"
-FORMAT_SHARED: Final = b"multiraft kv 3"
-"""Since a group has divided here: spaces may be shared, which earlier versions do not know."""
-FORMAT_UNITED: Final = b"multiraft kv 4"
-"""Since one has taken in another: it may have several spaces, and be ahead of its log."""
-FORMATS: Final = (FORMAT, FORMAT_SHARED, FORMAT_UNITED)
+FORMAT_SHARED: Final = b"multiraft kv 5"
+"""Since groups have divided or united: they may share spaces, have several, and be ahead of their logs."""
+FORMATS: Final = (FORMAT, b"multiraft kv 3", b"multiraft kv 4", FORMAT_SHARED)
+"""3 and 4 have `SHARED_UNSAID`."""
 
 NUMBER: Final = struct.Struct(">Q")
 _HEAD: Final = struct.Struct(">BQ")
@@ -59,7 +59,9 @@ SPACES_ROW: Final = _OWN + b"s"
 DELETED: Final = _OWN + b"d"
 _APPLIED: Final = _OWN + b"a"
 PARTS: Final = _OWN + b"p"
-SHARED: Final = b"+"
+SHARED: Final = b"="
+SHARED_UNSAID: Final = b"+"
+"""The same without the group's first key and end."""
 
 Row = tuple[bytes, bytes]
 

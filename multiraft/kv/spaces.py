@@ -59,7 +59,7 @@ class Spaces:
         """A group gives up its keys: what to write of that, and what to do once it is written."""
         rows: dict[bytes, bytes | None] = {}
         jobs: list[Callable[[], None]] = []
-        for space, keys in parts.pieces():
+        for space, keys in parts.having(parts.own).pieces():
             if space.number == NOWHERE.number:
                 continue
             with self._lock:

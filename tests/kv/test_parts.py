@@ -155,10 +155,12 @@ def test_parts_are_read_back() -> None:
     one, two, three = map(Space.of, (3, 1 << 40, 5))
     for each in (
         Parts((one,)),
-        Parts((one,), shared=True),
-        Parts((one, two, three), (b"b", b"\0\xff"), shared=True),
+        Parts((one,), shared=True, own=KeyRange()),
+        Parts((one, two, three), (b"b", b"c\xff"), shared=True, own=KeyRange(b"a", b"d")),
     ):
         assert Parts.decode(each.encode()) == each
+    assert Parts.decode(one.start + b"+") == Parts((one,), shared=True), "of an earlier version"
+    assert Parts.decode(one.start + b"+\x82\x41b\x05") == Parts((one, three), (b"b",), shared=True)
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -191,13 +193,16 @@ def test_any_number_of_splits_and_unions_keeps_every_key(
             right = groups.pop(place + 1)
             merge(machines, group, right)
             right.discard()
-        elif what < 0.5:
+        elif what < 0.45:
             received_anew(group)
         elif what < 0.53:
-            ranges = [each.key_range for each in groups]
+            ranges, state = [each.key_range for each in groups], [*group.snapshot()]
             machines.close()
             machines = KeyValueMachines(str(tmp_path / "kv"))
             groups = [machines(each.group) for each in groups]
+            if choose.random() < 0.5:  # a snapshot comes before the log is replayed
+                groups[place].key_range = choose.choice([None, KeyRange(), KeyRange(keys.start, b"\xff")])
+                groups[place].restore(state)
             for each, its in zip(groups, ranges, strict=True):
                 each.key_range = its
         elif what < 0.56:

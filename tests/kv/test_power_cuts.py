@@ -11,8 +11,9 @@ import pytest
 from multiraft.kv.commands import encode_delete, encode_operations, encode_put
 from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.rows import DELETED, NUMBER, STANDING, after
+from multiraft.types import KeyRange
 from tests.kv.test_machine import entries, fill, order, rows
-from tests.kv.test_shares import until
+from tests.kv.test_shares import check, divided, until
 
 
 def batches_of_two_groups(machines: KeyValueMachines, count: int) -> dict[int, dict[bytes, bytes]]:
@@ -187,19 +188,24 @@ def test_a_small_snapshot_and_a_deletion_are_durable_with_the_next_sync(tmp_path
     machines.close()
 
 
-def test_a_snapshot_that_replaces_rows_in_a_shared_space_is_durable_at_once(tmp_path: Path) -> None:
-    """Restored again at a start, when the machine does not know its keys, it would leave the old rows."""
+def test_a_snapshot_over_one_half_is_restored_again_and_leaves_the_other(tmp_path: Path) -> None:
+    """At the start after a power cut, when the engine has named no keys yet."""
     machines = KeyValueMachines(str(tmp_path / "kv"))
-    source, target = machines(1), machines(2)
-    fill(source, 50)
-    fill(target, 3)
-    target.sync()
-    target.keys.lie_in(target.keys.parts.cut(b"\xff")[0])  # as a split leaves it
-    target.restore(source.snapshot())
+    left, _ = divided(machines)
+    left.sync()
+    state = [*left.snapshot()]
+    left.restore(state)
     copy_of(tmp_path / "kv", tmp_path / "copy")
-    after_cut = KeyValueMachines(str(tmp_path / "copy"))
-    assert after_cut(2).applied_index == 50
-    after_cut.close()
+    machines.close()
+    machines = KeyValueMachines(str(tmp_path / "copy"))
+    left, right = machines(1), machines(2)
+    (shared,) = left.keys.parts.spaces
+    assert right.keys.parts.spaces == (shared,), "the snapshot was not on disk"
+    left.restore(state)
+    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    left.key_range, right.key_range = KeyRange(b"", b"m"), KeyRange(b"m")
+    check(left, right)
+    assert machines.find(shared.keys + b"a001") is None
     machines.close()
 
 

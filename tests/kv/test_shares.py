@@ -23,7 +23,7 @@ from multiraft.kv.commands import (
 from multiraft.kv.keyspace import OtherGroup
 from multiraft.kv.machine import KeyValueMachine, KeyValueMachines
 from multiraft.kv.pages import Due, Names, Rows
-from multiraft.kv.rows import DELETED, Space, after
+from multiraft.kv.rows import DELETED, SHARED_UNSAID, Space, after, part_row
 from multiraft.types import Entry, KeyRange
 
 KEYS = [b"a%03d" % number for number in range(40)] + [b"m%03d" % number for number in range(40)]
@@ -215,6 +215,53 @@ def test_a_half_that_nobody_takes_is_deleted(machines: KeyValueMachines) -> None
         == 80
     )
     assert scanned(left) == KEYS[:40]
+
+
+def test_a_half_that_nobody_takes_ends_where_the_next_group_begins(machines: KeyValueMachines) -> None:
+    left, right = divided(machines)
+    split(machines, left, None, b"a020")
+    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    assert (scanned(left), scanned(right)) == (KEYS[:20], KEYS[40:])
+    assert machines.find(Space.of(1).keys + b"a020") is None
+
+
+@pytest.mark.parametrize("said", [None, KeyRange()])
+@pytest.mark.parametrize("how", ["restore", "discard"])
+def test_a_half_gives_up_its_own_rows_before_the_log_is_replayed(
+    tmp_path: Path, said: KeyRange | None, how: str
+) -> None:
+    """The engine has named no keys then, or those from before the split."""
+    machines = KeyValueMachines(str(tmp_path / "kv"))
+    state = [*divided(machines)[0].snapshot()]
+    machines.close()
+    machines = KeyValueMachines(str(tmp_path / "kv"))
+    left, right = machines(1), machines(2)
+    left.key_range, right.key_range = said, KeyRange(b"m")
+    if how == "restore":
+        left.restore(state)
+    else:
+        left.discard()
+    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    assert scanned(right) == KEYS[40:]
+    assert machines.find(Space.of(1).keys + b"a020") is None
+    machines.close()
+
+
+def test_a_half_whose_keys_an_earlier_version_did_not_write_down_deletes_none(tmp_path: Path) -> None:
+    """They go with the space."""
+    machines = KeyValueMachines(str(tmp_path / "kv"))
+    divided(machines)
+    machines.database.write({part_row(group): Space.of(1).start + SHARED_UNSAID for group in (1, 2)})
+    machines.close()
+    machines = KeyValueMachines(str(tmp_path / "kv"))
+    left, right = machines(1), machines(2)
+    left.key_range, right.key_range = KeyRange(), KeyRange(b"m")
+    left.discard()
+    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    assert scanned(right) == KEYS[40:]
+    right.discard()
+    until(lambda: not machines.database.first(Space.of(1).start, Space.of(1).end, 1))
+    machines.close()
 
 
 def test_halves_divide_again(machines: KeyValueMachines) -> None:
