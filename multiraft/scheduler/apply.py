@@ -271,7 +271,7 @@ class Applier:
 
     def _finish(self, work: Work) -> None:
         group = work.group
-        group.applying = False
+        group.applying = group.restoring  # a split or a union may wait behind this: no snapshot overtakes it
         if group.failed is not None:
             return
         if work.error is not None:

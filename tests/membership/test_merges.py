@@ -1,20 +1,25 @@
-"""What a leader looks at before its group is frozen, to be taken into another."""
+"""What a leader looks at before its group is frozen, and what a union waits for."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+import attrs
 import pytest
 
 from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.groups.members import Change
 from multiraft.groups.proposals import QueuedChange
-from multiraft.groups.unions import LEFT_IS_BEHIND, MANY_MERGES, Freeze
-from multiraft.interfaces import StateMachine
+from multiraft.groups.unions import LEFT_IS_BEHIND, MANY_MERGES, Freeze, Unite
+from multiraft.interfaces import SnapshotOffer, StateMachine
 from multiraft.membership.merges import FROZEN_MAX
-from multiraft.messages import MessageType
+from multiraft.messages import Hello, MessageType, Snapshot
+from multiraft.storage.memory import MemoryFiles
+from multiraft.storage.snapshots import SnapshotFiles
 from tests.host.machines import Journal
+from tests.host.test_forced_merges import LEFT, RIGHT, TERM, Taking, go_on, hear
+from tests.host.test_recovery import data_of
 from tests.scheduler.bench_host import Answer, BenchHost
 
 
@@ -97,3 +102,45 @@ def test_a_member_that_had_no_time_to_answer_is_waited_for(answers: bool) -> Non
     else:
         host.tick(3)
         assert "member 3 of group 8 does not answer" in str(answer.error)
+
+
+def test_a_snapshot_does_not_overtake_a_union_that_waits_for_the_right_group() -> None:
+    """After a start both replay their logs. The union would be applied to the later state."""
+    host = BenchHost(machines=lambda _: Taking(), max_apply_bytes=1024)
+    left, right = host.create(LEFT, hosts=3), host.create(RIGHT, hosts=3)
+    for _ in range(60):
+        hear(host, right, bytes(1000))
+    frozen_at = hear(host, right, Freeze(LEFT, left.generation, 0, (1, 2, 3)))
+    unite = Unite(RIGHT, right.generation, frozen_at, TERM, None)
+    hear(host, left, b"left")
+    united_at = hear(host, left, unite, committed=False)
+    members = left.membership.changed(Change(merging=unite), united_at)
+    batch = host.store.batch()
+    batch.hard_state(LEFT, attrs.evolve(left.log.hard_state, commit=united_at))
+    host.scheduler.submit(batch, lambda: None)
+    host.settle()
+
+    host = BenchHost(host.power_cut(), machines=lambda _: Taking(), max_apply_bytes=1024)
+    left, right = host.scheduler.groups[LEFT], host.scheduler.groups[RIGHT]
+    host.scheduler.run_pass()
+    host.scheduler.run_pass()
+    assert left.restoring, "the union waits"
+    assert right.applied < frozen_at
+    point, files = (
+        Snapshot(500, TERM, members.conf_state(), members.encode()),
+        SnapshotFiles(MemoryFiles(), "/"),
+    )
+    file = files.write(LEFT, left.generation, point, Journal().snapshot())
+    offer = SnapshotOffer(LEFT, left.generation, 2, 1, TERM, point, file.file_bytes, file.digest)
+    hello = Hello("c", 2, 1, "h2:1")
+    sink = host.scheduler.snapshot_sink(hello, offer)
+    for chunk in files.raw(file, 0):
+        sink.write(chunk)
+    sink.finish()
+    host.scheduler.snapshot_received(hello, offer, sink)
+    for _ in range(100):
+        host.scheduler.run_pass()
+        host.writer.sync()
+        host.snapshot_executor.run()
+    go_on(host)
+    assert (left.applied, left.failed, data_of(left)) == (point.index, None, [])

@@ -273,6 +273,27 @@ def two_hosts_miss_a_union() -> None:
     cast.writes(LEFT)
 
 
+def a_snapshot_takes_a_host_over_a_union_and_a_split() -> None:
+    """It has the freeze, and is cut off before the union. Its right member ends, and the new one is made."""
+    for durable in ("memory", "lazy", "batch"):
+        cast = _cast(**SHORT_LOG, durable=durable)
+        stage, left, right, other = cast.stage, cast.left, cast.right, cast.other
+        cast.ask()
+        last = stage.group(left).raft.last_index
+        stage.until(lambda: stage.group(left).raft.last_index > last, 0.1)  # noqa: B023 - called at once
+        stage.cut_off(other)
+        stage.until(partial(cast.united, left, right), 2 * stage.election_s)
+        half = _divide(stage, left)
+        for _ in range(20):
+            _writes(stage, left, LEFT, 20 * stage.election_s)
+        _require(stage.group(left).raft.first_index > stage.group(other).raft.last_index, "it has to jump")
+        _require(RIGHT in _groups(other), "it knows of no union")
+        stage.let_go((other, left), (left, other), (other, right), (right, other))
+        stage.until(cast.united, 20 * stage.election_s)
+        cast.writes(LEFT)
+        cast.writes(half)
+
+
 def what_waits_for_a_leader_comes_behind_a_freeze() -> None:
     """The leader dies with the freeze in all logs. The next one has proposals, and cannot know of it yet.
 
