@@ -20,6 +20,7 @@ import cbor2
 
 from multiraft.errors import MembershipRejected, SnapshotInvalid
 from multiraft.groups.members import Membership
+from multiraft.groups.unions import without
 from multiraft.messages import ConfChange, Snapshot
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
@@ -53,7 +54,7 @@ class Forced:
         members[self.member] = Member(self.member, self.address)
         # `added`: files of the generation before are not for members that come now.
         # What merges are under way is decided as before, by the logs of both groups here (unions.py).
-        unions = tuple(each for each in before.unions if self.member in each.members)
+        unions = without(before.unions, before.members.keys() - {self.member})
         return Membership(
             members,
             index,

@@ -69,6 +69,16 @@ def test_an_undecided_union_is_committed_with_the_left_group() -> None:
     assert RIGHT not in host.store.groups()
 
 
+def test_a_group_that_is_forced_after_a_union_waits_for_no_other_host_to_be_done_with_it() -> None:
+    host, left, _, unite = frozen_pair()
+    hear(host, left, unite)
+    go_on(host)
+    assert left.membership.unions
+    new = force(host, left)
+    go_on(host)
+    assert not new.membership.unions, "or it would never be taken in itself"
+
+
 def test_a_union_whose_right_group_went_on_is_not_taken_for_committed() -> None:
     host, left, right, unite = frozen_pair()
     hear(host, left, unite, committed=False)
