@@ -278,7 +278,9 @@ class Presence:
 
     def cut_off(self, table: Table) -> bool:
         """Whether more than a third of the machines are silent. Then it is probably the network."""
-        there = [(number, host) for number, host in table.needed().items() if host.state is not HostState.GONE]
+        there = [
+            (number, host) for number, host in table.needed().items() if host.state is not HostState.GONE
+        ]
         sizes = Counter(host.machine for _, host in there)
         silent = sum(1 / sizes[host.machine] for number, host in there if number in self.silent)
         return silent > len(sizes) / 3 + 1e-9

@@ -242,7 +242,7 @@ class Reconciler:
                 self._due[group_id] = trio.current_time() + AGAIN_S
             return None
         if group is not None and group_id in self._router.table.united:
-            if self._is_left_over(group):
+            if is_blank(group) or self._is_left_over(group):
                 return lambda: self._clear_away(group)
             self._due[group_id] = trio.current_time() + AGAIN_S
             return None

@@ -6,6 +6,7 @@ import time
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import httpx
 import pytest
@@ -353,6 +354,31 @@ async def test_small_neighbours_unite_soon_after_they_may(tmp_path: Path) -> Non
         assert len(cluster.router.table.groups) == 2
         await cluster.configure(merge_after_s=0.5)
         await until(partial(knows_one, cluster), 20)
+
+
+async def test_a_copy_that_never_got_to_join_goes_when_its_group_is_taken_in(tmp_path: Path) -> None:
+    """Its host ended before it was added. The copy would keep a drain waiting for ever."""
+    first = ClusterConfig(host=config(tmp_path / "first"), boundaries=(b"m",))
+    async with open_cluster(first, lambda _: Shelves()) as cluster:
+        await cluster.configure(copies=1, paused=True)
+        joins = ClusterConfig(host=config(tmp_path / "second"), join=[cluster.host.address])
+        async with open_cluster(joins, lambda _: Shelves()) as second:
+            ask = second.host._ask
+
+            async def never_added(via: str, group: int, request: Any) -> Any:
+                if request.add:
+                    await trio.sleep_forever()
+                return await ask(via, group, request)
+
+            vars(second.host)["_ask"] = never_added
+            await cluster.move(2, [2])
+            await until(lambda: 2 in second.host.groups)
+        await cluster.move(2, [1])
+        await cluster.merge(b"m")
+        await until(partial(knows_one, cluster))
+        async with open_cluster(joins, lambda _: Shelves()) as second:
+            assert 2 in second.host.groups
+            await until(lambda: 2 not in second.host.groups)
 
 
 async def test_a_group_whose_load_is_one_key_is_left_alone(tmp_path: Path) -> None:
