@@ -147,8 +147,7 @@ class Applier:
             applied_run(group, run, results)
             if group.on_drained is not None:
                 self._drained(group)
-        for work in done:
-            self._finish(work)
+        self._finish(*done)
         if self._divisions:
             self._divide()
 
@@ -269,17 +268,20 @@ class Applier:
         """
         return group.machine_at <= index and group.raft.log.unstable.snapshot is None
 
-    def _finish(self, work: Work) -> None:
-        group = work.group
-        group.applying = group.restoring  # a split or a union may wait behind this: no snapshot overtakes it
-        if group.failed is not None:
-            return
-        if work.error is not None:
-            self._host.stop_group(group, failure_in(group.id, work.method, work.error))
-            return
-        self._applied.applied(work)
-        if group.on_drained is not None:
-            self._drained(group)
+    def _finish(self, *works: Work) -> None:
+        """Several may be of one group. A snapshot waits for all of them, and for a split or union behind."""
+        for work in works:
+            group = work.group
+            group.applying = group.restoring
+            if group.failed is not None:
+                continue
+            if work.error is None:
+                self._applied.applied(work)
+            else:
+                self._host.stop_group(group, failure_in(group.id, work.method, work.error))
+        for work in works:
+            if work.group.on_drained is not None and work.group.failed is None:
+                self._drained(work.group)
 
     # --- groups that divide ----------------------------------------------------------------------
 

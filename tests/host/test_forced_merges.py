@@ -27,15 +27,17 @@ class Taking(Journal):
         self.entries += [(entry.index, data) for _, data in right.entries]
 
 
-def hear(host: BenchHost, group: Group, what: bytes | Merging, *, committed: bool = True) -> int:
-    """Member 2 sends an entry, a proposal or a step of the merge; its index."""
+def hear(
+    host: BenchHost, group: Group, what: bytes | Merging, *, committed: bool = True, commit: int = 0
+) -> int:
+    """Member 2 sends an entry, a proposal or a step of the merge; its index. `commit`: only up to there."""
     last = group.raft.last_index
     kind, payload = EntryKind.NORMAL, what
     if not isinstance(what, bytes):
         kind, payload = EntryKind.CONF_CHANGE_V2, Change(merging=what).conf_change().encode()
     assert isinstance(payload, bytes)
     run = Run.of([payload], kind, first=last + 1, term=TERM, origin=2, sequence=last)
-    fields = {"index": last, "log_term": group.log.term(last), "commit": last + committed}
+    fields = {"index": last, "log_term": group.log.term(last), "commit": commit or last + committed}
     host.hear(group, 2, MessageType.APP, term=TERM, runs=[run], **fields)
     host.settle()
     return last + 1

@@ -11,7 +11,7 @@ from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.groups.members import Change
 from multiraft.groups.proposals import QueuedChange
-from multiraft.groups.unions import LEFT_IS_BEHIND, MANY_MERGES, Freeze, Unite
+from multiraft.groups.unions import LEFT_IS_BEHIND, MANY_MERGES, Freeze, Gone, Unite
 from multiraft.interfaces import SnapshotOffer, StateMachine
 from multiraft.membership.merges import FROZEN_MAX
 from multiraft.messages import Hello, MessageType, Snapshot
@@ -114,9 +114,11 @@ def test_a_snapshot_does_not_overtake_a_union_that_waits_for_the_right_group() -
     unite = Unite(RIGHT, right.generation, frozen_at, TERM, None)
     hear(host, left, b"left")
     united_at = hear(host, left, unite, committed=False)
+    behind: list[bytes | Gone] = [b"two", Gone(RIGHT, 2), b"pieces of work"]
+    last = max(hear(host, left, each, commit=united_at - 1) for each in behind)
     members = left.membership.changed(Change(merging=unite), united_at)
     batch = host.store.batch()
-    batch.hard_state(LEFT, attrs.evolve(left.log.hard_state, commit=united_at))
+    batch.hard_state(LEFT, attrs.evolve(left.log.hard_state, commit=last))
     host.scheduler.submit(batch, lambda: None)
     host.settle()
 
@@ -144,3 +146,4 @@ def test_a_snapshot_does_not_overtake_a_union_that_waits_for_the_right_group() -
         host.snapshot_executor.run()
     go_on(host)
     assert (left.applied, left.failed, data_of(left)) == (point.index, None, [])
+    assert not left.applying, "or the next snapshot would wait for ever"
