@@ -136,7 +136,8 @@ class Snapshots:
         assert chunks is not None
         durable = group.machine.snapshot_on_demand
         if durable and group not in self._files_wanted:
-            self._executor.submit(group.machine.sync, partial(self._synced, group, capture))
+            stands = group.machine.applied_index  # now: what is applied meanwhile need not become durable
+            self._executor.submit(group.machine.sync, partial(self._synced, group, capture, stands))
             return
         self._files_wanted.discard(group)
         file = group.snapshot_file
@@ -282,8 +283,10 @@ class Snapshots:
                 self._host.pending_calls.resolve(waiter, file)
         self._done(group)
 
-    def _synced(self, group: Group, point: Snapshot, _: None, error: BaseException | None) -> None:
-        """A durable machine needs no entry up to `point` any more."""
+    def _synced(
+        self, group: Group, point: Snapshot, stands: Index, _: None, error: BaseException | None
+    ) -> None:
+        """A durable machine needs no entry up to `point` any more. On disk it says that it is at `stands`."""
         if error is not None:
             self._failed(group, error, "sync")
         elif group.failed is None and group.snapshot_index < point.index >= group.raft.first_index - 1:
@@ -292,8 +295,8 @@ class Snapshots:
             # Of raft's own entries the machine knows nothing. Those at the end stay, as they say at the
             # next start that it lacks no other: `standing_of`. One that passes over proposals may lack
             # some; behind the next one that it takes, the log can be cut.
-            if _lacks_nothing(group.log, group.machine, point.index):
-                self._cut(group, point, group.machine.applied_index)
+            if _lacks_nothing(group.log, stands, point.index):
+                self._cut(group, point, stands)
         self._done(group)
 
     def _done(self, group: Group) -> None:
@@ -434,14 +437,14 @@ def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine)
             f"{log.last_index()}: the log lost entries, or that state is not this log's. Give the host back "
             "the log that belongs to it; or remove the group here, and this member from it, and join again"
         )
-    if (
-        file is not None
-        and file.snapshot.index > applied
-        and not _lacks_nothing(log, machine, file.snapshot.index)
-    ):
+
+    def lacks(index: Index) -> bool:
+        return applied < index and not (machine.snapshot_on_demand and _lacks_nothing(log, applied, index))
+
+    if file is not None and lacks(file.snapshot.index):
         return Standing(file, file.snapshot.index, restore=True)
     point = log.snapshot_point.index
-    if applied < point and point > INITIAL_INDEX and not _lacks_nothing(log, machine, point):
+    if point > INITIAL_INDEX and lacks(point):
         raise SnapshotInvalid(
             f"group {log.group}: no whole snapshot file at index {point} or above is left, and the log "
             "begins there. Give the host its `snapshots` folder back; or remove the group here, and this "
@@ -450,10 +453,10 @@ def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine)
     return Standing(file, max(applied, point), restore=False)
 
 
-def _lacks_nothing(log: GroupLog, machine: StateMachine, point: Index) -> bool:
-    """Whether the log itself shows that `machine` had all there was for it up to `point`."""
-    at = max(machine.applied_index, INITIAL_INDEX)
-    if not machine.snapshot_on_demand or at < log.first_index() - 1:
+def _lacks_nothing(log: GroupLog, applied: Index, point: Index) -> bool:
+    """Whether the log itself shows that a durable machine at `applied` had all there was up to `point`."""
+    at = max(applied, INITIAL_INDEX)
+    if at < log.first_index() - 1:
         return False
     while at < point:
         runs = log.runs(at + 1, point, CHECKED_BYTES)

@@ -175,3 +175,30 @@ def test_a_durable_machine_that_lacks_nothing_is_not_restored_at_a_start() -> No
     assert host.propose(host.scheduler.groups[group.id], b"c")[0].told is False
     host.settle()
     assert [data for _, data in journal.entries] == [b"a", b"b", b"c"]
+
+
+def test_the_log_is_cut_by_what_was_synced_and_not_by_what_was_applied_meanwhile() -> None:
+    """The capture is behind a leader's own entry. Without that a machine that lost the next one stops."""
+    journal = KeptJournal()
+    before = BenchHost(machines=lambda _: journal, snapshot_keep_entries=0, snapshot_interval_entries=3)
+    group = before.create(hosts=3)
+
+    def hear(data: bytes, origin: int) -> None:
+        last = group.raft.last_index
+        run = Run.of([data], first=last + 1, term=TERM, origin=origin, sequence=last)
+        fields = {"index": last, "log_term": group.raft.log.term(last), "commit": last + 1}
+        before.hear(group, 2, MessageType.APP, term=TERM, runs=[run], **fields)
+        for _ in range(3):
+            before.passes()
+            before.writer.sync()
+
+    for data, origin in ((b"a", 2), (b"b", 2), (b"", 0)):
+        hear(data, origin)
+    assert before.snapshot_executor.jobs, "the sync is under way"
+    hear(b"too late for it", 2)
+    before.settle()
+    assert group.log.snapshot_point.index == group.applied - 1
+    journal.entries.pop()
+
+    host = BenchHost(before.power_cut(), machines=lambda _: journal)
+    assert host.scheduler.groups[group.id].failed is None
