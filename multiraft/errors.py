@@ -19,6 +19,9 @@ class MultiraftError(Exception):
 
     proposal: bytes | None = None
     """What was proposed, for whoever waits without a task, if another member or group may take it."""
+    done: tuple[object, ...] | None = ()
+    """Of `Group.propose_many`: the results of the first proposals; all others were certainly not applied.
+    None: any of them may be applied."""
 
     def __reduce__(self) -> tuple[object, ...]:
         """For `copy` and `pickle`: without this they call the class with nothing but the text."""

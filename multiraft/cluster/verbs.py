@@ -9,9 +9,10 @@ from typing import Any, Final
 import trio
 
 from multiraft.cluster.machines import NOT_MINE, pack
+from multiraft.cluster.outcomes import is_elsewhere
 from multiraft.cluster.router import BARRIER, Router, Verb
 from multiraft.cluster.standing import key_range, stamp
-from multiraft.errors import MembershipRejected, MultiraftError
+from multiraft.errors import MembershipRejected, MultiraftError, OutcomeUnknown
 from multiraft.groups.group import Group
 
 AT_ONCE: Final = 4096
@@ -34,13 +35,24 @@ async def _propose(group: Group, arguments: Any) -> object:
 
 
 async def _propose_many(group: Group, arguments: Any) -> object:
-    """The results of the first ones, at least of one: a split in between leaves the rest to the new group."""
+    """The results of the first ones, at least of one. A split, merge or move in between leaves the rest to
+    another group or host."""
     key, data = arguments
     if _is_elsewhere(group, key):
         await trio.lowlevel.checkpoint()
         return NOT_MINE
-    results = await group.propose_many([pack(key, each) for each in data])
-    return [*takewhile(lambda result: result is not NOT_MINE, results)] or NOT_MINE
+    try:
+        results = await group.propose_many([pack(key, each) for each in data])
+    except MultiraftError as error:
+        if not is_elsewhere(error) or error.done == ():
+            raise
+        if error.done is None:
+            raise OutcomeUnknown(f"some of the proposals may be applied: {error}") from error
+        results = [*error.done]
+    first = [*takewhile(lambda result: result is not NOT_MINE, results)]
+    if any(result is not NOT_MINE for result in results[len(first) :]):
+        raise OutcomeUnknown("the key left its group and came back: only some of the proposals were applied")
+    return first or NOT_MINE
 
 
 async def propose_in_order(router: Router, key: bytes, data: Sequence[bytes]) -> list[Any]:
@@ -62,7 +74,7 @@ async def propose_in_order(router: Router, key: bytes, data: Sequence[bytes]) ->
 
 async def _query(group: Group, arguments: Any) -> object:
     key, request, stale, *scanning = arguments
-    if _is_elsewhere(group, key):
+    if _is_elsewhere(group, key) or (stale and group.restoring):  # another copy answers, or this one later
         await trio.lowlevel.checkpoint()
         return NOT_MINE
     if stale:

@@ -83,7 +83,7 @@ class Group(MembershipCalls):
         """Replicate several proposals in order, as one batch where it fits; their results.
 
         Raises:
-            As `propose`; the error of the first one that failed. The others may be applied.
+            As `propose`; the error of the first one that failed. The others may be applied: see its `done`.
         """
         if isinstance(data, (bytes, bytearray, memoryview, str)):
             raise TypeError(f"proposals come as a sequence of bytes objects, not as {type(data).__name__}")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 import outcome
 import trio
 
-from multiraft.errors import MultiraftError, fresh
+from multiraft.errors import MultiraftError, OutcomeUnknown, fresh
 from multiraft.groups.proposals import ProposalTable, Waiter
 from multiraft.types import Member
 
@@ -96,19 +96,27 @@ class LastWords(TaskWaiter):
 class ManyWaiter:
     """Collects the results of several proposals, in order, and wakes its task once."""
 
-    __slots__ = ("_left", "_results", "_waiter")
+    __slots__ = ("_done", "_left", "_results", "_waiter")
 
     def __init__(self, count: int) -> None:
         self._left = count
         self._results: list[object] = []
         self._waiter = TaskWaiter()
+        self._done: int | None = None
+        """How many results there were when the first one failed; -1: one has an unknown outcome."""
 
     @property
     def listening(self) -> bool:
         return self._waiter.listening
 
     async def wait(self) -> list[object]:
-        return cast("list[object]", await self._waiter.wait())
+        try:
+            return cast("list[object]", await self._waiter.wait())
+        except MultiraftError as error:
+            # When a group ends all that is left fails at once, so each has its outcome by now.
+            is_known = not self._left and self._done == len(self._results)
+            error.done = tuple(self._results) if is_known else None
+            raise
 
     def resolve(self, value: object) -> None:
         self._results.append(value)
@@ -117,6 +125,11 @@ class ManyWaiter:
             self._waiter.resolve(self._results)
 
     def fail(self, error: Exception) -> None:
+        self._left -= 1
+        if isinstance(error, OutcomeUnknown):
+            self._done = -1
+        elif self._done is None:
+            self._done = len(self._results)
         self._waiter.fail(error)
 
 

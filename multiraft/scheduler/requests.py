@@ -8,7 +8,6 @@ from __future__ import annotations
 from itertools import islice
 
 from multiraft.errors import (
-    GroupMerged,
     MembershipRejected,
     NoLeader,
     NotLeader,
@@ -271,13 +270,19 @@ class Requests:
         _answer(group, request, waiter)
 
     def flush_queries(self) -> None:
-        queries, self.queries = self.queries, []
+        """Have the worker answer. It does its jobs in order, so no query may follow one that takes keys away
+        from its machine before this thread knows of that."""
+        asked, self.queries = self.queries, []
+        queries: list[tuple[Group, object, Waiter]] = []
         answers: list[tuple[Waiter, object, Exception | None]] = []
-        if self._host.merged:
-            for group, _, waiter in queries:
-                if isinstance(group.failed, GroupMerged):  # its machine has nothing any more
-                    self._host.pending_calls.fail(waiter, fresh(group.failed))
-            queries = [each for each in queries if not isinstance(each[0].failed, GroupMerged)]
+        for query in asked:
+            group, _, waiter = query
+            if group.failed is not None:  # it may be taken in, or discarded
+                self._host.pending_calls.fail(waiter, fresh(group.failed))
+            else:
+                (self.queries if group.restoring else queries).append(query)
+        if not queries:
+            return
 
         def job() -> None:
             for group, request, waiter in queries:
