@@ -445,10 +445,13 @@ class LocalStore:
                 if key_range(group) not in (None, spans.get(group.id)):
                     raise OtherGroup(spans[group.id].start if group.id in spans else b"")
             begun = [cast("Names", group.stale_query(List(start, share, now))) for group in rest]
+            states = [(each, each.keys) for each in (cast("KeyValueMachine", g.machine) for g in rest)]
             try:
                 await self.in_thread(read_all)
             except MomentPassed as passed:
                 await self.sweep_keys(groups[len(found)], now, passed.args)
+            if any(machine.keys is not keys for machine, keys in states):  # their rows are being deleted
+                raise SnapshotUnavailable("a copy has left this host, or was replaced, while it was read")
         return found
 
     # --- keys that expired --------------------------------------------------------------------------

@@ -24,13 +24,15 @@ from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.host.open import open_host
-from multiraft.kv.commands import Moved, encode_put
+from multiraft.kv.commands import Moved, encode_operations, encode_put
 from multiraft.kv.config import RedisPort
 from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.ranges import Ranges
+from multiraft.kv.rows import DELETED, after
 from multiraft.kv.store import LocalStore, Outcome
 from multiraft.types import KeyRange, Member
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
+from tests.kv.test_shares import until
 
 pytestmark = pytest.mark.slow  # real sockets, files and elections
 
@@ -243,6 +245,29 @@ async def test_all_keys_are_cleared_though_a_group_has_just_divided(tmp_path: Pa
         with trio.fail_after(5):
             await store.clear()
             assert await store.count() == 0
+        nursery.cancel_scope.cancel()
+    machines.close()
+
+
+async def test_no_key_is_left_out_of_a_list_when_a_snapshot_replaces_the_copy(tmp_path: Path) -> None:
+    """Where there are hashes each key is looked up, and by then its row is deleted."""
+    machines = KeyValueMachines(str(tmp_path / "kv"))
+    async with open_host(config(tmp_path / "host"), machines) as host, trio.open_nursery() as nursery:
+        await host.create_groups({1: [Member(1, host.address)]}, key_ranges={1: KeyRange()})
+        store = LocalStore(host, Ranges(), machines, nursery)
+        nursery.start_soon(store.division.run)
+        await store.propose(b"a", encode_put(b"a", b"1"))
+        await store.propose(b"h", encode_operations(1, [["set_fields", b"h", b"f", b"1"]]))
+        states = [[*host.group(1).machine.snapshot()]]
+
+        def wanted(_: bytes) -> bool:
+            if states:
+                host.group(1).machine.restore(states.pop())
+                until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+            return True
+
+        with trio.fail_after(20):
+            assert sorted((await store.names(0, None, wanted))[1]) == [b"a", b"h"]
         nursery.cancel_scope.cancel()
     machines.close()
 
