@@ -51,6 +51,7 @@ class WideStore(LocalStore):
         self.cluster = cluster
         self._router = cluster.router
         self._writes = FarWrites(cluster.router, nursery)
+        self.crowded = self._writes.crowded
         self._heard: dict[GroupId, tuple[GroupRow, float]] = {}
         """Groups that others named when keys were not where the table here has them, and when; the latest
         last."""

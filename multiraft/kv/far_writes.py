@@ -41,6 +41,8 @@ WRITE: Final = "kv-write"
 
 WAITING_MAX: Final = 16384
 """Writes to one group elsewhere that wait for the call before; further ones are refused."""
+CROWDED: Final = 4096
+"""From so many on each client of Redis has only one under way. That leaves room for all of them."""
 CALL_BYTES: Final = 1 << 20
 CALL_WRITES: Final = 1024
 """In one call."""
@@ -63,6 +65,8 @@ class FarWrites:
         self._nursery = nursery
         self._waiting: dict[GroupId, list[Write]] = {}
         """By group, while a call is under way there, or about to leave: what goes with the next one."""
+        self.crowded: set[GroupId] = set()
+        """See `Store.crowded`."""
         self._handed_back: dict[GroupId, int] = {}
         """By group whose writes wait for those of its member here: how many of these it has handed back."""
         self._turn: list[GroupId] | None = None
@@ -87,6 +91,8 @@ class FarWrites:
                 self._turn.append(group)
         elif len(waiting) < WAITING_MAX:
             waiting.append((command, waiter))
+            if len(waiting) >= CROWDED:
+                self.crowded.add(group)
         else:
             raise ProposalDropped(f"{WAITING_MAX} writes wait for group {group}, which is on other hosts")
 
@@ -136,6 +142,8 @@ class FarWrites:
         count = _first_part(command for command, _ in waiting)
         part = _Part(self, group, waiting[:count])
         del waiting[:count]
+        if len(waiting) < CROWDED:
+            self.crowded.discard(group)
         later = self.router.start_at_group(group, WRITE, part.commands)
         if later is None:
             self.look_for(part)

@@ -77,6 +77,9 @@ class Waiter(Protocol):
 class Store(Protocol):
     """What a door talks to."""
 
+    crowded: Collection[Hashable]
+    """Places where many writes wait. Who has something under way lets that end first, or may be refused."""
+
     @property
     def ranges(self) -> object:
         """Another one whenever keys have gone to other places. What is written from then on may overtake what
@@ -148,6 +151,7 @@ class LocalStore:
 
     def __init__(self, host: Host, ranges: Ranges, machines: KeyValueMachines, nursery: trio.Nursery) -> None:
         self.host = host
+        self.crowded: Collection[Hashable] = ()
         self.ranges = ranges
         """How the keys are divided now. Another object whenever that changes."""
         self._begun = ranges.spans()

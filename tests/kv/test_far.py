@@ -16,6 +16,7 @@ from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.kv import far as far_store
+from multiraft.kv import far_writes
 from multiraft.kv.config import RedisPort
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
@@ -148,3 +149,20 @@ async def test_half_a_group_is_not_counted_as_the_whole(
 
         monkeypatch.setattr(LocalStore, "_list", divided_first)
         assert await door.ask([[b"DBSIZE"]]) == [2]
+
+
+async def test_pipelines_wait_where_many_writes_do_and_are_not_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(far_writes, "WAITING_MAX", 40)
+    monkeypatch.setattr(far_writes, "CROWDED", 10)
+    async with far(tmp_path) as (_, door, _):
+        assert await door.ask([[b"INCR", b"n"]] * 200) == [*range(1, 201)]
+
+
+async def test_a_pattern_that_would_keep_the_host_busy_is_refused(tmp_path: Path) -> None:
+    async with far(tmp_path) as (_, door, _):
+        long = b"x" * 500_000
+        commands = [[b"KEYS", long], [b"SCAN", b"0", b"MATCH", long], [b"HSCAN", b"h", b"0", b"MATCH", long]]
+        for reply in await door.ask(commands):
+            assert str(reply).startswith("ERR a pattern has 8194 bytes at most")

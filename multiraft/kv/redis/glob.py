@@ -4,10 +4,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from typing import Final
+
+from multiraft.kv.commands import KEY_BYTES_MAX
+from multiraft.kv.redis.words import Wrong
+
+PATTERN_BYTES_MAX: Final = 2 * KEY_BYTES_MAX + 2
+"""The longest key with a backslash before each byte, between stars. The host does nothing else while it makes
+an expression of that: some tens of milliseconds."""
 
 
 def matcher(pattern: bytes) -> Callable[[bytes], object]:
-    """A function that says whether a key fits `pattern`."""
+    """A function that says whether a key fits `pattern`. Raises: Wrong."""
+    if len(pattern) > PATTERN_BYTES_MAX:
+        raise Wrong(f"ERR a pattern has {PATTERN_BYTES_MAX} bytes at most, and this one has {len(pattern)}")
     first, *others = _pieces(pattern)
     if not others:
         return re.compile(first, re.DOTALL).fullmatch

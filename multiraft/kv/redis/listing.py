@@ -25,11 +25,12 @@ def _scan(words: Words) -> Listing:
     _arguments(words, 1, 7, "scan")
     start = read_cursor(words[0])
     pattern, count, kind = read_options(words[1:], kinds=True)
+    wanted = matcher(pattern)
 
     async def scan(store: Store) -> object:
         if start == SUMS:
             return [b"0", []]
-        following, keys = await store.names(start, count, matcher(pattern), kind)
+        following, keys = await store.names(start, count, wanted, kind)
         return [b"%d" % (following % SUMS), keys]
 
     return scan

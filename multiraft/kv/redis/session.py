@@ -243,6 +243,9 @@ class Session:
             return self._set_all(plan)
         if write:
             self.server.gathered.submit()  # SETs of this client came first
+            crowded = store.crowded
+            if crowded and self.open and any(store.place(each[1]) in crowded for each in plan.operations):
+                return False
         if not plan.several:
             place = store.place(plan.operations[0][1])
             if self._under_way.setdefault(place, write) is not write:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
 import pytest
@@ -24,6 +24,7 @@ class Outcomes:
         self.commands: list[bytes] = []
         self.again: list[bytes] = []
         self.ranges: object = None
+        self.crowded: Collection[Hashable] = ()
 
     def place(self, key: bytes) -> int:
         return key[0]
