@@ -123,13 +123,17 @@ class Child:
 
 
 async def start_child(name: str, module: str, arguments: Sequence[str], log: str) -> Child:
-    """Start `python -m module`, with its standard error going to the file `log`."""
+    """Start `python -m module`, with its standard error going to the file `log`.
+
+    Variables that are meant for the user's own hosts do not reach it.
+    """
     with open(log, "ab") as stderr:  # noqa: ASYNC230 - a local file, and nothing else is under way
         process = await trio.lowlevel.open_process(
             [sys.executable, "-m", module, *arguments],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=stderr,
+            env={name: value for name, value in os.environ.items() if not name.startswith("MULTIRAFT_")},
             process_group=0,
         )
     return Child(name, process, log)

@@ -7,6 +7,7 @@ the kernel divides the connections.
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
@@ -94,14 +95,16 @@ def counted(address: str, more: int, field: str) -> str:
 
 
 def _as_toml(value: object) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)
+    if isinstance(value, dict):
+        return "{" + ",".join(f"{name}={_as_toml(each)}" for name, each in value.items()) + "}"
+    return json.dumps(value, ensure_ascii=False) if isinstance(value, bool | str) else str(value)
 
 
-async def serve_many(count: int, options: Mapping[str, Any], logs: list[str]) -> None:
+async def serve_many(count: int, options: Mapping[str, Any], same: list[str]) -> None:
     """Run all of them until SIGTERM, SIGINT or SIGHUP; then each stops in order.
 
     Args:
-        logs: How they log: options of `multiraft serve`.
+        same: Further options of `multiraft serve`, which all of them get.
 
     Raises:
         MultiraftError: A new one ended right after its start, or all did. The log has the reason.
@@ -115,7 +118,7 @@ async def serve_many(count: int, options: Mapping[str, Any], logs: list[str]) ->
         failed.add(place)
         return place in new or len(failed) == count
 
-    commands = [[*command_of(place, options), *logs] for place in range(count)]
+    commands = [[*command_of(place, options), *same] for place in range(count)]
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         async with trio.open_nursery() as nursery:
             for place, command in enumerate(commands):

@@ -7,25 +7,29 @@ import signal
 import threading
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import Any
+from typing import Any, Final
 
+import attrs
 import click
 import trio
 
 from multiraft.cli.interrupt import bare
 from multiraft.cli.settings import settings_option
-from multiraft.cluster.site import Site
 from multiraft.config import HostConfig, config_from, dialable, normalize_address
 from multiraft.kv.config import (
     DEFAULT_GROUPS,
     KvTable,
     ServeConfig,
-    load_serve_config,
     members_of,
     misspelled,
+    read_tables,
+    serve_config,
 )
 from multiraft.logs import LEVELS, log_to_stderr
 from multiraft.transport.visits import raise_file_limit
+
+HOST_OPTIONS: Final = ("listen", "advertise", "http", "data_dir", "cluster_id")
+"""Options that are fields of `HostConfig`."""
 
 
 def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str | None:
@@ -39,7 +43,7 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
 
 
 @click.command("serve")
-@click.option("--config", "path", type=click.Path(dir_okay=False), help="A TOML file; instead of the others.")
+@click.option("--config", "path", type=click.Path(dir_okay=False), help="A TOML file. Options go first.")
 @click.option("--listen", metavar="HOST:PORT", help="Where other hosts reach this one.")
 @click.option("--advertise", metavar="HOST:PORT", help="What they dial, if not the same.")
 @click.option("--http", metavar="HOST:PORT", help="Where the store, the admin API and metrics are served.")
@@ -100,15 +104,9 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
       multiraft serve --join 10.0.0.1:7001 --listen 10.0.0.4:7001 --http 10.0.0.4:8001 --data-dir data
       multiraft serve --config host.toml
     """
-    given = sorted(
-        f"--{name.replace('_', '-')}" for name, value in options.items() if value not in (None, {})
-    )
-    if path is not None and given:
-        raise click.UsageError(f"--config cannot be combined with {given[0]}")
-    wanted = load_serve_config(path, os.environ) if path is not None else _from_options(options)
+    wanted = _wanted(path, options)
     log_to_stderr(log_level, json=log_format == "json")
-    if path is not None:
-        _check_variables()
+    _check_variables()
     if options["peers"] is not None:
         _check_listed(wanted, options["peers"])
     if watch_stdin:
@@ -122,8 +120,12 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
             from multiraft.cli.many import count_for, serve_many
 
             if (count := count_for(options["hosts"], wanted.host.data_dir)) > 1:
-                logs = [f"--log-level={log_level}", f"--log-format={log_format}"]
-                trio.run(serve_many, count, options, logs)
+                same = [f"--log-level={log_level}", f"--log-format={log_format}"]
+                same += [] if path is None else [f"--config={path}"]
+                options |= {name: getattr(wanted.host, name) for name in HOST_OPTIONS if name != "cluster_id"}
+                if not isinstance(wanted.join, bool):
+                    options["join"] = ",".join(wanted.join)
+                trio.run(serve_many, count, options, same)
                 return
         with _traces(wanted.host):
             trio.run(_serve, wanted, options["shared_http"])
@@ -155,24 +157,24 @@ async def _serve(wanted: ServeConfig, shared_http: str | None) -> None:
     )
 
 
-def _from_options(options: Mapping[str, Any]) -> ServeConfig:
+def _wanted(path: str | None, options: Mapping[str, Any]) -> ServeConfig:
+    """Options stand above variables, and these above the file."""
+    values, kv = read_tables(path, os.environ)
+    given = {name: value for name, value in options.items() if value is not None}
+    values |= {name: given[name] for name in HOST_OPTIONS if name in given} | given["settings"]
     for name in ("listen", "http", "data_dir"):
-        if options[name] is None:
-            raise click.UsageError(f"--{name.replace('_', '-')} is required (or --config)")
-    if options["join"] is not None and options["peers"] is not None:
+        if name not in values and (path is None or "hosts" in given):
+            raise click.UsageError(f"--{name.replace('_', '-')} is required (or `{name}` in --config)")
+    if "join" in given and "peers" in given:
         raise click.UsageError("--join cannot be combined with --peers: no groups are made here")
-    fields = {name: options[name] for name in ("listen", "advertise", "http", "data_dir", "cluster_id")}
-    config = config_from({**{k: v for k, v in fields.items() if v is not None}, **options["settings"]})
-    site = {name: options[name] for name in ("zone", "machine", "capacity") if options[name] is not None}
-    redis = {name: value for name, value in options.items() if name.startswith("redis")}
-    return ServeConfig(
-        host=config,
-        site=Site(**site),
-        peers=_with_own(config, options["peers"]),
-        join=_joined(options["join"]),
-        redis=KvTable(**redis).redis_port(os.getcwd()),
-        ranges=(KvTable() if options["groups"] is None else KvTable(groups=options["groups"])).ranges,
-    )
+    config = config_from(values)
+    told = {name: given[name] for name in attrs.fields_dict(KvTable) if name in given}
+    if "join" in given or "peers" in given:
+        told |= {"peers": _with_own(config, options["peers"]), "join": _joined(options["join"])}
+    if given.get("redis_password_file"):
+        told["redis_password_file"] = os.path.abspath(given["redis_password_file"])
+    folder = os.getcwd() if path is None else os.path.dirname(os.path.abspath(path))
+    return serve_config(config, attrs.evolve(kv, **told), folder)
 
 
 def _joined(join: str | None) -> bool | list[str]:
@@ -180,11 +182,11 @@ def _joined(join: str | None) -> bool | list[str]:
     return [dialable(each, "join") for each in addresses] or join is not None
 
 
-def _with_own(config: HostConfig, peers: str | None) -> tuple[str, ...]:
+def _with_own(config: HostConfig, peers: str | None) -> list[str] | None:
     """The addresses in `peers`, and this host's own: some take "peers" to mean the others."""
     if peers is None:
-        return ()
-    return (config.advertise or config.listen, *(peer.strip() for peer in peers.split(",") if peer.strip()))
+        return None
+    return [config.advertise or config.listen, *(peer.strip() for peer in peers.split(",") if peer.strip())]
 
 
 def _check_variables() -> None:

@@ -198,9 +198,13 @@ def load_serve_config(path: str | os.PathLike[str], environ: Mapping[str, str] |
         ConfigError: The file cannot be read, is not TOML, or a field is unknown or wrong.
     """
     values, kv = read_tables(path, environ)
-    folder = os.path.dirname(os.path.abspath(path))
+    return serve_config(config_from(values), kv, os.path.dirname(os.path.abspath(path)))
+
+
+def serve_config(host: HostConfig, kv: KvTable, folder: str) -> ServeConfig:
+    """`folder`: where relative paths in `kv` begin. Raises: ConfigError."""
     return ServeConfig(
-        host=config_from(values),
+        host=host,
         peers=tuple(kv.peers or ()),
         ranges=kv.ranges,
         join=kv.join,
@@ -210,11 +214,11 @@ def load_serve_config(path: str | os.PathLike[str], environ: Mapping[str, str] |
 
 
 def read_tables(
-    path: str | os.PathLike[str], environ: Mapping[str, str] | None = None
+    path: str | os.PathLike[str] | None, environ: Mapping[str, str] | None = None
 ) -> tuple[dict[str, Any], KvTable]:
     """The host's own fields, as they stand in the file, and `[kv]`. Arguments and errors as for
-    `load_serve_config`."""
-    values = overridden(read_toml(path), environ or {}, {"kv": KvTable})
+    `load_serve_config`; without a file the variables say all."""
+    values = overridden({} if path is None else read_toml(path), environ or {}, {"kv": KvTable})
     table = values.pop("kv", {})
     if not isinstance(table, dict):
         raise ConfigError("kv", "must be a table")

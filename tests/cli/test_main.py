@@ -48,7 +48,6 @@ def run(capsys: pytest.CaptureFixture[str], *arguments: object) -> Result:
             ["serve", "--listen", "a:1", "--http", "a:2", "--data-dir", "x", "--join", "--peers", "a:1"],
             ["--join", "--peers"],
         ),
-        (["serve", "--config", "x", "--listen", "127.0.0.1:1"], ["--config", "--listen"]),
         (
             ["serve", "--listen", "a:1", "--http", "a:2", "--data-dir", "x", "--zone", "east "],
             ["zone", "'east ' has white space at an end"],

@@ -17,9 +17,10 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from multiraft.cli import many
+from multiraft.cli import many, serve
 from multiraft.cli.many import command_of
 from multiraft.cli.ports import free_ports, reserve
+from multiraft.config import setting_of
 from multiraft.errors import ConfigError, MultiraftError
 from tests.cli.helpers import command_line
 
@@ -50,6 +51,30 @@ def test_ports_and_folders_are_counted_up() -> None:
     for field, address in (("listen", "10.0.0.1:0"), ("http", "10.0.0.1:65535")):
         with pytest.raises(ConfigError, match=f"{field}: .* ports are counted up"):
             command_of(1, OPTIONS | {field: address})
+
+
+def test_settings_reach_each_process_as_they_are() -> None:
+    settings = {"tls": {"cert": "a b.pem", "key": 'ä"', "ca": "c"}, "cluster_id": "123"}
+    told = [each.split("=", 2)[1:] for each in command_of(1, OPTIONS | {"settings": settings})[-2:]]
+    assert {name: setting_of(text) for name, text in told} == settings
+
+
+def test_options_stand_above_variables_and_these_above_the_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "host.toml"
+    path.write_text('listen = "a:1"\nhttp = "a:2"\ndata_dir = "d"\n[kv]\npeers = ["a:1"]\nzone = "east"\n')
+    for name, value in (
+        ("HTTP", "b:2"),
+        ("LISTEN", "b:1"),
+        *((f"TLS_{n}", n) for n in ("CERT", "KEY", "CA")),
+    ):
+        monkeypatch.setenv(f"MULTIRAFT_{name}", value)
+    options: dict[str, Any] = {"listen": "c:1", "join": "z:1", "peers": None, "settings": {}}
+    found = serve._wanted(str(path), options)
+    assert (found.host.listen, found.host.http, found.host.data_dir) == ("c:1", "b:2", str(tmp_path / "d"))
+    assert (found.join, found.peers, found.site.zone) == (["z:1"], (), "east")
+    assert serve._wanted(None, options | {"data_dir": "d"}).host.tls is not None, "also without a file"
 
 
 async def test_a_process_that_has_lasted_is_started_again_whatever_befalls_it(
@@ -130,8 +155,10 @@ def test_two_processes_share_a_port_and_end_together(tmp_path: Path) -> None:
     while not reserve(1 + (base := free_ports(1)[0])):
         pass
     listen, http = f"127.0.0.1:{base}", f"127.0.0.1:{free_ports(1)[0]}"
-    arguments = ("--hosts", 2, "--listen", listen, "--http", http, "--data-dir", tmp_path / "data")
-    command = command_line("serve", *arguments, "--groups", 2, "--set", "tick_interval_s=0.05")
+    path = tmp_path / "host.toml"
+    path.write_text(f'listen = "{listen}"\ndata_dir = "data"\n[kv]\ngroups = 2\npeers = ["{listen}"]\n')
+    arguments = ("--hosts", 2, "--config", path, "--http", http)
+    command = command_line("serve", *arguments, "--set", "tick_interval_s=0.05")
     log = tmp_path / "log"
     with log.open("w") as stderr, subprocess.Popen(command, stderr=stderr) as process:
         try:
