@@ -222,11 +222,11 @@ class Overseer:
     async def _made(self, number: int, directory: Group) -> Report:
         places = self._router.table.places()
         heard = {places.get(address, 0) for address in await self._host.heard()}
-        not_ready = None if directory.caught_up else BEHIND
+        not_ready = self._host.disk_full or (None if directory.caught_up else BEHIND)
         if self.starting or self._host.is_closing:
             not_ready = STARTING if self.starting else CLOSING
         elif not_ready is None:
-            not_ready = self._host.disk_full or await run_in_thread(_no_room, self._host.config.data_dir)
+            not_ready = await run_in_thread(_no_room, self._host.config.data_dir)
         self._loads.look()
         rates = self._loads.rates
         waits = [*self._reconciler.waits.items()][:WAITS_MAX]

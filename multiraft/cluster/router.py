@@ -174,11 +174,12 @@ class Router:
         """Whether requests are carried out by the group's member here. Else they go to another host.
 
         A member that lags answers only when it has caught up, and a snapshot may take minutes. Its leader
-        answers at once. `stale`: who asks takes the state as it is.
+        answers at once. So it is where the log has no room for entries. `stale`: who asks takes the state as
+        it is.
         """
         if not is_member(group) or group.id in self.leaving:
             return False
-        if stale or group.caught_up:
+        if stale or (group.caught_up and not group.host.disk_spent):
             return True
         leader = group.leader
         return leader is None or leader.id == group.member_id or self.host.is_silent(leader.address)

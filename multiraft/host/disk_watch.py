@@ -25,7 +25,7 @@ import trio
 
 from multiraft.errors import StorageFailed
 from multiraft.groups.host_state import HostState
-from multiraft.host.handover import TURN_S, give_way
+from multiraft.host.handover import give_way
 from multiraft.threads import run_in_thread
 
 RETRY_S: Final = 5.0
@@ -83,9 +83,7 @@ class DiskWatch:
         self._busy = False
         self._retry_at = 0.0
         self._looks = 0
-        self._turn = 0
-        self._turn_at = 0.0
-        """When others are to lead what is led here, if the disk is full then."""
+        self._gives_way = False
 
     def look(self) -> None:
         """Look at the free room, and act on it. One system call; a thread does whatever takes longer."""
@@ -100,10 +98,9 @@ class DiskWatch:
             return
         host.disk_free_bytes = free
         host.disk_spent = not reserve.held and free < reserve.last
-        if host.disk_full is not None and host.clock.now() >= self._turn_at:
-            self._turn_at = host.clock.now() + TURN_S
-            self._turn += 1
-            self._nursery.start_soon(give_way, host, self._turn)
+        if host.disk_full is not None and not self._gives_way:
+            self._gives_way = True
+            self._nursery.start_soon(self._give_way)
         if self._busy:
             return
         if reserve.held:
@@ -116,6 +113,10 @@ class DiskWatch:
             self._refuse(free)
         elif host.clock.now() >= self._retry_at:
             self._change(give=False)
+
+    async def _give_way(self) -> None:
+        await give_way(self._host)
+        self._gives_way = False
 
     def guard(self) -> Callable[[], None]:
         """Start the thread that looks when the host's own does not. Returns what ends it."""

@@ -17,7 +17,7 @@ from multiraft.groups.host_state import HostState
 from multiraft.host.farewell import Farewell
 from multiraft.liveness.leader_balance import LAG_ENTRIES_MAX, first_voter
 from multiraft.raft.core import RaftRole
-from multiraft.types import MemberId
+from multiraft.types import GroupId, MemberId
 
 AT_ONCE: Final = 64
 """Groups that are handed over at a time: some ten milliseconds of work for all hosts together."""
@@ -25,7 +25,10 @@ LOOK_S: Final = 0.005
 PATIENCE_S: Final = 5.0
 """What is not handed over by then elects a leader itself."""
 TURN_S: Final = 30.0
-"""Between two tries of a host whose disk is full. Where no host has room, leaders go round as often."""
+"""Between two tries with a group, of a host whose disk is full. Where no host has room, leaders go round as
+often."""
+AGAIN_S: Final = 1.0
+"""Between two looks of such a host for groups that have come to be led here."""
 
 
 async def leave(host: HostState, farewell: Farewell, patience_s: float) -> None:
@@ -42,14 +45,25 @@ async def leave(host: HostState, farewell: Farewell, patience_s: float) -> None:
         await _hand_over(host, partial(_heir, closes=farewell.closes))
 
 
-async def give_way(host: HostState, turn: int) -> None:
-    """Have others lead the groups led here now, as there is no room on the disk.
+async def give_way(host: HostState) -> None:
+    """Have others lead the groups led here, for as long as there is no room on the disk.
 
     Others may be full, too, and nobody knows which: each turn another voter gets a group, and whoever has
     room keeps it.
     """
-    with trio.move_on_after(TURN_S):
-        await _hand_over(host, partial(_next_voter, turn=turn), for_good=False)
+    tried: dict[GroupId, tuple[int, float]] = {}  # how often, and until when that counts
+
+    def heir_of(group: Group) -> MemberId | None:
+        turn, until = tried.get(group.id, (0, 0.0))
+        heir = _next_voter(group, turn) if trio.current_time() >= until else None
+        if heir is not None:
+            tried[group.id] = turn + 1, trio.current_time() + TURN_S
+        return heir
+
+    while host.disk_full is not None and host.failure is None:
+        with trio.move_on_after(TURN_S):
+            await _hand_over(host, heir_of, for_good=False)
+        await trio.sleep(AGAIN_S)
 
 
 async def _hand_over(

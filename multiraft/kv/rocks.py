@@ -159,9 +159,15 @@ class Database:
         """
         with storage_errors(self.path):
             merging = self.can_merge(2 * sum(each["size"] for each in self._db.live_files()))
-            if merging != self._merging:
+            if merging == self._merging:
+                return
+            try:
                 self._db.set_options({"disable_auto_compactions": "false" if merging else "true"})
-                self._merging = merging
+            except Exception as error:
+                # It goes by the option all the same. Only its note of it, which nobody reads, found no room.
+                if not _is_full(error):
+                    raise
+            self._merging = merging
 
     def can_merge(self, size: int) -> bool:
         """Whether there is room for a merge that leaves `size` bytes, and for a table beside it."""

@@ -22,7 +22,7 @@ from multiraft import (
     StorageFull,
     open_host,
 )
-from multiraft.host import disk_watch
+from multiraft.host import handover
 from multiraft.interfaces import File
 from multiraft.storage.files import OsFiles
 from tests.api.programs import (
@@ -215,9 +215,28 @@ async def test_one_full_disk_of_three(tmp_path: Path, full: str) -> None:
 
 
 @pytest.mark.slow
+async def test_a_full_host_gives_away_what_it_comes_to_lead_later(tmp_path: Path) -> None:
+    """As after a split, or by a plan that was made before."""
+    disk = SmallDisk()
+    async with (
+        open_host(host_config(tmp_path, "a"), lambda _g: Savings(), files=disk) as one,
+        open_host(host_config(tmp_path, "b"), lambda _g: Savings()) as two,
+    ):
+        here, there = await create_on([one, two], 7)
+        await there.transfer_leadership(there.member_id)
+        disk.free = 32 << 20  # enough to follow
+        await until(lambda: one.disk_full)
+        await trio.sleep(0.3)  # it has looked, and led nothing
+        await there.transfer_leadership(here.member_id)
+        with trio.fail_after(handover.TURN_S / 3):
+            await until(lambda: there.leader is not None and there.leader.id == there.member_id)
+        assert await there.propose(change(ann=1)) == {"ann": 1}
+
+
+@pytest.mark.slow
 async def test_whoever_has_room_leads_in_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two of three disks are full: their hosts would else hand groups to each other once, and keep them."""
-    monkeypatch.setattr(disk_watch, "TURN_S", 1.0)
+    monkeypatch.setattr(handover, "TURN_S", 1.0)
     disks = [SmallDisk() for _ in range(3)]
     async with (
         open_host(host_config(tmp_path, "a"), lambda _g: Savings(), files=disks[0]) as one,

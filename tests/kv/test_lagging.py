@@ -16,6 +16,7 @@ from multiraft.kv.machine import KeyValueMachine
 from multiraft.kv.ranges import Ranges
 from multiraft.messages import Envelope, Hello, Lane, has_entries
 from multiraft.scheduler.scheduler import Scheduler
+from multiraft.storage.reserve import Reserve
 from multiraft.types import Member
 from tests.kv.hosts import free_addresses, open_one, wait_ready
 
@@ -73,3 +74,28 @@ async def test_a_host_whose_copy_lags_has_its_leader_answer(
             assert (await its_client.put("/kv/a", content="new")).status_code == 204
             assert (await its_client.get("/kv/a")).text == "new"
             assert [each["key"] for each in (await its_client.get("/kv")).json()["items"]] == ["a", "b"]
+
+
+async def test_a_host_whose_log_has_no_room_has_its_leader_answer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It does not know yet that it lags, and a read would wait for entries that it leaves out."""
+    addresses = free_addresses(3)
+    members = [Member(number, address) for number, address in enumerate(addresses, 1)]
+    async with AsyncExitStack() as stack:
+        opened = [
+            await stack.enter_async_context(
+                open_one(tmp_path / str(number), listen=address, members=members, ranges=Ranges())
+            )
+            for number, address in enumerate(addresses)
+        ]
+        await wait_ready(*(client for _, client in opened))
+        opened.sort(key=lambda each: not leads(each[0].host.group(1)))
+        (_, client), _, (last, its_client) = opened
+        full = last.host.config.data_dir
+        monkeypatch.setattr(Reserve, "free", lambda own: 0 if str(own._folder) == full else 1 << 40)
+        with trio.fail_after(20):
+            while not last.host.group(1).host.disk_spent:  # noqa: ASYNC110 - it looks with each tick
+                await trio.sleep(0.05)
+            assert (await client.put("/kv/b", content="missed")).status_code == 204
+            assert (await its_client.get("/kv/b")).text == "missed"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -43,6 +44,20 @@ def test_no_number_of_files_stops_a_write(tmp_path: Path) -> None:
         _, found, limit = options.partition(f"level0_{what}_writes_trigger=")
         assert found
         assert int(limit.split()[0]) > 1_000_000
+
+
+def test_merges_are_turned_off_on_a_disk_without_a_free_byte(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """RocksDB cannot write down its options then. That is no reason to stop the host."""
+    database = Database(str(tmp_path), cache_bytes=0)
+    full = Exception("IO error: Unable to persist options.: IO error: No space left on device")
+    with monkeypatch.context() as patch:
+        patch.setattr(database, "can_merge", lambda _: False)
+        patch.setattr(database, "_db", Mock(live_files=list, set_options=Mock(side_effect=full)))
+        database.watch_room()
+        assert not database._merging
+    database.close()
 
 
 def test_a_file_that_does_not_get_whole_keeps_no_room(tmp_path: Path) -> None:
