@@ -478,8 +478,9 @@ class Reconciler:
                 row = cbor2.loads(await self._host.call(homes.get(member.id, member.address), CALL, body))
             except MultiraftError:
                 return
-            if row is not None and row[0] == member.id:
-                answers[member.id] = Stand(*row[1:])
+            known = len(Stand._fields)  # later versions may say more; one that says less counts as silent
+            if row is not None and row[0] == member.id and len(row) > known:
+                answers[member.id] = Stand(*row[1 : 1 + known])
 
         with trio.move_on_after(self._patience_s.get(group.id, ANSWER_S)):
             async with trio.open_nursery() as nursery:
