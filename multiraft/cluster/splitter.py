@@ -205,9 +205,12 @@ class Splitter:
         """The first key of the new half; None: dividing it would not help."""
         keys, machine = key_range(group), group.machine
         assert isinstance(machine, Divisible)
+        if keys is None:
+            log.warning("a group is from before there were clusters, and cannot divide", group=group.id)
+            return None
         middle = self._large.get(group.id)
         if middle is None:
-            last = sorted(key for key in machine.written if keys is None or key in keys)
+            last = sorted(key for key in machine.written if key in keys)
             if len(last) < JUDGED_KEYS:
                 measure = machine.measure()
                 _, middle = (0, None) if measure is None else await run_in_thread(measure)
@@ -217,6 +220,4 @@ class Splitter:
                     log.warning("most writes of a group are of one key: dividing it would not help", key=hot)
                     return None
                 middle = last[len(last) // 2]
-        if middle is None:
-            return None
-        return None if keys is None or middle == keys.start or middle not in keys else middle
+        return None if middle is None or middle == keys.start or middle not in keys else middle

@@ -99,8 +99,9 @@ class Uniter:
             self._since.clear()
             return {}
         found = {}
-        for group, (_, machine) in self._splitter.led.items():
-            has = self._small_now(group, settings) if machine.unites else None
+        for group, (led, machine) in self._splitter.led.items():
+            unites = machine.unites and key_range(led) is not None  # else it would be moved for nothing
+            has = self._small_now(group, settings) if unites else None
             if has is not None:
                 found[group] = has
         self._since = {group: self._since.get(group, now) for group in found}
@@ -183,7 +184,7 @@ class Uniter:
                     raise
                 except MultiraftError:
                     return
-                found.update({id_: Small(*has) for id_, has in answer.items()})
+                found.update({id_: Small(*has[:2]) for id_, has in answer.items()})
 
         async with trio.open_nursery() as nursery:
             for address, ids in elsewhere.items():
