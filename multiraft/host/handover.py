@@ -25,10 +25,11 @@ LOOK_S: Final = 0.005
 PATIENCE_S: Final = 5.0
 """What is not handed over by then elects a leader itself."""
 TURN_S: Final = 30.0
-"""Between two tries with a group, of a host whose disk is full. Where no host has room, leaders go round as
-often."""
+"""Between two tries with a group, at most, of a host whose disk is full. Where no host has room, leaders go
+round as often."""
 AGAIN_S: Final = 1.0
-"""Between two looks of such a host for groups that have come to be led here."""
+"""Between two looks of such a host for groups that are led here, and between the first two tries with one.
+Each further try waits twice as long."""
 
 
 async def leave(host: HostState, farewell: Farewell, patience_s: float) -> None:
@@ -57,7 +58,7 @@ async def give_way(host: HostState) -> None:
         turn, until = tried.get(group.id, (0, 0.0))
         heir = _next_voter(group, turn) if trio.current_time() >= until else None
         if heir is not None:
-            tried[group.id] = turn + 1, trio.current_time() + TURN_S
+            tried[group.id] = turn + 1, trio.current_time() + min(AGAIN_S * 2 ** min(turn, 10), TURN_S)
         return heir
 
     while host.disk_full is not None and host.failure is None:

@@ -227,9 +227,10 @@ async def test_a_full_host_gives_away_what_it_comes_to_lead_later(tmp_path: Path
         disk.free = 32 << 20  # enough to follow
         await until(lambda: one.disk_full)
         await trio.sleep(0.3)  # it has looked, and led nothing
-        await there.transfer_leadership(here.member_id)
-        with trio.fail_after(handover.TURN_S / 3):
-            await until(lambda: there.leader is not None and there.leader.id == there.member_id)
+        for _ in range(2):
+            await there.transfer_leadership(here.member_id)
+            with trio.fail_after(handover.TURN_S / 3):
+                await until(lambda: there.leader is not None and there.leader.id == there.member_id)
         assert await there.propose(change(ann=1)) == {"ann": 1}
 
 
