@@ -170,16 +170,19 @@ class Router:
         keys = self._key_ranges(group)
         return keys is not None and key in keys and is_member(group)
 
-    def serves(self, group: Group, *, stale: bool = False) -> bool:
+    def serves(self, group: Group, *, stale: bool = False, may_write: bool = False) -> bool:
         """Whether requests are carried out by the group's member here. Else they go to another host.
 
         A member that lags answers only when it has caught up, and a snapshot may take minutes. Its leader
-        answers at once. So it is where the log has no room for entries. `stale`: who asks takes the state as
-        it is.
+        answers at once. So it is for reads where the log has no room for entries; a write is refused there.
+
+        Args:
+            stale: Who asks takes the state as it is.
+            may_write: It is not known to be a read.
         """
         if not is_member(group) or group.id in self.leaving:
             return False
-        if stale or (group.caught_up and not group.host.disk_spent):
+        if stale or (group.caught_up and (may_write or not group.host.disk_spent)):
             return True
         leader = group.leader
         return leader is None or leader.id == group.member_id or self.host.is_silent(leader.address)
@@ -313,7 +316,7 @@ class Router:
         group = self.host.groups.get(row.id)
         failed = {self.host.address: failure_of(None if group is None else group.failed)}
         full: dict[str, str | None] = {}
-        if group is not None and self.serves(group, stale=stale):
+        if group is not None and self.serves(group, stale=stale, may_write=not again):
             try:
                 value = await self.verbs[verb](group, arguments)
             except GroupMerged:
@@ -408,7 +411,7 @@ class Router:
         group_id, key, verb, arguments = cbor2.loads(body)
         group = self.host.groups.get(group_id)
         answer = _Answer(self, group_id, key)
-        if group is None or not self.serves(group):
+        if group is None or not self.serves(group, may_write=True):
             failure = None if group is None else group.failed
             answer.later.resolve(encode_elsewhere(self._now(group_id), failure))
             return answer.later

@@ -65,10 +65,10 @@ class WideStore(LocalStore):
         }
         self._router.verbs.update(verbs)
 
-    def _here(self, group_id: GroupId, *, stale: bool = False) -> Group | None:
+    def _here(self, group_id: GroupId, *, stale: bool = False, writes: bool = False) -> Group | None:
         """The group, if this host serves it now. Raises: GroupNotFound, where nobody else could have it."""
         group = self.host.groups.get(group_id)
-        if group is not None and self._router.serves(group, stale=stale):
+        if group is not None and self._router.serves(group, stale=stale, may_write=writes):
             return group
         if self._router.has_table or (group is not None and is_member(group)):
             return None
@@ -133,7 +133,7 @@ class WideStore(LocalStore):
 
     def submit_to(self, group_id: GroupId, command: bytes, waiter: Waiter) -> None:
         if group_id not in self._writes:
-            group = self._here(group_id)
+            group = self._here(group_id, writes=True)
             if group is not None:
                 reached(group).start_proposal(command, waiter)
                 return
@@ -147,7 +147,7 @@ class WideStore(LocalStore):
     async def propose_to(self, group_id: GroupId, command: bytes) -> object:
         try:
             try:
-                group = self._here(group_id)
+                group = self._here(group_id, writes=True)
                 if group is not None:
                     return await reached(group).propose(command)
             except GroupMerged:

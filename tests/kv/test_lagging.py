@@ -99,3 +99,5 @@ async def test_a_host_whose_log_has_no_room_has_its_leader_answer(
                 await trio.sleep(0.05)
             assert (await client.put("/kv/b", content="missed")).status_code == 204
             assert (await its_client.get("/kv/b")).text == "missed"
+            refused = await its_client.put("/kv/b", content="here")
+            assert refused.status_code == 507, "at a leader it might wait in vain for a majority with room"
