@@ -24,6 +24,8 @@ from multiraft.errors import ConfigError, MultiraftError
 
 HOSTS_MAX: Final = 64
 PORT_MAX: Final = 65_535
+COUNTED: Final = ("listen", "advertise", "http", "data_dir")
+"""Fields that each process has its own value of."""
 SOON_S: Final = 10.0
 """A process that ends so soon after its start was told something wrong, or cannot use its data folder."""
 AGAIN_S: Final = 1.0
@@ -83,7 +85,8 @@ def command_of(place: int, options: Mapping[str, Any]) -> list[str]:
     else:
         told |= {name: options[name] for name in ("peers", "groups", "join")}
     given = [f"--{name}={value}" for name, value in told.items() if value is not None]
-    return given + [f"--set={name}={_as_toml(value)}" for name, value in options["settings"].items()]
+    settings = {name: value for name, value in options["settings"].items() if name not in COUNTED}
+    return given + [f"--set={name}={_as_toml(value)}" for name, value in settings.items()]
 
 
 def counted(address: str, more: int, field: str) -> str:

@@ -117,12 +117,12 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
     check_limits(wanted.host.data_dir)
     try:
         if options["hosts"] is not None:
-            from multiraft.cli.many import count_for, serve_many
+            from multiraft.cli.many import COUNTED, count_for, serve_many
 
             if (count := count_for(options["hosts"], wanted.host.data_dir)) > 1:
                 same = [f"--log-level={log_level}", f"--log-format={log_format}"]
                 same += [] if path is None else [f"--config={path}"]
-                options |= {name: getattr(wanted.host, name) for name in HOST_OPTIONS if name != "cluster_id"}
+                options |= {name: getattr(wanted.host, name) for name in COUNTED}
                 if not isinstance(wanted.join, bool):
                     options["join"] = ",".join(wanted.join)
                 trio.run(serve_many, count, options, same)
@@ -172,7 +172,7 @@ def _wanted(path: str | None, options: Mapping[str, Any]) -> ServeConfig:
     if "join" in given or "peers" in given:
         told |= {"peers": _with_own(config, options["peers"]), "join": _joined(options["join"])}
     if given.get("redis_password_file"):
-        told["redis_password_file"] = os.path.abspath(given["redis_password_file"])
+        told |= {"redis_password_file": os.path.abspath(given["redis_password_file"]), "redis_password": None}
     folder = os.getcwd() if path is None else os.path.dirname(os.path.abspath(path))
     return serve_config(config, attrs.evolve(kv, **told), folder)
 

@@ -57,6 +57,7 @@ def test_settings_reach_each_process_as_they_are() -> None:
     settings = {"tls": {"cert": "a b.pem", "key": 'ä"', "ca": "c"}, "cluster_id": "123"}
     told = [each.split("=", 2)[1:] for each in command_of(1, OPTIONS | {"settings": settings})[-2:]]
     assert {name: setting_of(text) for name, text in told} == settings
+    assert not any("--set" in each for each in command_of(1, OPTIONS | {"settings": {"data_dir": "data/"}}))
 
 
 def test_options_stand_above_variables_and_these_above_the_file(
