@@ -150,10 +150,9 @@ class Guarded(Divisible):
     gone by an old table.
     """
 
-    check_proposal = staticmethod(check_format)
-
     def __init__(self, machine: StateMachine) -> None:
-        self.machine = machine
+        self.machine = self.__wrapped__ = machine  # the engine looks there for what cannot work
+        self.check_proposal = check_format if machine.check_proposal is None else self._check_proposal
         self.blocking = machine.blocking
         self.shares_store = machine.shares_store
         self.snapshot_on_demand = machine.snapshot_on_demand
@@ -198,6 +197,11 @@ class Guarded(Divisible):
             return results
         rest = iter(results)
         return [next(rest) if place else NOT_MINE for place in places]
+
+    def _check_proposal(self, data: bytes) -> None:
+        check_format(data)
+        assert self.machine.check_proposal is not None
+        self.machine.check_proposal(cbor2.loads(data)[2])
 
     def makes_room(self, data: bytes) -> bool:
         """Of what this host takes on a full disk, as it was proposed."""

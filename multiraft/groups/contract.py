@@ -38,6 +38,11 @@ def failure_in(group: GroupId, method: str, error: BaseException) -> StateMachin
     return failure
 
 
+def inner(machine: StateMachine) -> StateMachine:
+    """The program's own machine, where another one stands before it."""
+    return getattr(machine, "__wrapped__", machine)
+
+
 def objection(kind: type[StateMachine]) -> str | None:
     """Why machines of this class can never work; None: nothing that can be seen from outside."""
     return _objection(kind)  # type: ignore[arg-type]  # mypy takes the hash of its objects for that of the class

@@ -19,7 +19,7 @@ from multiraft.errors import (
     StorageFailed,
 )
 from multiraft.events import GroupCreated, GroupRemoved
-from multiraft.groups.contract import PromiseBroken, applied_of, failure_in, misgiving, objection
+from multiraft.groups.contract import PromiseBroken, applied_of, failure_in, inner, misgiving, objection
 from multiraft.groups.group import Group
 from multiraft.groups.log_reader import LogReader
 from multiraft.groups.members import MEMBER_ID_MAX, GroupMeta, Membership, forgotten
@@ -270,13 +270,14 @@ class Registry:
 
     def _check_machine(self, group_id: GroupId, machine: StateMachine) -> None:
         """Raises: StateMachineFailed when it cannot work, or is another group's."""
+        machine = inner(machine)
         fault = objection(type(machine))
         if fault is not None:
             raise StateMachineFailed(f"group {group_id}: {fault}")
         owner = self._owners.setdefault(id(machine), group_id)
         other = self._groups.get(owner)
         # One without anything of its own may stand for many: it has nothing that two logs could mix up.
-        if other is not None and owner != group_id and other.machine is machine and vars(machine):
+        if other is not None and owner != group_id and inner(other.machine) is machine and vars(machine):
             raise StateMachineFailed(
                 f"group {group_id} has the same state machine as group {owner}: `machines` has to return a "
                 "new object for each group"

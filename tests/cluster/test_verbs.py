@@ -6,12 +6,12 @@ import pytest
 import trio
 import trio.testing
 
-from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.machines import NOT_MINE, guarded, pack
 from multiraft.cluster.verbs import PROGRAM_VERBS
 from multiraft.errors import GroupMerged, GroupNotFound, MultiraftError, OutcomeUnknown
 from multiraft.groups.proposals import RUN_BYTES_MAX
 from multiraft.messages import MessageType
-from tests.host.machines import BlockingJournal
+from tests.host.machines import BlockingJournal, Journal
 from tests.scheduler.bench_host import Answer, BenchHost
 
 
@@ -87,3 +87,20 @@ def test_no_query_runs_between_a_restore_and_the_news_of_its_keys() -> None:
     host.registry.remove_group(group.id, Answer())
     host.settle()
     assert isinstance(answer.error, GroupNotFound)
+
+
+def test_the_guard_hides_nothing_that_keeps_a_programs_group_safe() -> None:
+    class Checked(Journal):
+        def check_proposal(self, data: bytes) -> None:
+            data.decode()
+
+    class Async(Journal):
+        async def sync(self) -> None:  # type: ignore[override]  # the mistake
+            """It would never run, and the log be cut all the same."""
+
+    check = guarded(Checked()).check_proposal
+    assert check is not None
+    check(pack(b"key", b"text"))
+    with pytest.raises(UnicodeDecodeError):
+        check(pack(b"key", b"\xff"))
+    assert "sync is async" in str(BenchHost(machines=lambda _: guarded(Async())).create().failed)
