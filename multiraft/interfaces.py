@@ -85,7 +85,8 @@ class StateMachine:
     """Set by the engine before the first `apply`, where the group was made for a range of keys
     (`Host.create_groups`): the same on all members. It is right in `apply`, `split`, `merge` and `snapshot`.
     After a start it is None at first, and then that of an earlier entry until the log is replayed. So a
-    machine that deletes rows of a shared table in `restore` or `discard` keeps its range with its state."""
+    machine that deletes rows of a shared table in `restore` or `discard` keeps its range with its state
+    (docs/api.md)."""
 
     blocking: bool = False
     """True: it does I/O, so `apply`, `query` and `snapshot` run in a worker thread, in order. Machines that
@@ -147,7 +148,7 @@ class StateMachine:
         `entry.data` is the request. Takes the place of `apply` for this entry, within a `batch()` of its own.
         The engine has set the `key_range` of both machines, where the group has one. It cannot refuse: an
         exception stops the group. Durable machines write `entry.index` as the `applied_index` of both, in one
-        transaction; `right` goes on from there.
+        transaction; `right` goes on from there. 2 will do for `right`, too.
         """
         raise NotImplementedError
 
@@ -181,7 +182,7 @@ class StateMachine:
     def sync(self) -> None:
         """Make all that was applied durable. Called before the log is compacted past it.
 
-        Never while a `batch()` is open.
+        Never while a `batch()` is open, unless the machine says `snapshot_on_demand`.
         """
 
     def discard(self) -> None:

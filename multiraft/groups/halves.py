@@ -18,6 +18,9 @@ from multiraft.types import GroupId, Index, MemberId
 SPLITS_SINCE: Final = 2
 """The format of changes and lists of members that have any of this (formats.py)."""
 
+HALF_INDEX: Final = 2
+"""What the durable machine of a new half may write as its `applied_index`, in place of the split's index."""
+
 HALVES_MAX: Final = 64
 """Groups split off one group that it remembers. With so many of them it divides no more."""
 

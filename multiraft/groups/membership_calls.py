@@ -10,7 +10,14 @@ import attrs
 import trio
 
 from multiraft.config import dialable
-from multiraft.errors import ConfigError, GroupMerged, MemberRemoved, MembershipRejected, NoLeader
+from multiraft.errors import (
+    ConfigError,
+    GroupMerged,
+    MemberRemoved,
+    MembershipRejected,
+    NoLeader,
+    outcome_unknown,
+)
 from multiraft.groups.halves import AWAITS_ITS_PART, NOT_AT_WORK, NOT_EVERYWHERE, Split
 from multiraft.groups.members import (
     FORGETS_PROTOCOL,
@@ -168,6 +175,7 @@ class MembershipCalls(Replica):
         Raises:
             MembershipRejected: The machine cannot be split, or refuses `request`; `at` makes no sense; a
                 member needs a snapshot, or its host runs an older version; earlier halves are not at work.
+            StateMachineFailed: The machine of either half failed here.
         """
         if not isinstance(request, bytes):
             raise TypeError(f"a request to split is bytes, not {type(request).__name__}")
@@ -182,7 +190,16 @@ class MembershipCalls(Replica):
         change = Change(expected=expected, split=Split(new, random_id(), request, at))
         self.check_running()
         await self._carry_out(change, SPLIT_AGAIN)
-        return await self.host.wait_group(new)
+        while True:
+            with trio.move_on_after(self._election_s):
+                return await self.host.wait_group(new)
+            if self.failed is not None:
+                why = f"group {self.id} has divided, and stopped before group {new} was here: {self.failed}"
+                raise outcome_unknown(self.failed, why)
+
+    @property
+    def _election_s(self) -> float:
+        return self.host.config.election_ticks * self.host.config.tick_interval_s
 
     async def merge(self, right_id: GroupId, expected: Index | None = None) -> None:
         """Take another group into this one: all that was acknowledged there is in this one then.
@@ -198,6 +215,7 @@ class MembershipCalls(Replica):
         Raises:
             MembershipRejected: It was refused, or came to nothing: both groups go on as before.
             GroupNotFound, GroupMerged: The other group is not here, or in a third one.
+            StateMachineFailed: The machine of either group failed here.
         """
         _check_version(expected)
         self.check_running()
@@ -207,7 +225,9 @@ class MembershipCalls(Replica):
             right = self.host.group(right_id)
             await self._freeze(right, expected)
             while right.membership.frozen is not None:
-                await right.watch_leader()
+                self.check_running()
+                with trio.move_on_after(self._election_s):  # nothing tells the other one if this one stops
+                    await right.watch_leader()
             right.check_running()
         except GroupMerged as merged:
             if merged.into != self.id:
@@ -216,6 +236,7 @@ class MembershipCalls(Replica):
             raise MembershipRejected(NOT_TAKEN_IN)
         index = self.membership.version
         if self.applied < index:  # the machine here is about to take it over
+            self.check_running()
             waiter = TaskWaiter()
             self.reads.wait_applied(index, waiter)
             await waiter.wait()
@@ -243,8 +264,7 @@ class MembershipCalls(Replica):
 
     async def _has_changed(self, version: Index) -> bool:
         """Whether the members have another version by now. The leader has an election timeout to tell."""
-        config = self.host.config
-        with trio.move_on_after(config.election_ticks * config.tick_interval_s), suppress(NoLeader):
+        with trio.move_on_after(self._election_s), suppress(NoLeader):
             await cast("Group", self).read_barrier()
         return self.membership.version != version
 

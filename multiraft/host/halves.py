@@ -12,6 +12,7 @@ captured (membership/splits.py) nor deleted here before 3 is.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 import structlog
@@ -27,7 +28,7 @@ from multiraft.errors import (
 )
 from multiraft.groups.contract import applied_of, captured, failure_in
 from multiraft.groups.group import Group
-from multiraft.groups.halves import Half, Split
+from multiraft.groups.halves import HALF_INDEX, Half, Split
 from multiraft.groups.members import GroupMeta, Membership, Origin
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
 from multiraft.membership.merges import changes_above
@@ -126,7 +127,7 @@ class Halves(Births):
             applied = applied_of(machine)
         except Exception as error:
             raise StateMachineFailed(f"the machine factory failed for group {new}: {error!r}") from error
-        if applied not in (0, index):
+        if applied not in (0, HALF_INDEX, index):
             raise StateMachineFailed(
                 f"group {new} is not on this host, but its state machine has applied up to {applied}: the "
                 "log that led there is gone. Give the host that log back, or delete the machine's state"
@@ -151,6 +152,9 @@ class Halves(Births):
     # --- blank -----------------------------------------------------------------------------------
 
     def make_blank(self, group: Group, half: Half) -> None:
+        self.scheduler.machine_access.when_idle(partial(self._make_blank, group, half))
+
+    def _make_blank(self, group: Group, half: Half) -> None:
         new = half.group
         if new in self._making or new in self.scheduler.groups or self.has_left(new, group):
             return
@@ -230,7 +234,7 @@ class _Birth:
         machine, files = self._machine, self._halves.env.snapshots
         chunks: Iterable[bytes] = ()
         try:
-            durable = applied_of(machine) == self._point.index
+            durable = applied_of(machine) in (HALF_INDEX, self._point.index)
             if not durable and not machine.blocking:
                 chunks = captured(machine)
         except Exception as error:

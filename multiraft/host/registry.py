@@ -78,7 +78,7 @@ class Registry:
             ConfigError: They are those of a cluster, and the machines are not.
             OSError: The disk does not read.
         """
-        logs = self._env.store.groups()
+        logs, merged = self._env.store.groups(), self._env.departed.merged
         if DIRECTORY in logs and not getattr(self._env.machines, "of_cluster", False):
             # A program's own machines cannot read what the cluster has proposed, and would lose its table.
             points = (log.snapshot_point.data for log in logs.values())
@@ -96,8 +96,10 @@ class Registry:
             standing = Standing(None, log.snapshot_point.index, restore=False)
             try:
                 self._check_machine(log.group, machine)
-                files = self._env.snapshots.files(log.group)
-                standing = restore_machine(log, files, self._env.snapshots, machine)
+                # One that was taken in may be discarded already: restored, it would have the other's rows.
+                if not (log.group in merged and self._unions.noted(log.group, GroupMeta.decode(log.meta))):
+                    files = self._env.snapshots.files(log.group)
+                    standing = restore_machine(log, files, self._env.snapshots, machine)
             except MultiraftError as error:
                 trouble = error
             except OSError:

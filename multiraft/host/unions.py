@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from multiraft.environment import Environment, Merged
 from multiraft.errors import GroupMerged, StorageFailed, StorageFull
 from multiraft.groups.group import Group
-from multiraft.groups.members import Origin
+from multiraft.groups.members import GroupMeta, Origin
 from multiraft.groups.unions import Union
 from multiraft.membership.merges import Endings
 from multiraft.scheduler.scheduler import Scheduler
@@ -49,9 +49,15 @@ class Unions(Endings):
 
     def go_on(self, right: Group) -> None:
         """A group was found in the log. If it was noted that it has left, delete the rest of it."""
-        merged = self.env.departed.merged.get(right.id)
-        if merged is not None and (merged.generation, merged.member) == (right.generation, right.member_id):
+        merged = self.noted(right.id, right.meta)
+        if merged is not None:
             self._end(_Ending(self, None, right, 0, merged))
+
+    def noted(self, group_id: GroupId, meta: GroupMeta) -> Merged | None:
+        """What was noted of that very member when it left. None: it has not."""
+        merged = self.env.departed.merged.get(group_id)
+        is_it = merged is not None and (merged.generation, merged.member) == (meta.generation, meta.member_id)
+        return merged if is_it else None
 
     def _end(self, ending: _Ending) -> None:
         right = ending.right

@@ -34,6 +34,8 @@ class MachineAccess:
         )
         self.busy = False
         self.apart = 0
+        self._jobs = 0
+        """Blocking machines of a shared store that are restored or discarded, or are about to be."""
         self._calls: list[Callable[[], None]] = []
         """To be made between two jobs."""
         self._unsynced: list[tuple[StateMachine, Done]] = []
@@ -53,7 +55,14 @@ class MachineAccess:
         cannot have a transaction each on one connection, and one's half would be committed by the other.
         """
         if machine.blocking:
-            self._host.apply_executor.submit(job, done)
+            self._jobs += self.shared
+
+            def ended(_: None, error: BaseException | None) -> None:
+                self._jobs -= self.shared
+                done(None, error)
+                self.make_calls()
+
+            self._host.apply_executor.submit(job, ended)
         elif not self.holds_others(machine):
             self._host.snapshot_executor.submit(job, done)
         else:
@@ -117,5 +126,5 @@ class MachineAccess:
 
     def make_calls(self) -> None:
         """A job has ended: make the calls that waited for it, unless another job has begun."""
-        while self._calls and not self.busy and not self.apart:
+        while self._calls and not self.busy and not self.apart and not self._jobs:
             self._calls.pop(0)()

@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
+import shutil
 from functools import partial
 from pathlib import Path
 
+import attrs
 import pytest
 import trio
 
-from multiraft import Group, GroupMerged, GroupUnited, Member, MembershipRejected
+from multiraft import (
+    Group,
+    GroupMerged,
+    GroupUnited,
+    Member,
+    MembershipRejected,
+    StateMachineFailed,
+    open_host,
+)
 from multiraft.cli.ports import free_ports
 from multiraft.groups.unions import NOT_TAKEN_IN
+from multiraft.host.calls import Later
 from multiraft.types import KeyRange
 from tests.api.programs import (
     PATIENCE_S,
@@ -18,6 +29,7 @@ from tests.api.programs import (
     change,
     create_on,
     follower_of,
+    host_config,
     leader_of,
     open_hosts,
     until,
@@ -128,3 +140,34 @@ async def test_groups_that_became_neighbours_on_another_host_a_moment_ago_are_me
                 except MembershipRejected as refused:
                     assert refused.reason == NOT_TAKEN_IN  # noqa: PT017 - on a busy machine, as above
         assert hosts[2].group(7).membership.key_range == KeyRange()
+
+
+@pytest.mark.parametrize("method", ["merge", "apply"])
+async def test_who_merges_is_told_when_the_left_group_stops(tmp_path: Path, method: str) -> None:
+    """`apply` fails just when the other group is frozen, which then stays so."""
+    async with open_host(host_config(tmp_path, "a"), lambda _: Accounts()) as host:
+        left, right = await host.create_group(7), await host.create_group(8)
+        for group in (left, right):
+            await group.read_barrier()
+        vars(left.machine)[method] = lambda *_: 1 / 0
+        vars(left.machine)["check_merge"] = lambda _: left.start_proposal(change(ann=1), Later())
+        with trio.fail_after(PATIENCE_S), pytest.raises(StateMachineFailed, match="ZeroDivisionError"):
+            await left.merge(right.id)
+
+
+async def test_a_group_that_was_taken_in_and_discarded_is_not_restored_at_a_start(tmp_path: Path) -> None:
+    """The host ended before its log was gone. Its rows would be there twice, and be deleted once more."""
+    config = host_config(tmp_path / "before", "a", listen=f"127.0.0.1:{free_ports(1)[0]}")
+    async with open_host(config, lambda _: Accounts()) as host:
+        left, right = await host.create_group(7), await host.create_group(8)
+        await right.propose(change(zoe=1))
+        await right.snapshot()
+        vars(right.machine)["discard"] = partial(shutil.copytree, config.data_dir, tmp_path / "after")
+        await left.merge(right.id)
+        await until(lambda: 8 not in host._registry._changing)
+    machines = {7: Accounts(), 8: Accounts()}
+    async with open_host(
+        attrs.evolve(config, data_dir=str(tmp_path / "after")), machines.__getitem__
+    ) as host:
+        assert await host.group(7).query(None) == {"zoe": 1}
+    assert not machines[8].balances

@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from multiraft import GroupSplit, Host, MembershipRejected, open_host
+from multiraft import Entry, GroupSplit, Host, MembershipRejected, StateMachine, StateMachineFailed, open_host
 from multiraft.cli.ports import free_ports
 from tests.api.programs import (
+    PATIENCE_S,
     Accounts,
     change,
     create_on,
@@ -148,3 +149,46 @@ async def test_waiting_for_a_group_that_never_comes_can_be_given_up(tmp_path: Pa
         with trio.move_on_after(0.05) as scope:
             await hosts[0].wait_group(8)
         assert scope.cancelled_caught
+
+
+class Kept(Accounts):
+    """Durable, as long as the test keeps the object. A new half says that it stands at 2."""
+
+    snapshot_on_demand = True
+
+    def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
+        self.applied_index = entries[-1].index
+        return super().apply(entries)
+
+    def split(self, entry: Entry, right: StateMachine | None) -> None:
+        super().split(entry, right)
+        self.applied_index = entry.index
+        if right is not None:
+            right.applied_index = 2
+
+    def snapshot(self) -> list[bytes]:
+        raise AssertionError("it has all on disk, and that may be much")
+
+
+@pytest.mark.parametrize("breaks", [False, True])
+async def test_a_durable_half_that_says_2_is_not_copied_and_outlasts_a_stop(
+    tmp_path: Path, breaks: bool
+) -> None:
+    """`breaks`: before the new group is in the log, so that the next start makes it."""
+    machines = {7: Kept(), 8: Kept()}
+    config = host_config(tmp_path, "a", listen=f"127.0.0.1:{free_ports(1)[0]}")
+    async with open_host(config, machines.__getitem__) as host:
+        group = await host.create_group(7)
+        await group.propose(change(ann=1, zoe=2))
+        if breaks:
+            vars(machines[8])["sync"] = lambda: 1 / 0
+            with trio.fail_after(PATIENCE_S), pytest.raises(StateMachineFailed, match="ZeroDivisionError"):
+                await group.split(b"m", 8)
+            del vars(machines[8])["sync"]
+        else:
+            await group.split(b"m", 8)
+    for balance in (2, 3):
+        async with open_host(config, machines.__getitem__) as host:
+            half = await host.wait_group(8)
+            assert await half.propose(change(zoe=1)) == {"zoe": balance + 1}
+            assert await host.group(7).query(None) == {"ann": 1}

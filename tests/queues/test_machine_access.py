@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -9,6 +10,8 @@ import pytest
 import trio
 
 from multiraft import HostConfig, StateMachine, open_host
+from tests.host.machines import BlockingJournal
+from tests.scheduler.bench_host import Answer, BenchHost
 
 pytestmark = pytest.mark.slow
 
@@ -59,3 +62,22 @@ async def test_groups_that_leave_together_share_a_sync_and_none_is_gone_before_i
                 await trio.sleep(0.01)
     assert all(durable)
     assert len(store.syncs) == 30 if urgent else len(store.syncs) < 10
+
+
+class SharedJournals:
+    def __call__(self, _: int) -> StateMachine:
+        return BlockingJournal()
+
+    def batch(self) -> AbstractContextManager[None]:
+        return nullcontext()
+
+
+def test_no_machine_is_made_while_the_worker_discards_another_in_their_store() -> None:
+    """The factory may use the one connection, and would commit half of that."""
+    host = BenchHost(machines=SharedJournals())
+    host.registry.remove_group(host.create().id, Answer())
+    made: list[None] = []
+    host.scheduler.machine_access.when_idle(lambda: made.append(None))
+    assert not made
+    host.settle()
+    assert made
