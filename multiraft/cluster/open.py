@@ -211,6 +211,8 @@ class Cluster:
         """
         if type(group) is not int or isinstance(to, (str, bytes)):
             raise TypeError(f"give a group's id and a list of hosts, not {group!r:.40} and {to!r:.40}")
+        if not 0 < group <= DIRECTORY:
+            raise MembershipRejected(f"there is no such group: ids go from 1 to {DIRECTORY}")
         await propose(self.router, "target", group, [self._number(each) for each in to])
 
     @property

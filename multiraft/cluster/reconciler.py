@@ -257,7 +257,8 @@ class Reconciler:
         if group is None or is_blank(group):
             if row is not None and (wanted or self._router.table.lists(row, own)):
                 return lambda: self._join(row)
-            if group is not None and row is not None and row.target:
+            # One that is listed may be a voter that missed a split: a majority may need it.
+            if group is not None and row is not None and row.target and not row.has(group.member_id):
                 return lambda: self._give_up(group)
         elif leads(group):
             known, now = self._own_row(group), trio.current_time()

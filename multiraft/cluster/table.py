@@ -123,6 +123,9 @@ class GroupRow:
             list(self.target),
         ]
 
+    def has(self, member: MemberId) -> bool:
+        return any(each.id == member for each in self.members)
+
     @cached_property
     def packed(self) -> bytes:
         """`encoded`, as CBOR. The table is saved again and again while copies move, and most rows stay."""
@@ -545,4 +548,4 @@ def leaves_out(row: GroupRow, stamp: tuple[int, Index], member: MemberId) -> boo
         stamp: Of the group on that host.
     """
     is_later = row.stamp[0] == stamp[0] and row.stamp[1] >= stamp[1]
-    return is_later and bool(row.members) and all(each.id != member for each in row.members)
+    return is_later and bool(row.members) and not row.has(member)

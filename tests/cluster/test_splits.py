@@ -20,6 +20,7 @@ from multiraft.cluster.machines import Guarded
 from multiraft.cluster.standing import leads, present
 from multiraft.cluster.table import GroupRow
 from multiraft.groups.unions import NOT_TAKEN_IN
+from multiraft.host.calls import Later
 from tests.cluster.gate import Gated
 from tests.cluster.serving import ELECTION_S, KEYS, Clients, Cluster, ServeHost, described, serving
 from tests.cluster.test_any_key import Words, clusters, until
@@ -379,6 +380,29 @@ async def test_a_copy_that_never_got_to_join_goes_when_its_group_is_taken_in(tmp
         async with open_cluster(joins, lambda _: Shelves()) as second:
             assert 2 in second.host.groups
             await until(lambda: 2 not in second.host.groups)
+
+
+async def test_a_copy_without_state_stays_while_its_group_counts_on_it(tmp_path: Path) -> None:
+    """So is that of a voter that missed a split, and with it the half may have its majority."""
+    async with clusters(tmp_path, 2, machines=lambda _: Shelves()) as (first, second):
+        await first.configure(copies=1, paused=True)
+        await first.move(2, [1])
+        await until(lambda: 2 not in second.host.groups and len(present(first.host.group(2))) == 1)
+        lead = first.reconciler._lead
+        vars(first.reconciler)["_lead"] = lambda *_: Later.of("held")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(first.host.group(2).host, "want_snapshot", lambda *_: None)
+            await first.move(2, [1, 2])
+            await until(lambda: len(second.router.table.groups[2].members) == 2)
+            await first.move(2, [1])
+            await until(lambda: second.router.table.groups[2].target == (1,))
+            blank = second.host.group(2)
+            assert not blank.members
+            assert second.reconciler._job(2) is None
+        vars(first.reconciler)["_lead"] = lead
+        await until(lambda: 2 not in second.host.groups)
+        with pytest.raises(MembershipRejected, match="no such group"):
+            await first.move(10**5000, [1])
 
 
 async def test_a_group_whose_load_is_one_key_is_left_alone(tmp_path: Path) -> None:
