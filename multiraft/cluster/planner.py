@@ -96,6 +96,9 @@ class GroupView(NamedTuple):
     """Those whose member has no vote, and cannot lead."""
     leaving: tuple[int, ...] = ()
     """Others whose member has a vote, and is to go."""
+    adrift: int = 0
+    """How many members it has, if it has no target and needs one: it lacks votes, or a member is on no known
+    host. A half that was split off in the middle of a move begins so. 0: it does not."""
 
     @property
     def is_alone(self) -> bool:
@@ -213,6 +216,7 @@ class _Planner:
         )
         self.lead_elsewhere()
         self.thin_out()
+        self.adopt()
         copies = max(copies, self.mend())
         self.gather()
         self.balance_leaders()
@@ -389,6 +393,13 @@ class _Planner:
                 _, worst = min((self.worth(host, stay, row), host) for host in stay)
                 stay = tuple(host for host in stay if host != worst)
             self.move(group, stay, "more copies than wanted")
+
+    def adopt(self) -> None:
+        """Groups that need a target get the hosts where they are. With too few of them a copy is missing."""
+        for group, row in self.groups.items():
+            if row.adrift and row.leader and len(row.hosts) >= min(self.settings.copies, row.adrift):
+                self.plan.hosts.setdefault(group, row.hosts)
+                self.plan.why[WHY[MISSING]] += 1
 
     def worth(self, host: int, on: tuple[int, ...], row: GroupView) -> tuple[float, ...]:
         """Of a copy, beside those on `on`: on hosts that stay and answer, away from others, the leader's."""

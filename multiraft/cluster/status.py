@@ -93,7 +93,9 @@ def status_of(
         here = {places.get(each.address, 0) for each in row.members} - {0}
         fault = None if table.settings is None else lacks(view, hosts, settings, least)
         voters = sum(each.role is Role.VOTER for each in row.members)
-        if fault is None and row.target and voters != voters_for(len(row.target)):
+        if fault is None and view.adrift > len(view.hosts):
+            fault = "a member is on no known host"
+        if fault is None and (view.adrift or row.target) and voters != voters_for(len(view.hosts)):
             fault = "new copies have no vote yet"  # where the old ones are lost now, the group stops
         if fault is None and not view.settled:
             fault = "on its way"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Set
 
+from multiraft.cluster.moves import voters_for
 from multiraft.cluster.planner import ROOM_MAX, GroupView, HostView
 from multiraft.cluster.presence import Presence
 from multiraft.cluster.table import GroupRow, HostRow, coming
@@ -38,9 +39,12 @@ def group_view(row: GroupRow, places: Places) -> GroupView:
     """A group without its leader and load, which no table has."""
     roles = {places.get(each.address, 0): each.role for each in row.members}
     hosts = row.target or tuple(number for number in roles if number)
+    voters = sum(role is Role.VOTER for role in roles.values())
+    is_adrift = not row.target and (0 in roles or voters < voters_for(len(hosts)))
     return GroupView(
         hosts,
-        settled=roles.keys() == {*hosts},
+        settled=not row.target or roles.keys() == {*hosts},
+        adrift=len(row.members) if is_adrift else 0,
         coming=tuple(coming(row, places)),
         learners=tuple(number for number in hosts if roles.get(number, Role.VOTER) is not Role.VOTER),
         leaving=tuple(

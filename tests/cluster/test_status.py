@@ -6,10 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
+from multiraft.cluster.planner import HostView, plan
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.status import Judged, alike, status_of
 from multiraft.cluster.table import GroupRow, HostState, Table
-from multiraft.types import KeyRange, Member
+from multiraft.cluster.views import Views
+from multiraft.types import KeyRange, Member, Role
 
 
 def cluster(*sites: tuple[str, str], on: tuple[int, ...] = (1, 2, 3)) -> Table:
@@ -123,3 +125,26 @@ def test_silent_hosts_that_stop_a_group_or_all_repairs_are_named() -> None:
     found = status_of(table, 1, {}, silent={2, 3}, cut_off=True)
     assert (found.groups[0].waits or "").startswith("it has no majority without hosts 2, 3: start")
     assert "nothing is repaired" in found.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("members", "said", "target"),
+    [
+        ("1 2- 3-", "new copies have no vote yet", {1, 2, 3}),
+        ("1 2 3- 9", "a member is on no known host", {1, 2, 3}),
+        ("1 2 9", "1 of 3 copies is missing; its turn comes", {1, 2, 3}),
+        ("1 2 3", None, set()),
+    ],
+)
+def test_a_half_that_was_split_off_in_the_middle_of_a_move_gets_a_target(
+    members: str, said: str | None, target: set[int]
+) -> None:
+    """`-`: a learner. Host 9 was removed before the half was first reported."""
+    table = cluster(*APART[:3])
+    found = [Member(int(n[0]), f"h{n[0]}:1", Role.LEARNER if n[1:] else Role.VOTER) for n in members.split()]
+    table.report(GroupRow(1, KeyRange(), (0, 2), tuple(found)))
+    assert waits(table) == said
+    hosts = {number: HostView(row.zone, row.machine) for number, row in table.hosts.items()}
+    made = plan(hosts, Views().of(table.groups.values(), table.places(), {1: (1, 0.0)}), Settings())
+    table.follow([(group, (), on) for group, on in made.hosts.items()])
+    assert {*table.groups[1].target} == target
