@@ -30,6 +30,7 @@ from tests.sim.fleet_host import FleetHost, in_simulated_thread
 from tests.sim.fleet_invariants import FleetInvariants
 from tests.sim.fleet_merges import FleetMerges
 from tests.sim.fleet_plan import FleetPlan, draw_fleet_plan
+from tests.sim.fleet_splits import FleetSplits
 from tests.sim.host import SimHost
 from tests.sim.network import LinkState, Network
 from tests.sim.pieces import small_pieces
@@ -77,6 +78,7 @@ class Fleet(Cluster):
         self.clients = FleetClients(self)
         self._faults = FleetFaults(self)
         self.unions = FleetMerges(self)
+        self.halves = FleetSplits(self)
         self._admin = self.world.random("admin")
 
     def _found(self) -> None:
@@ -100,6 +102,8 @@ class Fleet(Cluster):
             self.group_ids.append(group)
 
     def a_key(self, group: GroupId, source: random.Random) -> bytes:
+        if group in self.halves.starts:
+            return self.halves.starts[group] + bytes([source.randrange(256)])
         first = self._ranges[group]
         last = 255 if group == max(self._ranges) else first + 63
         return bytes([source.randrange(first, last + 1), source.randrange(256)])
@@ -185,7 +189,9 @@ class Fleet(Cluster):
             count = min(len(numbers), self._admin.choice((1, 2, 3, 3, 3, 4, 5)))
             target = self._admin.sample(numbers, count)
             assert host.tasks is not None
-            group, pair = self._admin.choice(self.group_ids), self.unions.pair()
+            spared = self.halves.made[::2]  # they are left to the planner
+            group = self._admin.choice([each for each in self.group_ids if each not in spared])
+            pair = self.unions.pair()
             for each in pair if group in pair else (group,):
                 host.tasks.start_soon(self._move, host, each, target)
         self.world.after(self.plan.aim_every_s * between(self._admin, 0.1, 1.9), self._aim)
@@ -208,6 +214,7 @@ class Fleet(Cluster):
             self._faults.start()
             self.world.after(1.0, self._aim)
             self.unions.start()
+            self.halves.start()
             self._look()
             await self._pass(self.plan.fault_s)
             await self._settle()
@@ -273,6 +280,7 @@ class Fleet(Cluster):
             sorted(each.address for each in first.hosts.values()) == sorted(h.address for h in self.hosts)
             and len(directory) == len(self.hosts)
             and len(voters(self._newest(DIRECTORY))) == min(voters_for(len(self.hosts)), VOTERS_MAX)
+            and first.complete
             and all(self._is_placed(first, first.groups[group]) for group in self.group_ids)
         )
 
@@ -281,7 +289,7 @@ class Fleet(Cluster):
         members = {each.address for each in row.members}
         wanted = {table.hosts[number].address for number in row.target if number in table.hosts} or members
         count = len(voters(self._newest(row.id)))
-        return carrying == members == wanted and (not row.target or count == voters_for(len(wanted)))
+        return carrying == members == wanted and count == voters_for(len(wanted))
 
     @staticmethod
     def _groups_of(host: FleetHost) -> set[GroupId]:

@@ -12,7 +12,7 @@ from multiraft.cluster import Cluster, ClusterConfig
 from multiraft.cluster.machines import guarded, machines_of
 from multiraft.cluster.open import on_host
 from multiraft.errors import HostClosed
-from multiraft.groups.members import GroupMeta, Membership
+from multiraft.groups.members import GroupMeta, Membership, Origin
 from multiraft.groups.proposals import Waiter
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.calls import Calls
@@ -86,7 +86,7 @@ class FleetHost(SimHost):
                 self.world.log(self.name, f"group {group} to be made with {meta.member_id}")
                 if membership is not None:
                     self.fleet.begun(group, membership)
-                else:
+                elif meta.origin is not Origin.SPLIT:  # else a founder that missed the split
                     invariants.it_is_somebody_new(self, group, meta.member_id)
                 invariants.place(self, group, meta.member_id)
 
@@ -96,6 +96,8 @@ class FleetHost(SimHost):
             self.world.log(self.name, f"group {group} to be deleted")
             if copy is not None and copy.membership.members and group not in self.fleet.merges.merged:
                 invariants.nobody_needs_what_is_deleted(self, copy)
+            if copy is not None and copy.meta.origin is Origin.SPLIT:
+                self.departed.add((group, copy.member_id))  # the engine here does not read the file
             invariants.forget(self, group)
 
         vars(registry).update(create_groups=created, remove_group=removed)

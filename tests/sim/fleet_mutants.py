@@ -9,7 +9,7 @@ from typing import Any
 import attrs
 import cbor2
 
-from multiraft.cluster import moves, reconciler, standing
+from multiraft.cluster import moves, planner, reconciler, standing
 from multiraft.cluster.homes import Home
 from multiraft.cluster.machines import Guarded
 from multiraft.cluster.reconciler import Reconciler
@@ -37,6 +37,7 @@ SHOWN_BY: dict[str, str] = {
     "keys_are_not_checked": "a_wrong_way_is_no_wrong_answer",
     "lost_answers_are_asked_for_again": "a_lost_answer_is_not_asked_for_again",
     "new_folders_take_no_place": "a_new_disk_takes_the_place_of_the_lost_one",
+    "halves_get_no_target": "a_half_gets_the_votes_that_its_learners_were_about_to_get",
     "an_even_number_votes": "of_two_copies_one_votes",
     "hosts_have_ids_of_their_own": "a_group_comes_and_goes",
     "removed_members_stay_listed": "a_group_comes_and_goes",
@@ -184,6 +185,13 @@ def new_folders_take_no_place() -> Iterator[None]:
         return number
 
     with replaced(Table, "register", alone):
+        yield
+
+
+@planted
+def halves_get_no_target() -> Iterator[None]:
+    """One that begins with a single voter keeps that."""
+    with replaced(planner._Planner, "adopt", lambda _: None):
         yield
 
 

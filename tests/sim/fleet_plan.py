@@ -37,6 +37,8 @@ class FleetPlan(Plan):
     """Between two targets that somebody sets."""
     unite_every_s: float = 0.0
     """Between two times that somebody unites the last two groups; 0: nobody does."""
+    divide_every_s: float = 0.0
+    """Between two times that somebody divides the last group; 0: nobody does. Not beside unions."""
     deadly: float = 0.0
     """How likely a host is killed where its reconciler waits."""
     deadly_lines: frozenset[int] = frozenset()
@@ -73,4 +75,5 @@ def draw_fleet_plan(seed: int) -> FleetPlan:
         join_every_s=pick((0.0, 0.3, 1.0)),
         aim_every_s=pick((1.0, 2.0, 3.0)),
         deadly=pick((0.0, 0.2, 0.5)),
+        divide_every_s=pick((0.0, 0.5, 2.0)),
     )

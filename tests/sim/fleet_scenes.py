@@ -30,6 +30,7 @@ SCENES: dict[str, Scene] = {}
 
 CHANGES: dict[str, dict[str, Any]] = {
     "a_removed_copy_stays_until_others_know": {"election_ticks": 30},
+    "a_half_gets_the_votes_that_its_learners_were_about_to_get": {"hosts": 3},
     "a_wrong_way_is_no_wrong_answer": {"groups": 2},
     "a_copy_goes_that_others_united_while_its_host_was_away": {"groups": 2, "unite_every_s": 1.0},
     "a_lost_answer_is_not_asked_for_again": {"burst": 10, "operation_every_s": 0.01, "latency_s": 0.02},
@@ -44,7 +45,7 @@ def scene(play: Scene) -> Scene:
 
 def quiet(**changes: Any) -> FleetPlan:
     given = {"join_every_s": 0.0, "deadly": 0.0, "hosts": 5, "leader_wait_s": 5.0}
-    return attrs.evolve(draw_fleet_plan(1), **{**QUIET, **given, **changes})
+    return attrs.evolve(draw_fleet_plan(1), divide_every_s=0.0, **{**QUIET, **given, **changes})
 
 
 class FleetStage(Fleet):
@@ -175,6 +176,24 @@ async def groups_move_and_disks_are_lost(stage: FleetStage) -> None:
     stage.network.block([(late, stage.host(2))])
     late.restart()
     await stage.wait(4.0)
+
+
+@scene
+async def a_half_gets_the_votes_that_its_learners_were_about_to_get(stage: FleetStage) -> None:
+    """It is split off while the group grows from one copy to three. Nobody has said where it is to be."""
+    first = stage.host(1)
+    assert first.node is not None
+    assert first.tasks is not None
+    group = first.node.host.group(1)
+    stage.order(1, 2, 3)
+    await stage.see(lambda: stage.is_new(2) and stage.is_new(3) and len(group.members) == 3)
+    await stage.wait(0.1)
+    stage.halves.ask(first, group)
+    await stage.see(lambda: bool(stage.halves.made))
+    (half,) = stage.halves.made
+    stage.expect(stage.voting(half) == {first.address})
+    first.tasks.start_soon(partial(first.node.configure, paused=False))
+    await stage.until("three vote in the half", lambda: len(stage.voting(half)) == 3)
 
 
 @scene

@@ -62,12 +62,12 @@ class Splits:
             self.ask(host, group)
         self._world.after(self._pause_s(), self._act)
 
-    def ask(self, host: SimHost, group: Group) -> GroupId:
+    def ask(self, host: SimHost, group: Group, at: bytes | None = None) -> GroupId:
         """Have `group` divided there; the new group's id."""
         new = FIRST_NEW + self._asked
         self._asked += 1
         self._generations[new] = 1 + self._random.randrange(1 << 60)
-        change = Change(split=Split(new, self._generations[new], b"half"))
+        change = Change(split=Split(new, self._generations[new], b"half", at))
         members = self._cluster.members
         call = ChangeCall(members, host, group, change)
         members.pending.add(call)

@@ -44,7 +44,7 @@ def test_groups_unite_while_they_are_moved_and_hosts_die() -> None:
     merged = 0
     for seed in range(3, 6):
         plan = draw_fleet_plan(seed)
-        fleet = Fleet(attrs.evolve(plan, groups=max(2, plan.groups), unite_every_s=1.0))
+        fleet = Fleet(attrs.evolve(plan, groups=max(2, plan.groups), unite_every_s=1.0, divide_every_s=0.0))
         run_fleet(fleet)
         merged += len(fleet.merges.merged)
     assert merged
