@@ -29,7 +29,7 @@ from multiraft.groups.contract import applied_of, failure_in, restore
 from multiraft.groups.group import Group
 from multiraft.groups.halves import HALF_INDEX
 from multiraft.groups.host_state import HostState
-from multiraft.groups.members import Change, GroupMeta, Origin
+from multiraft.groups.members import Change, GroupMeta
 from multiraft.groups.proposals import Waiter
 from multiraft.interfaces import GroupLog, SnapshotFile, SnapshotStore, StateMachine
 from multiraft.membership.splits import Splits
@@ -432,8 +432,7 @@ def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine)
     _check_reached(log, files)
     file = usable_file(log, files)
     applied = applied_of(machine)
-    is_first = log.snapshot_point.term == 1  # no leader has that term
-    if applied == HALF_INDEX and is_first and GroupMeta.decode(log.meta).origin is Origin.SPLIT:
+    if applied == HALF_INDEX and log.snapshot_point.term == 1:  # where it began: no leader has that term
         applied = max(applied, log.snapshot_point.index)
     if applied > log.last_index():
         raise StorageFailed(

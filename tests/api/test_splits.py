@@ -187,6 +187,7 @@ async def test_a_durable_half_that_says_2_is_not_copied_and_outlasts_a_stop(
             del vars(machines[8])["sync"]
         else:
             await group.split(b"m", 8)
+            await host.force_new_group(8)  # which forgets where it came from
     for balance in (2, 3):
         async with open_host(config, machines.__getitem__) as host:
             half = await host.wait_group(8)
