@@ -395,11 +395,15 @@ class _Planner:
             self.move(group, stay, "more copies than wanted")
 
     def adopt(self) -> None:
-        """Groups that need a target get the hosts where they are. With too few of them a copy is missing."""
+        """Groups that need a target get the hosts where they are, and others for members on no known one.
+        What else is wrong with them comes next."""
         for group, row in self.groups.items():
-            if row.adrift and row.leader and len(row.hosts) >= min(self.settings.copies, row.adrift):
-                self.plan.hosts.setdefault(group, row.hosts)
-                self.plan.why[WHY[MISSING]] += 1
+            if row.adrift and row.leader and group not in self.plan.hosts:
+                on, least = row.hosts, min(self.settings.copies, row.adrift)
+                while len(on) < least and (more := self.choose(on, [0], [*filter(self.open_to, self.up)])):
+                    on = (*on, more[-1])
+                if len(on) >= least:  # the directory takes no fewer
+                    self.move(group, on, WHY[MISSING])
 
     def worth(self, host: int, on: tuple[int, ...], row: GroupView) -> tuple[float, ...]:
         """Of a copy, beside those on `on`: on hosts that stay and answer, away from others, the leader's."""
@@ -449,7 +453,7 @@ class _Planner:
         found: list[tuple[int, int, GroupId]] = []
         for group, row in self.groups.items():
             on = row.hosts
-            if group in self.plan.hosts:
+            if group in self.plan.hosts or row.adrift:
                 continue
             if not leaving.isdisjoint(on):
                 lost = gone.intersection(on)

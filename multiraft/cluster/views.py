@@ -43,7 +43,7 @@ def group_view(row: GroupRow, places: Places) -> GroupView:
     is_adrift = not row.target and (0 in roles or voters < voters_for(len(hosts)))
     return GroupView(
         hosts,
-        settled=not row.target or roles.keys() == {*hosts},
+        settled=roles.keys() == {*hosts},
         adrift=len(row.members) if is_adrift else 0,
         coming=tuple(coming(row, places)),
         learners=tuple(number for number in hosts if roles.get(number, Role.VOTER) is not Role.VOTER),

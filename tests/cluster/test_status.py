@@ -133,18 +133,21 @@ def test_silent_hosts_that_stop_a_group_or_all_repairs_are_named() -> None:
         ("1 2- 3-", "new copies have no vote yet", {1, 2, 3}),
         ("1 2 3- 9", "a member is on no known host", {1, 2, 3}),
         ("1 2 9", "1 of 3 copies is missing; its turn comes", {1, 2, 3}),
+        ("1 8 9", "2 of 3 copies are missing; its turn comes", {1, 2, 3}),
+        ("1 4 9", "the copy on host 4 is lost; its turn comes", {1, 2, 4}),
         ("1 2 3", None, set()),
     ],
 )
 def test_a_half_that_was_split_off_in_the_middle_of_a_move_gets_a_target(
     members: str, said: str | None, target: set[int]
 ) -> None:
-    """`-`: a learner. Host 9 was removed before the half was first reported."""
-    table = cluster(*APART[:3])
+    """`-`: a learner. Hosts 8 and 9 were removed before the half was first reported, and 4 is gone."""
+    table = cluster(*APART[:4])
+    table.mark(4, HostState.GONE)
     found = [Member(int(n[0]), f"h{n[0]}:1", Role.LEARNER if n[1:] else Role.VOTER) for n in members.split()]
     table.report(GroupRow(1, KeyRange(), (0, 2), tuple(found)))
     assert waits(table) == said
-    hosts = {number: HostView(row.zone, row.machine) for number, row in table.hosts.items()}
+    hosts = {number: HostView(row.zone, row.machine, state=row.state) for number, row in table.hosts.items()}
     made = plan(hosts, Views().of(table.groups.values(), table.places(), {1: (1, 0.0)}), Settings())
     table.follow([(group, (), on) for group, on in made.hosts.items()])
     assert {*table.groups[1].target} == target
