@@ -89,6 +89,7 @@ class Cluster:
         self.overseer = Overseer(self.router, self.reconciler, self.uniter)
         self.router.verbs.update(VERBS | {"forget": self.reconciler.forget})
         self.router.verbs.update(PROGRAM_VERBS if runs == PROGRAM else {})
+        self.router.reading.add("query")
         self.wanted: Callable[[], str] = lambda: "this host is not in a cluster itself yet"
         """Called when another host wants to join, and there is no directory here yet; it says why not."""
         host.answer(JOIN, self._let_in)

@@ -81,6 +81,8 @@ class Router:
     def __init__(self, host: Host, key_ranges: Callable[[Group], KeyRange | None]) -> None:
         self.host = host
         self.verbs: dict[str, Verb] = {}
+        self.reading: set[str] = {BARRIER}
+        """Those of the verbs that write nothing."""
         self.leaving: set[GroupId] = set()
         """Groups that are still here, as followers, and are to go. What is written to them is sent to their
         leaders: a member that is removed would not hear what became of it."""
@@ -316,7 +318,7 @@ class Router:
         group = self.host.groups.get(row.id)
         failed = {self.host.address: failure_of(None if group is None else group.failed)}
         full: dict[str, str | None] = {}
-        if group is not None and self.serves(group, stale=stale, may_write=not again):
+        if group is not None and self.serves(group, stale=stale, may_write=verb not in self.reading):
             try:
                 value = await self.verbs[verb](group, arguments)
             except GroupMerged:
@@ -411,7 +413,7 @@ class Router:
         group_id, key, verb, arguments = cbor2.loads(body)
         group = self.host.groups.get(group_id)
         answer = _Answer(self, group_id, key)
-        if group is None or not self.serves(group, may_write=True):
+        if group is None or not self.serves(group, may_write=verb not in self.reading):
             failure = None if group is None else group.failed
             answer.later.resolve(encode_elsewhere(self._now(group_id), failure))
             return answer.later

@@ -64,6 +64,7 @@ class WideStore(LocalStore):
             "kv-count": self._count_here,
         }
         self._router.verbs.update(verbs)
+        self._router.reading.update(verbs.keys() - {WRITE})
 
     def _here(self, group_id: GroupId, *, stale: bool = False, writes: bool = False) -> Group | None:
         """The group, if this host serves it now. Raises: GroupNotFound, where nobody else could have it."""

@@ -8,9 +8,12 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
+import cbor2
 import pytest
 import trio
 
+from multiraft.cluster import router
+from multiraft.cluster.outcomes import Elsewhere, decode
 from multiraft.cluster.standing import leads
 from multiraft.kv.machine import KeyValueMachine
 from multiraft.kv.ranges import Ranges
@@ -91,12 +94,15 @@ async def test_a_host_whose_log_has_no_room_has_its_leader_answer(
         ]
         await wait_ready(*(client for _, client in opened))
         opened.sort(key=lambda each: not leads(each[0].host.group(1)))
-        (_, client), _, (last, its_client) = opened
+        (first, client), _, (last, its_client) = opened
         full = last.host.config.data_dir
         monkeypatch.setattr(Reserve, "free", lambda own: 0 if str(own._folder) == full else 1 << 40)
         with trio.fail_after(20):
             while not last.host.group(1).host.disk_spent:  # noqa: ASYNC110 - it looks with each tick
                 await trio.sleep(0.05)
+            asked = cbor2.dumps([1, None, "kv-read", [["get", b"b"]]])
+            with pytest.raises(Elsewhere):  # a host without a copy is sent on, too
+                decode(await first.host.call(last.host.address, router.CALL, asked))
             assert (await client.put("/kv/b", content="missed")).status_code == 204
             assert (await its_client.get("/kv/b")).text == "missed"
             refused = await its_client.put("/kv/b", content="here")
