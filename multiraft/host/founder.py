@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Final, cast
 
 import cbor2
@@ -28,11 +28,15 @@ class Founder:
     """The asking side."""
 
     def __init__(
-        self, groups: Mapping[GroupId, Group], questions: Questions, transport: HttpTransport
+        self,
+        groups: Mapping[GroupId, Group],
+        merged: Container[GroupId],
+        questions: Questions,
+        transport: HttpTransport,
     ) -> None:
         self._questions = questions
         self._transport = transport
-        self._founding = Founding(groups)
+        self._founding = Founding(groups, merged)
         questions.responds[TOPIC] = self._founding.respond
 
     async def ask(self, plan: Plan, own: MemberId, groups: Sequence[GroupId]) -> Verdict:

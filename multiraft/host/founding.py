@@ -12,7 +12,7 @@ Nothing here is remembered, so a host that restarts in the middle asks again.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, cast
 
@@ -24,7 +24,7 @@ from multiraft.errors import ConfigError
 from multiraft.groups.group import Group
 from multiraft.groups.members import GroupMeta, Membership
 from multiraft.messages import Hello
-from multiraft.types import GroupId, KeyRange, MemberId, Role
+from multiraft.types import DIRECTORY, GroupId, KeyRange, MemberId, Role
 
 log = structlog.get_logger("multiraft")
 
@@ -93,8 +93,10 @@ class Told:
 class Founding:
     """What this host was told to begin, and what it answers others that want to."""
 
-    def __init__(self, groups: Mapping[GroupId, Group]) -> None:
+    def __init__(self, groups: Mapping[GroupId, Group], merged: Container[GroupId]) -> None:
+        """`merged`: groups that were taken into others here."""
         self._groups = groups
+        self._merged = merged
         self._logged: set[tuple[int, str]] = set()
         self.plan: Plan | None = None
 
@@ -106,6 +108,8 @@ class Founding:
             return None
         rows: list[tuple[int, int, int, bool]] = []
         elsewhere: list[str] = []
+        # Where there is a directory all groups were begun, and one that is not here has moved.
+        is_over = DIRECTORY in self._groups or any(group_id in self._merged for group_id in asked)
         for group_id in asked:
             group = self._groups.get(group_id)
             if group is None or not group.membership.members:
@@ -119,7 +123,7 @@ class Founding:
                 self._name(peer, group, "none of its members. It can join them")
             elif known:
                 self._name(peer, group, f"member {member}, which has forgotten what it promised")
-        return cbor2.dumps([None if self.plan is None else self.plan.row(), rows, elsewhere])
+        return cbor2.dumps([None if self.plan is None or is_over else self.plan.row(), rows, elsewhere])
 
     def _name(self, peer: Hello, group: Group, what: str) -> None:
         """Log on this host, too, what is wrong with a host that wants to begin a group that is here."""
@@ -219,7 +223,7 @@ def _judge_one(
 def _differs(plan: Plan, told: Told) -> str:
     """Why a host cannot begin the same groups with us. Empty: it can."""
     if told.plan is None:
-        return "was not told to begin these groups"
+        return "was not told to begin these groups, or they have gone on since: then join it instead"
     members, notes = told.plan
     if members != plan.row()[0]:
         theirs, ours = sorted(str(row[1]) for row in members), plan.addresses

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import re
+from typing import cast
 
 import cbor2
 import pytest
 
 from multiraft.errors import ConfigError
+from multiraft.groups.group import Group
 from multiraft.groups.members import predefined
-from multiraft.host.founding import Here, Plan, Told, judge
-from multiraft.types import Member
+from multiraft.host.founding import Founding, Here, Plan, Told, judge
+from multiraft.messages import Hello
+from multiraft.types import DIRECTORY, Member
 
 A, B, C, D = "a:1", "b:1", "c:1", "d:1"
 
@@ -110,3 +113,17 @@ def test_what_else_must_be_the_same() -> None:
 @pytest.mark.parametrize("body", [b"", b"\xff", *map(cbor2.dumps, (7, [1, 2], [[1], [], []]))])
 def test_an_answer_that_makes_no_sense_is_none(body: bytes) -> None:
     assert Told.decode(body) is None
+
+
+@pytest.mark.parametrize(
+    ("here", "merged", "agrees"), [((), (), True), ((DIRECTORY,), (), False), ((), (7,), False)]
+)
+def test_a_host_does_not_agree_to_begin_a_group_that_has_gone_on(
+    here: tuple[int, ...], merged: tuple[int, ...], agrees: bool
+) -> None:
+    """It has run since the first day. The two others lost their disks, and would be a majority."""
+    founding = Founding(dict.fromkeys(here, cast("Group", None)), merged)
+    founding.plan = OURS
+    answer = founding.respond(Hello("c", 2, 1, B), cbor2.dumps([7]))
+    assert answer is not None
+    assert bool(judge(2, OURS, [7], {A: Told.decode(answer), C: READY}).begin) is agrees
