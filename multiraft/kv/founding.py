@@ -148,6 +148,9 @@ class DirectoryFounding:
             self._wanted.set()
         group = self._host.groups.get(FIRST_GROUP)
         known = None if group is None or not is_member(group) else self._founders(group)
+        if known is None and self._cluster.router.has_table:
+            # The first group has left this host. Who asks is none of these founders, and so joins by it.
+            known = cbor2.dumps([0, [[0, self._host.address, self._host.id]]])
         return cbor2.dumps([self._host.id, known])
 
     async def _name_all(self) -> None:

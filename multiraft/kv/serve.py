@@ -422,14 +422,18 @@ class _Claim:
                 # group has to agree.
                 await self._claim()
                 ranges = self.ranges
-            elif (ranges := await self._ask_others()) is None:
+            elif (ranges := self._by_table() or await self._ask_others()) is None:
                 await trio.sleep(BEGUN_POLL_S)
         self.ranges = ranges
         self._spans.update(ranges.spans())
         store.begin_with(ranges)
-        while FIRST_GROUP not in self._host.groups:  # noqa: ASYNC110 - somebody has to give it
+        while FIRST_GROUP not in self._host.groups and self._by_table() is None:  # noqa: ASYNC110 - by hand
             await trio.sleep(BEGUN_POLL_S)
         self._confirmed = True
+
+    def _by_table(self) -> Ranges | None:
+        """Where there is a directory, any of the groups may have left this host."""
+        return _standing(self._cluster) if self._cluster.router.has_table else None
 
     async def _ask_others(self) -> Ranges | None:
         groups = self._host.groups.values()

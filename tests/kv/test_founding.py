@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import cbor2
+import httpx
 import pytest
 import trio
 from structlog.testing import capture_logs
@@ -17,9 +19,10 @@ from multiraft.groups.host_state import as_keeper
 from multiraft.kv.commands import CLEAR_PROTOCOL, FOUND_PROTOCOL, GetFounders
 from multiraft.kv.config import RedisPort, members_of
 from multiraft.kv.founding import DirectoryFounding
-from multiraft.kv.ranges import FIRST_GROUP
+from multiraft.kv.ranges import FIRST_GROUP, Ranges
 from multiraft.kv.serve import Served, open_kv
-from tests.kv.hosts import config, free_addresses
+from tests.cluster.test_any_key import until
+from tests.kv.hosts import config, free_addresses, open_one, wait_ready
 
 
 async def test_hosts_that_the_table_lacks_are_named_at_the_next_start(tmp_path: Path) -> None:
@@ -152,3 +155,46 @@ def _speak(protocol: int, *hosts: Served) -> None:
     for served in hosts:
         for peer in served.host.group(FIRST_GROUP).routes.values():
             peer.protocol = protocol
+
+
+async def move_first_group(by: Served, to: str, *leaves: Served) -> None:
+    async with httpx.AsyncClient(base_url=f"http://{by.http}/admin/cluster/", trust_env=False) as client:
+        for what, body in (("settings", {"paused": True}), ("move", {"group": FIRST_GROUP, "to": [to]})):
+            assert (await client.post(what, json=body)).status_code == 200
+    await until(lambda: all(FIRST_GROUP not in each.host.groups for each in leaves))
+
+
+@pytest.mark.slow
+async def test_a_host_that_missed_the_founding_joins_when_the_first_group_has_left_all_it_knows(
+    tmp_path: Path,
+) -> None:
+    *peers, later = free_addresses(4)
+    opened = [partial(open_one, tmp_path / each, listen=each, members=members_of(peers)) for each in peers]
+    with trio.fail_after(100):
+        async with opened[0]() as (a, client), opened[1]() as (b, _):
+            async with opened[2]() as (_, its_client):
+                await wait_ready(client, its_client)
+                assert (await client.put("/kv/a", content=b"1")).status_code == 204
+            async with open_kv(config(tmp_path / "later", listen=later), join=[peers[0]]):
+                await move_first_group(a, later, a, b)
+                async with opened[2]() as (c, its_client):
+                    await until(lambda: DIRECTORY in c.host.groups and FIRST_GROUP not in c.host.groups)
+                    await wait_ready(its_client)
+                    assert (await its_client.get("/kv/a")).content == b"1"
+
+
+@pytest.mark.slow
+async def test_a_host_that_was_given_its_groups_by_hand_starts_without_the_first(tmp_path: Path) -> None:
+    first, second, third = free_addresses(3)
+    by_hand = config(tmp_path / "second", listen=second)
+    with trio.fail_after(100):
+        async with open_one(tmp_path / "first", listen=first, ranges=Ranges()) as (a, client):
+            await wait_ready(client)
+            async with open_kv(by_hand, join=True) as b:
+                await b.host.join_group(FIRST_GROUP, first)
+                async with open_kv(config(tmp_path / "third", listen=third), join=[first]):
+                    await until(lambda: DIRECTORY in b.host.groups)
+                    await move_first_group(a, first, b)
+            async with open_kv(by_hand, join=True) as again:
+                client.base_url = httpx.URL(f"http://{again.http}")
+                await wait_ready(client)
