@@ -28,7 +28,7 @@ from multiraft.admin.guard import Guard, check_origin
 from multiraft.admin.live import Span
 from multiraft.admin.web import HttpApp
 from multiraft.cluster.admin import install as install_cluster
-from multiraft.errors import MultiraftError
+from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.kv.answers import NO_SUCH_KEY, Failure, failure_of, starting, timed_out, wrong_type
 from multiraft.kv.bodies import JSON, BadRequest, Format, page_body, read_writes
 from multiraft.kv.commands import (
@@ -42,7 +42,7 @@ from multiraft.kv.commands import (
 )
 from multiraft.kv.far import WideStore
 from multiraft.kv.keyspace import OperationError, OtherGroup
-from multiraft.kv.ranges import Ranges, encode_key
+from multiraft.kv.ranges import Ranges, encode_key, last_key
 from multiraft.kv.requests import (
     accepted_format,
     check_headers,
@@ -204,7 +204,8 @@ class _Store:
                 try:
                     page = await self.store.scan(wanted, part.group, stale=stale)
                 except OtherGroup:
-                    await self.store.division.wait(part.start)
+                    # A group keeps its first key. Its last one leaves with a split, and with a merge.
+                    await self.store.division.wait(last_key(part.end))
                     continue
                 items += page.items
                 room -= sum(len(key) + len(value) for key, value in page.items)
@@ -254,11 +255,11 @@ class _Store:
         limit = self.store.host.config.max_proposal_bytes if here is None else here.largest_proposal
         for part in _proposals(places, writes, limit):
             if failure is None:
-                failure = await self._propose_part([writes[place] for place in part], group)
+                failure = await self._settle_part([writes[place] for place in part], group)
                 if failure is DIVIDED:
-                    failure = None
-                    await self.store.division.wait(writes[part[0]][0])
                     await self._write_places(part, writes, outcomes)
+                    failed = (outcomes[place] for place in part)
+                    failure = next((each for each in failed if each and each.error != "too_large"), None)
                     continue
                 mine = failure
             else:
@@ -267,6 +268,18 @@ class _Store:
                 outcomes[place] = mine
             if failure is not None and failure.error == "too_large":
                 failure = None  # it concerns one value and not the group
+
+    async def _settle_part(self, part: list[Write], group: GroupId) -> Failure | None:
+        """`DIVIDED` only once it is known here where the keys have gone."""
+        store, until = self.store, trio.current_time() + self.store.host.config.leader_wait_s
+        while (failure := await self._propose_part(part, group)) is DIVIDED:
+            last = max(key for key, _ in part)  # a group keeps its first key
+            await store.division.wait(last)
+            if store.place(last) != group:
+                break
+            if store.division.is_over(until):
+                return failure_of(ProposalDropped(f"key {last!r} has gone to a group that was not found"))
+        return failure
 
     async def _propose_part(self, part: list[Write], group: GroupId) -> Failure | None:
         try:

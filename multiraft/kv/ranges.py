@@ -19,6 +19,7 @@ import cbor2
 
 from multiraft.counts import count
 from multiraft.errors import ConfigError
+from multiraft.kv.commands import KEY_BYTES_MAX
 from multiraft.types import GroupId, KeyRange
 
 FIRST_GROUP: GroupId = 1
@@ -167,6 +168,14 @@ class Ranges:
     def fingerprint(self) -> bytes:
         """What two hosts compare to know that they divide the keys in the same way."""
         return hashlib.sha256(cbor2.dumps([1, FIRST_GROUP, list(self.boundaries)])).digest()
+
+
+def last_key(end: bytes | None) -> bytes:
+    """The highest key there can be below `end`, which is not empty."""
+    if end is not None and end.endswith(b"\0"):
+        return end[:-1]
+    first = b"" if end is None else end[:-1] + bytes([end[-1] - 1])
+    return first.ljust(KEY_BYTES_MAX, b"\xff")
 
 
 def covers(keys: KeyRange, start: bytes, end: bytes | None) -> bool:

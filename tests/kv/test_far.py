@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from multiraft.cli.redis_door import RedisDoor
+from multiraft.cluster.news import News
 from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
@@ -166,3 +167,20 @@ async def test_a_pattern_that_would_keep_the_host_busy_is_refused(tmp_path: Path
         commands = [[b"KEYS", long], [b"SCAN", b"0", b"MATCH", long], [b"HSCAN", b"h", b"0", b"MATCH", long]]
         for reply in await door.ask(commands):
             assert str(reply).startswith("ERR a pattern has 8194 bytes at most")
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+async def test_a_page_and_a_batch_find_a_half_of_which_the_table_says_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    """As without the directory's quorum. Their first key is still where it was."""
+    async with far(tmp_path) as (near, _, client):
+        assert (await client.put("/kv/z", content=b"1")).status_code == 204
+        monkeypatch.setattr(News, "first", lambda *_: ([], []))
+        await near.group(1).split(b"", at=b"m")
+        with trio.fail_after(10):
+            if method == "POST":
+                writes = [{"op": "put", "key": key, "value": "Mg=="} for key in "az"]
+                assert (await client.post("/kv", json=writes)).status_code == 200
+            else:
+                assert [each["key"] for each in (await client.get("/kv")).json()["items"]] == ["z"]
