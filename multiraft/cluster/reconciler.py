@@ -307,7 +307,9 @@ class Reconciler:
                 await self._router.at_group(row.id, "forget", [member.id], again=True)
                 return f"member {member.id} was here and lost its data; it is removed first"
         refused = "no member of the group was reached"
-        for member in sorted(row.members, key=lambda each: each.role is not Role.VOTER):
+        silent = self._host.is_silent  # last: to ask a dead host takes `leader_wait_s`
+        order = sorted(row.members, key=lambda each: (silent(each.address), each.role is not Role.VOTER))
+        for member in order:
             if member.address != address:
                 # Any member may be gone from its host, or never have got to join. Then ask the next one.
                 try:
