@@ -152,6 +152,7 @@ class Halves(Births):
     # --- blank -----------------------------------------------------------------------------------
 
     def make_blank(self, group: Group, half: Half) -> None:
+        # The factory may use the store that machines share, so no worker may be in that.
         self.scheduler.machine_access.when_idle(partial(self._make_blank, group, half))
 
     def _make_blank(self, group: Group, half: Half) -> None:

@@ -258,6 +258,7 @@ class _Store:
                 failure = await self._settle_part([writes[place] for place in part], group)
                 if failure is DIVIDED:
                     await self._write_places(part, writes, outcomes)
+                    # What may be applied yet must not be overtaken by a later part.
                     failed = (outcomes[place] for place in part)
                     failure = next((each for each in failed if each and each.error != "too_large"), None)
                     continue

@@ -13,11 +13,13 @@ import trio
 
 from multiraft.cli.redis_door import RedisDoor
 from multiraft.cluster.news import News
-from multiraft.errors import MembershipRejected
+from multiraft.errors import MembershipRejected, OutcomeUnknown
 from multiraft.groups.group import Group
+from multiraft.host.calls import Later
 from multiraft.host.host import Host
 from multiraft.kv import far as far_store
-from multiraft.kv import far_writes
+from multiraft.kv import far_writes, http
+from multiraft.kv.answers import failure_of
 from multiraft.kv.config import RedisPort
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
@@ -184,3 +186,16 @@ async def test_a_page_and_a_batch_find_a_half_of_which_the_table_says_nothing(
                 assert (await client.post("/kv", json=writes)).status_code == 200
             else:
                 assert [each["key"] for each in (await client.get("/kv")).json()["items"]] == ["z"]
+
+
+async def test_no_write_of_a_batch_follows_a_divided_part_whose_outcome_is_unknown(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That part may be applied yet, behind a later write of the same key."""
+    outcomes = [http.DIVIDED, failure_of(OutcomeUnknown("its answer was lost")), None]
+    monkeypatch.setattr(http._Store, "_settle_part", lambda *_: Later.of(outcomes.pop(0)))
+    async with open_one(tmp_path, ranges=Ranges(), **SMALL) as (_, client):
+        await wait_ready(client)
+        large = {"op": "put", "key": "a", "value": "AAAA" * 8000}  # two do not fit into one proposal
+        results = (await client.post("/kv", json=[large, large])).json()["results"]
+    assert [each.get("error") for each in results] == ["outcome_unknown", "not_tried"]

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import cbor2
+import httpx
 import pytest
 import trio
 
@@ -17,11 +18,12 @@ from multiraft.cluster.outcomes import Elsewhere, decode
 from multiraft.cluster.standing import leads
 from multiraft.kv.machine import KeyValueMachine
 from multiraft.kv.ranges import Ranges
+from multiraft.kv.serve import Served
 from multiraft.messages import Envelope, Hello, Lane, has_entries
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.reserve import Reserve
 from multiraft.types import Member
-from tests.kv.hosts import free_addresses, open_one, wait_ready
+from tests.kv.hosts import open_one, three_hosts, wait_ready
 
 pytestmark = pytest.mark.slow
 
@@ -32,12 +34,21 @@ SHORT_LOG: dict[str, Any] = {
 }
 
 
+async def three(stack: AsyncExitStack, folder: Path, **fields: Any) -> list[tuple[Served, httpx.AsyncClient]]:
+    """Hosts of one group that are ready, its leader first."""
+    configs = three_hosts(folder, **fields)
+    members = [Member(number, each.listen) for number, each in enumerate(configs, 1)]
+    opened = [
+        await stack.enter_async_context(open_one(each, members=members, ranges=Ranges())) for each in configs
+    ]
+    await wait_ready(*(client for _, client in opened))
+    return sorted(opened, key=lambda each: not leads(each[0].host.group(1)))
+
+
 async def test_a_host_whose_copy_lags_has_its_leader_answer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It was away, and is sent a snapshot that takes long."""
-    addresses = free_addresses(3)
-    members = [Member(number, address) for number, address in enumerate(addresses, 1)]
     begun, may_end, restore = threading.Event(), threading.Event(), KeyValueMachine.restore
 
     def slowly(machine: KeyValueMachine, chunks: Iterable[bytes]) -> None:
@@ -46,17 +57,7 @@ async def test_a_host_whose_copy_lags_has_its_leader_answer(
         restore(machine, chunks)
 
     async with AsyncExitStack() as stack:
-        opened = [
-            await stack.enter_async_context(
-                open_one(
-                    tmp_path / str(number), listen=address, members=members, ranges=Ranges(), **SHORT_LOG
-                )
-            )
-            for number, address in enumerate(addresses)
-        ]
-        await wait_ready(*(client for _, client in opened))
-        opened.sort(key=lambda each: not leads(each[0].host.group(1)))
-        (first, client), _, (last, its_client) = opened
+        (first, client), _, (last, its_client) = await three(stack, tmp_path, **SHORT_LOG)
         assert (await its_client.put("/kv/a", content="old")).status_code == 204
         monkeypatch.setattr(KeyValueMachine, "restore", slowly)
         stack.callback(may_end.set)
@@ -83,18 +84,8 @@ async def test_a_host_whose_log_has_no_room_has_its_leader_answer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It does not know yet that it lags, and a read would wait for entries that it leaves out."""
-    addresses = free_addresses(3)
-    members = [Member(number, address) for number, address in enumerate(addresses, 1)]
     async with AsyncExitStack() as stack:
-        opened = [
-            await stack.enter_async_context(
-                open_one(tmp_path / str(number), listen=address, members=members, ranges=Ranges())
-            )
-            for number, address in enumerate(addresses)
-        ]
-        await wait_ready(*(client for _, client in opened))
-        opened.sort(key=lambda each: not leads(each[0].host.group(1)))
-        (first, client), _, (last, its_client) = opened
+        (first, client), _, (last, its_client) = await three(stack, tmp_path)
         full = last.host.config.data_dir
         monkeypatch.setattr(Reserve, "free", lambda own: 0 if str(own._folder) == full else 1 << 40)
         with trio.fail_after(20):

@@ -12,11 +12,9 @@ from multiraft.groups.group import Group
 from multiraft.groups.members import Change
 from multiraft.groups.proposals import QueuedChange
 from multiraft.groups.unions import LEFT_IS_BEHIND, MANY_MERGES, Freeze, Gone, Unite
-from multiraft.interfaces import SnapshotOffer, StateMachine
+from multiraft.interfaces import StateMachine
 from multiraft.membership.merges import FROZEN_MAX
-from multiraft.messages import Hello, MessageType, Snapshot
-from multiraft.storage.memory import MemoryFiles
-from multiraft.storage.snapshots import SnapshotFiles
+from multiraft.messages import MessageType
 from tests.host.machines import Journal
 from tests.host.test_forced_merges import LEFT, RIGHT, TERM, Taking, go_on, hear
 from tests.host.test_recovery import data_of
@@ -128,22 +126,11 @@ def test_a_snapshot_does_not_overtake_a_union_that_waits_for_the_right_group() -
     host.scheduler.run_pass()
     assert left.restoring, "the union waits"
     assert right.applied < frozen_at
-    point, files = (
-        Snapshot(500, TERM, members.conf_state(), members.encode()),
-        SnapshotFiles(MemoryFiles(), "/"),
-    )
-    file = files.write(LEFT, left.generation, point, Journal().snapshot())
-    offer = SnapshotOffer(LEFT, left.generation, 2, 1, TERM, point, file.file_bytes, file.digest)
-    hello = Hello("c", 2, 1, "h2:1")
-    sink = host.scheduler.snapshot_sink(hello, offer)
-    for chunk in files.raw(file, 0):
-        sink.write(chunk)
-    sink.finish()
-    host.scheduler.snapshot_received(hello, offer, sink)
+    host.receive_snapshot(left, 500, members)
     for _ in range(100):
         host.scheduler.run_pass()
         host.writer.sync()
         host.snapshot_executor.run()
     go_on(host)
-    assert (left.applied, left.failed, data_of(left)) == (point.index, None, [])
+    assert (left.applied, left.failed, data_of(left)) == (500, None, [b"x"])
     assert not left.applying, "or the next snapshot would wait for ever"

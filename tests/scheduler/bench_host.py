@@ -10,7 +10,7 @@ from multiraft.config import HostConfig
 from multiraft.environment import Environment
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
-from multiraft.groups.members import GroupMeta, predefined
+from multiraft.groups.members import GroupMeta, Membership, predefined
 from multiraft.host.recovery import Recovery
 from multiraft.host.registry import Registry
 from multiraft.interfaces import MachineFactory, SnapshotOffer
@@ -259,10 +259,15 @@ class BenchHost:
         self.settle()
         assert group.status().role == "leader"
 
-    def receive_snapshot(self, group: Group, index: Index) -> None:
-        """Member 2, which leads at term 2, has sent a snapshot; it is handled in the next pass."""
+    def receive_snapshot(self, group: Group, index: Index, members: Membership | None = None) -> None:
+        """Member 2, which leads at term 2, has sent a snapshot; it is handled in the next pass.
+
+        `members`: default: those that the log begins with.
+        """
         point = group.log.snapshot_point
         snapshot = Snapshot(index, 2, point.conf_state, point.data)
+        if members is not None:
+            snapshot = Snapshot(index, 2, members.conf_state(), members.encode())
         theirs = SnapshotFiles(MemoryFiles(), "/data")
         state = Journal()
         state.entries = [(index, b"x")]

@@ -86,7 +86,7 @@ class FleetHost(SimHost):
                 self.world.log(self.name, f"group {group} to be made with {meta.member_id}")
                 if membership is not None:
                     self.fleet.begun(group, membership)
-                elif meta.origin is not Origin.SPLIT:  # else a founder that missed the split
+                elif not self._missed_the_split(group, meta):
                     invariants.it_is_somebody_new(self, group, meta.member_id)
                 invariants.place(self, group, meta.member_id)
 
@@ -101,6 +101,15 @@ class FleetHost(SimHost):
             invariants.forget(self, group)
 
         vars(registry).update(create_groups=created, remove_group=removed)
+
+    def _missed_the_split(self, group: GroupId, meta: GroupMeta) -> bool:
+        """Whether it is a founder of a half that belongs here, and never was here."""
+        return (
+            meta.origin is Origin.SPLIT
+            and self.fleet.invariants.groups[group].places.get(meta.member_id) is self
+            and group not in self.journal.durable
+            and (group, meta.member_id) not in self.departed
+        )
 
     async def _live(self, scheduler: Scheduler, scope: trio.CancelScope) -> None:
         """What the process does, until it is killed."""
