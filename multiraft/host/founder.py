@@ -8,6 +8,7 @@ from typing import Final, cast
 import cbor2
 import trio
 
+from multiraft.environment import Departed
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.groups.waiters import TaskWaiter
@@ -31,12 +32,13 @@ class Founder:
         self,
         groups: Mapping[GroupId, Group],
         merged: Container[GroupId],
+        departed: Departed,
         questions: Questions,
         transport: HttpTransport,
     ) -> None:
         self._questions = questions
         self._transport = transport
-        self._founding = Founding(groups, merged)
+        self._founding = Founding(groups, merged, departed)
         questions.responds[TOPIC] = self._founding.respond
 
     async def ask(self, plan: Plan, own: MemberId, groups: Sequence[GroupId]) -> Verdict:
@@ -47,7 +49,7 @@ class Founder:
         Raises:
             ConfigError: As `judge`.
         """
-        self._founding.plan = plan
+        self._founding.plan, self._founding.own = plan, own
         others = [member.address for member in plan.membership.members.values() if member.id != own]
         answers = await self._ask_all(others, groups)
         transport = self._transport

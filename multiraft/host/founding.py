@@ -20,6 +20,7 @@ import attrs
 import cbor2
 import structlog
 
+from multiraft.environment import Departed
 from multiraft.errors import ConfigError
 from multiraft.groups.group import Group
 from multiraft.groups.members import GroupMeta, Membership
@@ -93,12 +94,20 @@ class Told:
 class Founding:
     """What this host was told to begin, and what it answers others that want to."""
 
-    def __init__(self, groups: Mapping[GroupId, Group], merged: Container[GroupId]) -> None:
-        """`merged`: groups that were taken into others here."""
+    def __init__(
+        self,
+        groups: Mapping[GroupId, Group],
+        merged: Container[GroupId],
+        departed: Departed,
+    ) -> None:
+        """`merged`: groups that were taken into others here. `departed`: members that were here once."""
         self._groups = groups
         self._merged = merged
+        self._departed = departed
         self._logged: set[tuple[int, str]] = set()
         self.plan: Plan | None = None
+        self.own: MemberId = 0
+        """This host's member in `plan`."""
 
     def respond(self, peer: Hello, body: bytes) -> bytes | None:
         """What is here of the groups that `peer` wants to begin."""
@@ -109,7 +118,9 @@ class Founding:
         rows: list[tuple[int, int, int, bool]] = []
         elsewhere: list[str] = []
         # Where there is a directory all groups were begun, and one that is not here has moved.
-        is_over = DIRECTORY in self._groups or any(group_id in self._merged for group_id in asked)
+        is_over = DIRECTORY in self._groups or any(
+            group_id in self._merged or (group_id, self.own) in self._departed for group_id in asked
+        )
         for group_id in asked:
             group = self._groups.get(group_id)
             if group is None or not group.membership.members:

@@ -62,7 +62,9 @@ class RecoveryCalls(GroupCalls):
         super().__init__(config, scheduler, registry, transport, tombstones, leftovers)
         self._recovery = recovery
         self._importer = importer
-        self._founder = Founder(scheduler.groups, scheduler.merged, scheduler.questions, transport)
+        self._founder = Founder(
+            scheduler.groups, scheduler.merged, tombstones, scheduler.questions, transport
+        )
 
     async def found_groups(
         self,

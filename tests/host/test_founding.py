@@ -8,6 +8,7 @@ from typing import cast
 import cbor2
 import pytest
 
+from multiraft.environment import MemoryDeparted
 from multiraft.errors import ConfigError
 from multiraft.groups.group import Group
 from multiraft.groups.members import predefined
@@ -116,14 +117,23 @@ def test_an_answer_that_makes_no_sense_is_none(body: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("here", "merged", "agrees"), [((), (), True), ((DIRECTORY,), (), False), ((), (7,), False)]
+    ("here", "merged", "departed", "agrees"),
+    [
+        ((), (), 0, True),
+        ((DIRECTORY,), (), 0, False),
+        ((), (7,), 0, False),
+        ((), (), 1, False),
+        ((), (), 9, True),
+    ],
 )
 def test_a_host_does_not_agree_to_begin_a_group_that_has_gone_on(
-    here: tuple[int, ...], merged: tuple[int, ...], agrees: bool
+    here: tuple[int, ...], merged: tuple[int, ...], departed: int, agrees: bool
 ) -> None:
     """It has run since the first day. The two others lost their disks, and would be a majority."""
-    founding = Founding(dict.fromkeys(here, cast("Group", None)), merged)
-    founding.plan = OURS
+    gone = MemoryDeparted()
+    gone.add((7, departed))
+    founding = Founding(dict.fromkeys(here, cast("Group", None)), merged, gone)
+    founding.plan, founding.own = OURS, 1
     answer = founding.respond(Hello("c", 2, 1, B), cbor2.dumps([7]))
     assert answer is not None
     assert bool(judge(2, OURS, [7], {A: Told.decode(answer), C: READY}).begin) is agrees
