@@ -302,12 +302,16 @@ class Table:
         """Whether nobody has moved the group yet, and a member of it is on that host.
 
         If there is none, the host's data folder was lost. Nobody else can tell, as it answers: the group
-        would be without that copy for ever. A member that is listed where another host was is that one's.
+        would be without that copy for ever. A member that is listed where another host was is that one's,
+        if this host has moved there. A new host is let in only when no such member is left (addresses.py).
         """
         return (
             not row.target
             and any(each.address == host.address for each in row.members)
-            and all(host.address not in each.former or each == host for each in self.hosts.values())
+            and not (
+                host.former
+                and any(host.address in each.former for each in self.hosts.values() if each != host)
+            )
         )
 
     # --- changing -----------------------------------------------------------------------------------

@@ -104,10 +104,21 @@ def test_a_member_where_another_host_was_is_not_taken_for_a_lost_one() -> None:
     table.report(row(1, b"", None, 1, "h1:1"))
     assert table.lists(table.groups[1], table.hosts[1])
     table.register(77, "h2:1", "")
+    table.register(78, "h3:1", "")
     table.register(78, "h1:1", "")
     assert not table.lists(table.groups[1], table.hosts[2])
     table.aim(1, [1])
     assert not table.lists(table.groups[1], table.hosts[1]), "a target says where it belongs"
+
+
+def test_a_member_is_taken_for_a_lost_one_although_another_host_was_there_long_ago() -> None:
+    table = Table()
+    table.register(77, "h1:1", "")
+    table.register(77, "h2:1", "")
+    table.register(78, "h1:1", "")
+    table.report(row(1, b"", None, 1, "h1:1", "h2:1"))
+    wiped = table.register(79, "h1:1", "")
+    assert table.lists(table.groups[1], table.hosts[wiped])
 
 
 def test_hosts_that_exchange_addresses_keep_their_numbers() -> None:
