@@ -87,6 +87,8 @@ class DirectoryFounding:
         if group is None or not is_member(group):
             return await self._told_by_others()
         founders = self._founders(group)
+        if founders is None and group.leader is None:
+            founders = await self._told_by_others()  # the group may have left all hosts that it knows here
         if founders is None and self._wanted.is_set():
             if (earlier := group.older_host(FOUND_PROTOCOL)) is not None:
                 # It would not know the entry, or not apply it as the others do, and would stop.
@@ -112,7 +114,7 @@ class DirectoryFounding:
         return cbor2.dumps(founders) + cbor2.dumps([group.generation, instead_of])
 
     async def _told_by_others(self) -> bytes | None:
-        """This host has other groups only."""
+        """The first group does not tell this host: it is not here, or has no leader."""
         if not self._host.groups:
             self._waits = "this one has no groups yet"
         hosts = {each.address for group in self._host.groups.values() for each in present(group)}

@@ -25,7 +25,7 @@ from multiraft.cluster.dismissal import check_kept
 from multiraft.cluster.machines import DIRECTORY, machines_of
 from multiraft.cluster.open import KNOWN_S, Cluster, running
 from multiraft.cluster.site import Site
-from multiraft.cluster.standing import key_range
+from multiraft.cluster.standing import is_member, key_range
 from multiraft.config import HostConfig
 from multiraft.counts import count
 from multiraft.errors import ConfigError, HostClosed, MemberForgotten, MultiraftError
@@ -492,14 +492,14 @@ class _Claim:
         standing: object = self._mine if self._confirmed else None
         told = ""
         while standing is None:
-            if FIRST_GROUP not in self._host.groups:
-                # The first group is not here yet, or has just moved. Then others know.
-                if self._cluster.router.table.complete or _can_ask(self._cluster):
-                    break
+            group = self._host.groups.get(FIRST_GROUP)
+            others_know = self._cluster.router.table.complete or _can_ask(self._cluster)
+            if others_know and (group is None or not is_member(group)):
+                break  # the first group has moved, or is on its way
+            if group is None:
                 await trio.sleep(BEGUN_POLL_S)
                 continue
             try:
-                group = self._host.group(FIRST_GROUP)
                 standing = group.stale_query(GetClaim())
                 if standing is None:
                     standing = await group.propose(encode_claim(self._mine))

@@ -15,7 +15,9 @@ from structlog.testing import capture_logs
 from multiraft import Member, Role
 from multiraft.cluster.homes import STRANGE
 from multiraft.cluster.machines import DIRECTORY, Directory
+from multiraft.cluster.reconciler import Reconciler
 from multiraft.groups.host_state import as_keeper
+from multiraft.host.calls import Later
 from multiraft.kv.commands import CLEAR_PROTOCOL, FOUND_PROTOCOL, GetFounders
 from multiraft.kv.config import RedisPort, members_of
 from multiraft.kv.founding import DirectoryFounding
@@ -165,22 +167,50 @@ async def move_first_group(by: Served, to: str, *leaves: Served) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("restarted", [False, True])
 async def test_a_host_that_missed_the_founding_joins_when_the_first_group_has_left_all_it_knows(
-    tmp_path: Path,
+    tmp_path: Path, restarted: bool
 ) -> None:
     *peers, later = free_addresses(4)
     opened = [partial(open_one, tmp_path / each, listen=each, members=members_of(peers)) for each in peers]
+    joining = partial(open_kv, config(tmp_path / "later", listen=later), join=[peers[0]])
+
+    async def come_back() -> None:
+        async with opened[2]() as (c, its_client):
+            await until(lambda: DIRECTORY in c.host.groups and FIRST_GROUP not in c.host.groups)
+            await wait_ready(its_client)
+            assert (await its_client.get("/kv/a")).content == b"1"
+
     with trio.fail_after(100):
         async with opened[0]() as (a, client), opened[1]() as (b, _):
             async with opened[2]() as (_, its_client):
                 await wait_ready(client, its_client)
                 assert (await client.put("/kv/a", content=b"1")).status_code == 204
-            async with open_kv(config(tmp_path / "later", listen=later), join=[peers[0]]):
+            async with joining():
                 await move_first_group(a, later, a, b)
-                async with opened[2]() as (c, its_client):
-                    await until(lambda: DIRECTORY in c.host.groups and FIRST_GROUP not in c.host.groups)
-                    await wait_ready(its_client)
-                    assert (await its_client.get("/kv/a")).content == b"1"
+                if not restarted:
+                    await come_back()
+        if restarted:  # then nobody remembers that its member was removed
+            async with opened[0](), opened[1](), joining():
+                await come_back()
+
+
+@pytest.mark.slow
+async def test_a_host_gets_ready_with_a_removed_member_of_the_first_group(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It ended before it had deleted that copy, and the group's new host is down. The others are well."""
+    first, second = free_addresses(2)
+    monkeypatch.setattr(Reconciler, "_delete", lambda *_: Later.of("not yet"))
+    with trio.fail_after(60):
+        async with open_one(tmp_path / "a", listen=first) as (a, client):
+            await wait_ready(client)
+            async with open_kv(config(tmp_path / "b", listen=second), join=[first]):
+                await move_first_group(a, second)
+                await until(lambda: a.host.groups[FIRST_GROUP].removed is not None)
+        async with open_one(tmp_path / "a", listen=first) as (_, client):
+            await wait_ready(client)
+            assert (await client.get("/kv/x")).status_code == 404
 
 
 @pytest.mark.slow
