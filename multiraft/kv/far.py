@@ -93,7 +93,9 @@ class WideStore(LocalStore):
 
     async def look_for(self, group_id: GroupId, key: bytes) -> bool:
         """Others may know of those that are elsewhere: the table here may be old, and its quorum lost."""
-        if not self._router.has_table or self._here(group_id) is not None:
+        group = self._here(group_id) if self._router.has_table else None
+        # A member that joined after a split never gets the other half, and does not know which group that is.
+        if not self._router.has_table or (group is not None and key in (key_range(group) or KeyRange())):
             return await super().look_for(group_id, key)
         row = await self._router.ask_around(key, group_id)
         if row is not None:
@@ -291,7 +293,7 @@ class WideStore(LocalStore):
             try:
                 (found,) = await self._list([group.id], start, share, read)
             except OtherGroup:
-                await self.division.wait()  # this host has divided it just now
+                await self.division.wait(None if keys is None else keys.end)  # it has divided
                 continue
             if key_range(group) == keys:  # else the barrier has brought a split, and this is one half
                 return dumps([found, None if keys is None else [keys.start, keys.end]])
