@@ -44,7 +44,7 @@ class Call:
             return self.host.group(self.group_id)
         except GroupNotFound as error:
             if hosts := self.host.hosts_of(self.group_id):
-                error.args = (f"{error}: ask one of the hosts at {', '.join(hosts)}",)
+                error.args = (f"{error}: it is on the hosts that listen on {', '.join(hosts)}",)
             raise
 
 
@@ -117,9 +117,23 @@ async def force_new_group(call: Call) -> object:
 
 async def split_group(call: Call) -> object:
     values = call.values
-    at = None if values["at"] is None else unquote_to_bytes(values["at"])
-    request = values["request"].encode()
+    at = None if values["at"] is None else key_of(values["at"], "at")
+    # The machines of a cluster are promised the key as their request.
+    request = _bytes_of(values["request"], "request") or at or b""
     return group_status(await call.group.split(request, values["id"], values["expected"], at=at))
+
+
+def key_of(text: str, where: str) -> bytes:
+    """A key that is given percent-encoded. Raises: BadRequest."""
+    return unquote_to_bytes(_bytes_of(text, where))
+
+
+def _bytes_of(text: str, where: str) -> bytes:
+    """A command line may have had any bytes."""
+    try:
+        return text.encode(errors="surrogateescape")
+    except UnicodeEncodeError:
+        raise BadRequest(where, "is no valid Unicode") from None
 
 
 async def merge_group(call: Call) -> object:

@@ -268,7 +268,7 @@ HOST_ROUTES: Final = (
             Field(
                 "request",
                 Text(1 << 16, empty=True),
-                "For the group's state machine, which says what it means.",
+                "For the group's state machine, which says what it means. Empty: it gets the key `at`.",
                 default="",
             ),
             Field("id", Maybe(ID), "The new group's, never used before. Null: a random one.", default=None),

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial, wraps
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead
+from math import isnan
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
@@ -30,12 +31,23 @@ PAGE_GROUPS: Final = 1_000
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+
+class Seconds(click.FloatRange):
+    """A time within bounds. Not a number is within all bounds for click."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        seconds: float = super().convert(value, param, ctx)
+        if isnan(seconds):
+            self.fail(f"{value!r} is not a number of seconds", param, ctx)
+        return seconds
+
+
 json_option = click.option("--json", "as_json", is_flag=True, help="Print one JSON object instead.")
 group_argument = click.argument("group_id", metavar="GROUP", type=click.IntRange(1))
 timeout_option = click.option(
     "--timeout",
     "timeout_s",
-    type=click.FloatRange(0, 600, min_open=True),
+    type=Seconds(0, 600, min_open=True),
     default=OUTCOME_S,
     show_default=True,
     metavar="SECONDS",
@@ -64,6 +76,10 @@ class HostUnreachable(MultiraftError):
 
 class HostRefused(MultiraftError):
     """The host would not, or could not, do it. The text is the host's."""
+
+
+class NotHere(HostRefused):
+    """The host does not have the group."""
 
 
 class NoCluster(HostRefused):
@@ -317,7 +333,8 @@ class Api:
     def _refused(self, body: dict[str, Any]) -> MultiraftError:
         name, reason = body["error"], str(body["reason"])
         if name == "GroupNotFound":
-            return HostRefused(f"group {body.get('group')} is not on the host at {self.place}")
+            _, separator, where = reason.partition(": ")
+            return NotHere(f"group {body.get('group')} is not on the host at {self.place}{separator}{where}")
         if name == "NoDirectory" or (name == "NotFound" and "/admin/cluster" in reason):
             return NoCluster(
                 f"{self.place}: no host has joined this one with --join yet, so there is no directory of a "

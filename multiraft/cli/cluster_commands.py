@@ -9,10 +9,11 @@ from typing import Any, Final
 
 import click
 
-from multiraft.cli.admin import Api, NoCluster, asks_host, group_argument
+from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host, group_argument
 from multiraft.cli.exits import DONE, FAILED
 from multiraft.cli.output import print_json, print_table, progress
 from multiraft.cli.status import silence
+from multiraft.config import normalize_address
 from multiraft.counts import count
 
 TIMEOUT_S = 30.0
@@ -33,7 +34,7 @@ host_argument = click.argument("which", metavar="HOST", callback=_host)
 wait_option = click.option(
     "--timeout",
     "timeout_s",
-    type=click.FloatRange(0),
+    type=Seconds(0),
     metavar="SECONDS",
     help="How long to wait; the cluster goes on all the same. 0: not at all.  [default: until it is done]",
 )
@@ -120,10 +121,13 @@ def configure(changes: tuple[str, ...], api: Api, as_json: bool) -> None:
         name, separator, text = change.partition("=")
         if not separator:
             raise click.UsageError(f"{change!r} is not NAME=VALUE")
+        if name == "timeout_s":  # of the request, for the host
+            raise click.UsageError(f"a cluster has no setting {name}")
         try:
-            values[name] = json.loads(text)
+            value = json.loads(text)
         except ValueError:
-            values[name] = text  # and the host says what is wrong with it
+            value = None
+        values[name] = text if value is None else value  # and the host says what is wrong with it
     _print(api.post("cluster/settings", values, TIMEOUT_S), as_json)
 
 
@@ -196,10 +200,8 @@ def drained(
     api: Api, which: int | str, timeout_s: float | None, as_json: bool, *, goes_on: bool = False
 ) -> int:
     """Drain a host; the exit status. `goes_on`: say nothing of success, as something else follows."""
-    found = api.post("cluster/drain", {"host": which}, TIMEOUT_S)
-    host = _row(found, which)
-    assert host is not None, "it was marked just now"
-    number = host["number"]
+    number = _named(api.get("cluster", "hosts"), which)["number"]
+    found = api.post("cluster/drain", {"host": number}, TIMEOUT_S)
 
     def is_empty(found: Found) -> bool:
         row = _row(found, number)
@@ -224,8 +226,7 @@ def drained(
 
 def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) -> int:
     """Remove a host; the exit status."""
-    row = _row(api.get("cluster", "hosts"), which)
-    number = which if row is None else row["number"]
+    number = _named(api.get("cluster", "hosts"), which)["number"]
 
     def again() -> Found:
         return api.post("cluster/remove", {"host": number}, TIMEOUT_S)
@@ -247,8 +248,8 @@ def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) 
 
 def left(api: Api, found: Found, which: int | str, timeout_s: float | None, as_json: bool) -> int:
     """Have others take over what a host has, and forget it; the exit status."""
-    row = _row(found, which)
-    if row is not None and row["silent_s"] is None:
+    row = _named(found, which)
+    if row["silent_s"] is None:
         status = drained(api, row["number"], timeout_s, as_json, goes_on=True)
         if status != DONE:
             return status
@@ -282,6 +283,18 @@ def _wait(
     return found
 
 
+def _named(found: Found, which: int | str) -> Found:
+    """The host that the command line means. Not one that was at that address before: it is still in use.
+
+    Raises: HostRefused; ConfigError: that is no address.
+    """
+    row = _row(found, which if isinstance(which, int) else normalize_address(which, "host"))
+    if row is None:
+        name = which if isinstance(which, int) else f"at {which}"
+        raise HostRefused(f"there is no host {name}; `multiraft cluster status` lists all")
+    return row
+
+
 def _row(found: Found, which: int | str) -> Found | None:
     return next((each for each in found["hosts"] if which in (each["number"], each["address"])), None)
 
@@ -307,7 +320,7 @@ def _print(found: Found, as_json: bool, *, all_groups: bool = False) -> None:
         for each in found["hosts"]
     ]
     columns = ("number", "address", "state", "copies", "leading", "ops/s", "zone", "gets no more because")
-    print_table("Hosts (* this one)", columns, hosts)
+    print_table("Hosts (* this one)", columns, hosts, reasons=True)
     print(
         "Settings: " + ", ".join(f"{name}={json.dumps(value)}" for name, value in found["settings"].items())
     )
@@ -356,7 +369,7 @@ def _print_groups(groups: list[Found]) -> None:
         (each["id"], each["start"], _numbers(each["hosts"]), _numbers(each["target"]), each["waits"])
         for each in groups
     ]
-    print_table("Groups", ("group", "from key", "on hosts", "target", "waits"), rows)
+    print_table("Groups", ("group", "from key", "on hosts", "target", "waits"), rows, reasons=True)
 
 
 def _numbers(hosts: list[int]) -> str:

@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
+import time
+from contextlib import suppress
 from typing import Any
 
 import click
 
-from multiraft.cli.admin import Api, MemberName, asks_host, group_argument, timeout_option
-from multiraft.cli.output import print_json
+from multiraft.cli.admin import (
+    Api,
+    HostRefused,
+    MemberName,
+    NoCluster,
+    NotHere,
+    asks_host,
+    group_argument,
+    timeout_option,
+)
+from multiraft.cli.cluster_commands import POLL_S, TIMEOUT_S
+from multiraft.cli.output import print_json, progress
 from multiraft.cli.status import print_group, print_members
 from multiraft.counts import count
 
@@ -112,7 +124,7 @@ def remove(group_id: int, yes: bool, timeout_s: float, api: Api, as_json: bool) 
 @click.command("split")
 @group_argument
 @click.option("--at", metavar="KEY", help="The first key of the new group, as in the store's URLs.")
-@click.option("--request", default="", help="For state machines that want to be told more.")
+@click.option("--request", default="", help="For state machines that want to be told more.  [default: KEY]")
 @click.option("--id", "new", type=click.IntRange(1), help="The new group's id.  [default: a random one]")
 @timeout_option
 @asks_host
@@ -121,10 +133,20 @@ def split(
 ) -> None:
     """Make a part of a group a group of its own, with the same members. Nobody who uses it notices.
 
+    In a cluster any host will do; with --request or --id, one that has the group.
+
     \b
       multiraft split 7 --at orders/m --host 10.0.0.1:8001
     """
-    made = api.post(f"groups/{group_id}/split", {"at": at, "request": request, "id": new}, timeout_s)
+    try:
+        made = api.post(f"groups/{group_id}/split", {"at": at, "request": request, "id": new}, timeout_s)
+    except NotHere as not_here:
+        if at is None or request or new is not None:
+            raise
+        try:
+            made = api.post("cluster/split", {"group": group_id, "at": at}, TIMEOUT_S)
+        except NoCluster:
+            raise not_here from None
     if as_json:
         print_json(made)
     else:
@@ -139,16 +161,42 @@ def split(
 def merge(group_id: int, right: int, timeout_s: float, api: Api, as_json: bool) -> None:
     """Take group RIGHT into group LEFT, with all that it has. Nobody who uses them notices.
 
-    Both have to be on the same hosts, and the keys of RIGHT the ones that come next.
+    The keys of RIGHT have to be the ones that come next. In a cluster any host will do, and RIGHT is brought
+    to the hosts of LEFT first. Elsewhere both have to be on the same hosts.
 
     \b
       multiraft merge 7 9 --host 10.0.0.1:8001
     """
-    found = api.post(f"groups/{group_id}/merge", {"right": right}, timeout_s)
+    found = None
+    if not _are_together(api, group_id, right):
+        with suppress(NoCluster):
+            found = _merge_in_cluster(api, group_id, right, timeout_s, as_json)
+    found = found or api.post(f"groups/{group_id}/merge", {"right": right}, timeout_s)
     if as_json:
         print_json(found)
     else:
         print(f"group {right} is in group {group_id} now")
+
+
+def _are_together(api: Api, *groups: int) -> bool:
+    """Whether this host has the groups, and they have their members on the same hosts."""
+    try:
+        members = [api.group(each)["members"] for each in groups]
+    except HostRefused:
+        return False
+    places = {frozenset(each["address"] for each in of if each["role"] != "removed") for of in members}
+    return len(places) == 1
+
+
+def _merge_in_cluster(api: Api, left: int, right: int, timeout_s: float, as_json: bool) -> dict[str, Any]:
+    until = time.monotonic() + timeout_s
+    with progress(not as_json) as shown:
+        while (found := api.post("cluster/merge", {"left": left, "right": right}, TIMEOUT_S))["waits"]:
+            if time.monotonic() >= until:
+                raise HostRefused(f"not merged yet: {found['waits']}. They go on; give the command again")
+            shown.say(found["waits"])
+            time.sleep(POLL_S)
+    return found
 
 
 @click.command("transfer")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import sys
+import textwrap
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -80,12 +81,15 @@ def print_facts(title: str, facts: Mapping[str, object]) -> None:
     sys.stdout.flush()
 
 
-def print_table(title: str, columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+def print_table(
+    title: str, columns: Sequence[str], rows: Iterable[Sequence[object]], *, reasons: bool = False
+) -> None:
     """Aligned columns, one row a line. On a narrow terminal the last columns that do not fit are left out.
 
     Args:
         title: A line above it; empty: none.
         columns: Their names. What matters least stands last.
+        reasons: The last column is never left out. Where it does not fit, it stands below its row.
     """
     cells = [
         columns,
@@ -94,11 +98,19 @@ def print_table(title: str, columns: Sequence[str], rows: Iterable[Sequence[obje
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     while len(widths) > 2 and sum(widths) + 2 * len(widths) > _width():
         widths.pop()
+    below = reasons and len(widths) < len(columns)
     if title:
         print(title)
     for row in cells:
         line = "  ".join(f"{cell:<{width}}" for cell, width in zip(row, widths, strict=False))
         print(f"  {line.rstrip()}"[: _width()])
+        if below and row is not columns and row[-1]:
+            indent = " " * 6
+            print(
+                textwrap.fill(
+                    f"{columns[-1]}: {row[-1]}", _width(), initial_indent=indent, subsequent_indent=indent
+                )
+            )
     sys.stdout.flush()
 
 

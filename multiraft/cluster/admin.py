@@ -15,11 +15,15 @@ import trio
 from quart import Response, request
 
 from multiraft.admin.app import TEXT_IDS
-from multiraft.admin.failures import Failure, Refused, failure_of, timed_out
+from multiraft.admin.calls import key_of
+from multiraft.admin.failures import Failure, Refused, bad_request, failure_of, timed_out
 from multiraft.admin.guard import Guard
+from multiraft.admin.kinds import BadRequest
 from multiraft.admin.live import with_text_ids
 from multiraft.admin.web import HttpApp
+from multiraft.cluster import by_hand
 from multiraft.cluster.table import HostState
+from multiraft.cluster.which import PROGRAM
 from multiraft.errors import MultiraftError
 from multiraft.threads import run_in_thread
 
@@ -40,6 +44,8 @@ def install(app: HttpApp, cluster: Cluster, guard: Guard) -> None:
     routes = _Routes(cluster, guard)
     app.add_url_rule(PATH, "cluster", routes.look, methods=["GET"])
     app.add_url_rule(f"{PATH}/init", "cluster init", routes.init, methods=["POST"])
+    app.add_url_rule(f"{PATH}/split", "cluster split", routes.split, methods=["POST"])
+    app.add_url_rule(f"{PATH}/merge", "cluster merge", routes.merge, methods=["POST"])
     changes: Mapping[str, Change] = {
         "move": routes.move,
         "settings": routes.configure,
@@ -67,6 +73,12 @@ class _Routes:
 
     async def init(self) -> Response:
         return await self._answer(self._init, changes=True, outside=True)
+
+    async def split(self) -> Response:
+        return await self._answer(self._split, changes=True)
+
+    async def merge(self) -> Response:
+        return await self._answer(self._merge, changes=True)
 
     async def change(self, change: Change) -> Response:
         """Carry out one of the changes below; the answer is the cluster as it is then."""
@@ -98,14 +110,30 @@ class _Routes:
         if self._cluster.router.has_table:
             reason = "this host is in a cluster already"
             raise Refused(Failure(409, "MembershipRejected", reason))
+        if self._cluster.runs != PROGRAM:
+            reason = (
+                "hosts of the store need no `cluster init`: those in --peers begin, and others --join them"
+            )
+            raise Refused(Failure(409, "MembershipRejected", reason))
         self._cluster.may_begin = True
         return {"host": self._cluster.host.address}
 
+    async def _split(self) -> object:
+        body = await _body()
+        group, at = body.get("group"), body.get("at")
+        if type(group) is not int or type(at) is not str:
+            raise _bad('give a group and the first key of the new one: {"group": 1, "at": "m"}')
+        return {"id": await by_hand.split(self._cluster.router, group, key_of(at, "at"))}
+
+    async def _merge(self) -> object:
+        body = await _body()
+        left, right = body.get("left"), body.get("right")
+        if type(left) is not int or type(right) is not int:
+            raise _bad('give a group and the one whose keys follow: {"left": 1, "right": 2}')
+        return {"id": left, "waits": await by_hand.merge(self._cluster.router, left, right)}
+
     async def _change(self, change: Change) -> object:
-        body = await request.get_json(force=True, silent=True)
-        if not isinstance(body, dict):
-            raise _bad("the body has to be a JSON object")
-        body.pop("timeout_s", None)  # all POSTs of the admin API take it; here nothing waits for long
+        body = await _body()
         listing = _listing()  # a request that is refused changes nothing
         await change(body)
         return await described(self._cluster, self._looking, *listing)
@@ -124,9 +152,20 @@ class _Routes:
             failure = timed_out(TIMEOUT_S, changes=changes)
         except Refused as refused:
             failure = refused.failure
+        except BadRequest as error:
+            failure = bad_request(error)
         except MultiraftError as error:
             failure = failure_of(error)
         return _answer(failure.body(), failure.status)
+
+
+async def _body() -> Body:
+    """Of the request. Raises: Refused."""
+    body = await request.get_json(force=True, silent=True)
+    if not isinstance(body, dict):
+        raise _bad("the body has to be a JSON object")
+    body.pop("timeout_s", None)  # all POSTs of the admin API take it; here nothing waits for long
+    return body
 
 
 def _listing() -> tuple[bool, int | None]:

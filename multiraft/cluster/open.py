@@ -81,7 +81,7 @@ class Cluster:
     def __init__(
         self, host: Host, key_ranges: Callable[[Group], KeyRange | None] = key_range, runs: str = PROGRAM
     ) -> None:
-        self.host, self._runs = host, runs
+        self.host, self.runs = host, runs
         self.router = Router(host, key_ranges)
         self.reconciler = Reconciler(self.router, key_ranges)
         self.splitter = Splitter(self.router)
@@ -454,7 +454,7 @@ class Cluster:
         body = cbor2.dumps([host.id, host.address, empty, groups, *attrs.astuple(site)])
         with trio.move_on_after(JOIN_S + host.config.leader_wait_s):
             try:
-                await check_alike(host, self._runs, address)
+                await check_alike(host, self.runs, address)
                 answer = cbor2.loads(await host.call(address, JOIN, body))
                 if isinstance(answer, str):
                     return f"{address}: {answer}"

@@ -61,7 +61,9 @@ class Keeper(Protocol):
         """What to use where a program or a person would place a group. None: nobody else does that."""
 
     def hosts_of(self, group: GroupId) -> list[str]:
-        """Addresses of the hosts that have a group, as far as is known."""
+        """Addresses of the hosts that have a group, as far as is known.
+
+        Of a group that was taken into another, those of that one."""
 
 
 class HostState(ABC):

@@ -186,6 +186,9 @@ class MembershipCalls(Replica):
             raise MembershipRejected(f"there is a group {new} already")
         if new in self.host.merged:  # the leader may have yet to come to that
             raise MembershipRejected(f"there was a group {new}: ids are never used twice")
+        if self.host.keeper is not None and self.host.keeper.hosts_of(new):
+            # Its hosts would take the half for a stray copy of that group, and delete it.
+            raise MembershipRejected(f"the cluster has or had a group {new}: ids are never used twice")
         _check_version(expected)
         change = Change(expected=expected, split=Split(new, random_id(), request, at))
         self.check_running()

@@ -21,6 +21,7 @@ from multiraft.kv import far as far_store
 from multiraft.kv import far_writes, http
 from multiraft.kv.answers import failure_of
 from multiraft.kv.config import RedisPort
+from multiraft.kv.division import FENCE
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
 from multiraft.kv.store import LocalStore
@@ -110,7 +111,7 @@ async def test_a_full_disk_elsewhere_is_named(tmp_path: Path, monkeypatch: pytes
 async def test_a_split_that_cannot_be_made_says_what_would_do(tmp_path: Path) -> None:
     async with far(tmp_path) as (near, _, client):
         answer = await client.post("/admin/groups/1/split", json={"at": "m"})
-        assert f"is not on this host: ask one of the hosts at {near.address}" in answer.text
+        assert f"is not on this host: it is on the hosts that listen on {near.address}" in answer.text
         with pytest.raises(MembershipRejected, match="at a key of 8192 bytes at most"):
             await near.group(1).split(b"", at=b"m" * 20_000)  # two of them would never reach the table
 
@@ -186,6 +187,24 @@ async def test_a_page_and_a_batch_find_a_half_of_which_the_table_says_nothing(
                 assert (await client.post("/kv", json=writes)).status_code == 200
             else:
                 assert [each["key"] for each in (await client.get("/kv")).json()["items"]] == ["z"]
+
+
+async def test_a_host_that_got_a_group_after_its_split_finds_the_other_half(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The table says nothing of it, and the member here only knows where its own keys end."""
+    async with far(tmp_path) as (near, _, client):
+        assert (await client.put("/kv/z", content=b"1")).status_code == 204
+        monkeypatch.setattr(News, "first", lambda *_: ([], []))
+        await near.group(1).split(b"", at=b"m")
+        assert (await client.post("/admin/cluster/move", json={"group": 1, "to": [1, 2]})).status_code == 200
+        while not (await client.get("/admin/groups/1")).json().get("members"):  # noqa: ASYNC110 - it moves
+            await trio.sleep(0.05)
+        await near.group(1).propose(FENCE)
+        with trio.fail_after(10):
+            while (await client.get("/admin/groups/1")).json()["applied"] < near.group(1).applied:  # noqa: ASYNC110 - too
+                await trio.sleep(0.05)
+            assert (await client.get("/kv/z")).content == b"1"
 
 
 async def test_no_write_of_a_batch_follows_a_divided_part_whose_outcome_is_unknown(
