@@ -24,13 +24,22 @@ class Loads:
         self._looked_at = 0.0
         self.rates: Mapping[GroupId, float] = {}
         """Of the groups that were busy lately, whoever leads them."""
+        self.reads: Mapping[GroupId, float] = {}
+        """The reads among these. Each host counts those that it answers, and all writes."""
 
     def look(self) -> dict[GroupId, tuple[int, int]]:
         """Go on with the means. Returns writes and reads since the last look."""
         now, done = trio.current_time(), self._tally.look()
         span_s, self._looked_at = max(now - self._looked_at, 1e-3), now
-        rates = {group: (1 - SMOOTH) * rate for group, rate in self.rates.items()}
-        for group, counts in done.items():
-            rates[group] = rates.get(group, 0.0) + SMOOTH * sum(counts) / span_s
-        self.rates = {group: rate for group, rate in rates.items() if rate >= LEAST or group in done}
+        self.rates = _smoothed(self.rates, {group: sum(counts) / span_s for group, counts in done.items()})
+        self.reads = _smoothed(
+            self.reads, {group: reads / span_s for group, (_, reads) in done.items() if reads}
+        )
         return done
+
+
+def _smoothed(before: Mapping[GroupId, float], last: Mapping[GroupId, float]) -> dict[GroupId, float]:
+    rates = {group: (1 - SMOOTH) * rate for group, rate in before.items()}
+    for group, rate in last.items():
+        rates[group] = rates.get(group, 0.0) + SMOOTH * rate
+    return {group: rate for group, rate in rates.items() if rate >= LEAST or group in last}

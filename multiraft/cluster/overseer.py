@@ -55,7 +55,7 @@ OVERVIEW: Final = "cluster-overview"
 COPIES: Final = "cluster-copies"
 LEAD: Final = "lead"
 CALLS_PROTOCOL: Final = 6
-"""Hosts of this version of the protocol, and of later ones, take reports with `Report.calls`."""
+"""Hosts of this version of the protocol, and of later ones, take reports with `Report.calls` and more."""
 PLAN_S: Final = 1.0
 """Between two rounds of the planner, while copies stay where they are."""
 PLANNING_SHARE: Final = 100
@@ -228,7 +228,10 @@ class Overseer:
         elif not_ready is None:
             not_ready = await run_in_thread(_no_room, self._host.config.data_dir)
         self._loads.look()
-        rates = self._loads.rates
+        is_old = directory.older_host(CALLS_PROTOCOL) is not None
+        rates, reads = self._loads.rates, {} if is_old else dict(self._loads.reads)
+        reads.pop(DIRECTORY, None)
+        led = (group.id for group in self._host.leading if group.id != DIRECTORY)
         waits = [*self._reconciler.waits.items()][:WAITS_MAX]
         before, self._timings = self._timings, self._host.timings()
         sync_ms, late_ms = self._steps_ms(before.syncs, self._timings.syncs)
@@ -237,14 +240,15 @@ class Overseer:
             number,
             not_ready,
             tuple(heard - {0, number}),
-            {group.id: rates.get(group.id, 0.0) for group in self._host.leading if group.id != DIRECTORY},
+            {group: max(0.0, rates.get(group, 0.0) - reads.get(group, 0.0)) for group in led},
             len(self._host.groups) - 1,
             dict(waits),
             sync_ms + late_ms,
             tuple(self._uniter.small),
             late_ms,
             self._misses(),
-            (0, 0.0) if directory.older_host(CALLS_PROTOCOL) else calls,
+            (0, 0.0) if is_old else calls,
+            reads,
         )
 
     def _steps_ms(self, before: Durations, syncs: Durations) -> tuple[float, float]:

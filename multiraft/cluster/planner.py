@@ -32,6 +32,8 @@ COPIES_BAND: Final = 0.05
 """Two hosts whose copies differ by less than this part of an average host's are equal."""
 LEADERS_BAND: Final = 0.08
 LOAD_BAND: Final = 0.20
+LOAD_LEAST: Final = 50.0
+"""Operations a second that an average host counts as having. Below that, chance makes the differences."""
 FOLLOWS: Final = 0.4
 """What a write costs a follower, as a part of what it costs the leader."""
 ON_ONE_MACHINE: Final = 10
@@ -204,7 +206,7 @@ class _Planner:
         room = sum(hosts[number].capacity for number in self.up) or 1.0
         self.copies_mean = max(1.0, len(staying) * settings.copies / room)
         self.leaders_mean = max(1.0, len(groups) / room)
-        self.load_mean = sum(self.load.values()) / room or 1.0
+        self.load_mean = max(LOAD_LEAST, sum(self.load.values()) / room)
         self.ids = list(groups)
 
     def run(self) -> Plan:

@@ -10,6 +10,7 @@ import enum
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from itertools import chain
 from statistics import median
 from typing import Any, Final
 
@@ -96,6 +97,8 @@ class Report:
     """Numbers of the hosts that it should hear, and does not."""
     calls: tuple[int, float] = (0, 0.0)
     """How many writes and reads were measured there since the last report, and their milliseconds in all."""
+    reads: Mapping[GroupId, float] = attrs.field(factory=dict)
+    """Reads a second there, of any group. `leads` is without them: they stay when the leader goes."""
 
     def encoded(self) -> list[Any]:
         loads = [round(load, 1) for load in self.leads.values()]
@@ -111,8 +114,9 @@ class Report:
             [*self.small],
             self.late_ms,
             # Earlier versions refuse a row that has more.
-            *([[*self.misses]] if self.misses or self.calls[0] else []),
-            *([[*self.calls]] if self.calls[0] else []),
+            *([[*self.misses]] if self.misses or self.calls[0] or self.reads else []),
+            *([[*self.calls]] if self.calls[0] or self.reads else []),
+            *([{group: round(rate, 1) for group, rate in self.reads.items()}] if self.reads else []),
         ]
 
     @classmethod
@@ -127,7 +131,8 @@ class Report:
         load = copies, waits, step_ms, tuple(small), late_ms
         misses = later[0] if later else ()
         calls, total_ms = later[1] if later[1:] else (0, 0.0)
-        return cls(number, not_ready, tuple(hears), leads, *load, tuple(misses), (calls, total_ms))
+        reads = later[2] if later[2:] else {}
+        return cls(number, not_ready, tuple(hears), leads, *load, tuple(misses), (calls, total_ms), reads)
 
 
 class Presence:
@@ -170,7 +175,7 @@ class Presence:
         self._heard[report.number] = now
         for number in report.hears:
             self._heard[number] = now
-        self._asked[report.number] = sum(report.leads.values())
+        self._asked[report.number] = sum(report.leads.values()) + sum(report.reads.values())
         self._judge(report.number, report.step_ms, now)
 
     @property
@@ -214,7 +219,7 @@ class Presence:
         """
         hosts = table.hosts
         for number in self.reports.keys() - hosts.keys():  # removed: nothing that it led is led there
-            del self.reports[number]
+            del self.reports[number], self._asked[number]
         self._parted_since = {pair: self._parted_since.get(pair, now) for pair in self._parted()}
         patience_s = REPORTS_MISSED * report_s(settings)
         if patience_s < self._patience_s:  # until now hosts were to report less often, and did
@@ -228,6 +233,9 @@ class Presence:
                 self._back(number, settings, now)
             elif self._breaks[number] and now > self._steady_at.get(number, now) + WAIT_S_MAX:
                 del self._breaks[number]
+        if self.slow is not None and (self.slow in self.silent or self.slow not in hosts):
+            self._differs_since.pop(self.slow, None)
+            self.slow = None  # or no other one would ever be
         gone = (number for number, host in hosts.items() if host.state is HostState.GONE)
         self._gone_since = {number: self._gone_since.get(number, now) for number in gone}
         changed = [
@@ -324,12 +332,12 @@ class Presence:
 
     def leaders(self) -> dict[GroupId, tuple[int, float]]:
         """Who leads which group, and its load. Of hosts that are heard; the latest report counts."""
-        return {
-            group: (report.number, load)
-            for report in self.reports.values()
-            if report.number not in self.silent
-            for group, load in report.leads.items()
-        }
+        heard = [each for each in self.reports.values() if each.number not in self.silent]
+        found = {group: (each.number, load) for each in heard for group, load in each.leads.items()}
+        for group, rate in chain.from_iterable(each.reads.items() for each in heard):
+            if group in found:
+                found[group] = found[group][0], found[group][1] + rate
+        return found
 
     def small(self, settings: Settings, now: float) -> set[GroupId]:
         """Groups that may unite with small neighbours, where these are on the same hosts.

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from multiraft.cluster.planner import GroupView, HostView, crowding, least_crowding, plan
+from multiraft.cluster.planner import LOAD_LEAST, GroupView, HostView, crowding, least_crowding, plan
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import HostState
 from multiraft.errors import ConfigError
@@ -134,6 +134,20 @@ def test_a_host_of_twice_the_capacity_carries_twice_as_much() -> None:
     least, most = paper.spread("copies")
     assert -0.05 <= least <= most <= 0.05
     assert paper.carried(1) > 1.8 * paper.carried(2)
+
+
+def test_a_few_requests_move_nothing() -> None:
+    """Whichever host they meet has all of the load for some seconds."""
+    paper = Paper(machines(3, 2), 120, seed=5)
+    for _ in range(100):
+        paper.step()
+    before = paper.copies_moved, paper.leaders_moved
+    for _ in range(100):
+        paper.load = dict.fromkeys(paper.load, 0.0) | dict.fromkeys(
+            paper.random.sample([*paper.load], 5), 0.3
+        )
+        paper.step()
+    assert (paper.copies_moved, paper.leaders_moved) == before
 
 
 def test_uneven_loads_are_spread_and_noise_moves_next_to_nothing() -> None:
@@ -346,7 +360,7 @@ def score(
         means = (
             (len(groups) - len(ending)) * settings.copies / room,
             len(groups) / room,
-            sum(amount.values()) / room or 1.0,
+            max(LOAD_LEAST, sum(amount.values()) / room),
         )
         mean = means[measure] if measure == 2 else max(1.0, means[measure])
         uneven += sum(host.capacity * (amount[n] / host.capacity / mean) ** 2 for n, host in up.items())

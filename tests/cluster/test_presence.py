@@ -170,6 +170,30 @@ def test_one_slow_disk_at_a_time_counts_and_not_for_a_moment() -> None:
     assert slow_after(9, host1=300, host2=300, host3=300, host4=300, host5=300) is None, "none is worse"
 
 
+@pytest.mark.parametrize("removed", [False, True])
+def test_a_slow_host_that_has_ended_makes_way_for_the_next(removed: bool) -> None:
+    clock = Clock([1, 2, 3, 4, 5])
+    for slow in (5, 4):
+        for _ in range(10):
+            clock.now += report_s(SETTINGS)
+            for number in range(1, slow + 1):
+                clock.presence.hear(Report(number, None, (), {}, step_ms=900.0 * (number == slow)), clock.now)
+            clock.presence.look(clock.table, SETTINGS, clock.now)
+        assert clock.presence.slow == slow
+        if removed:
+            del clock.hosts[slow]
+
+
+def test_a_group_has_the_same_load_whoever_leads_it() -> None:
+    """Reads stay with the host that is asked. Else its groups would be handed away, and back, for ever."""
+    for leader in (1, 2):
+        presence = Presence(0)
+        for number, reads in ((1, {7: 100.0, 8: 5.0}), (2, {})):
+            report = Report(number, None, (), {7: 10.0} if number == leader else {}, reads=reads)
+            presence.hear(Report.decoded(report.encoded()), 1)
+        assert presence.leaders() == {7: (leader, 110.0)}
+
+
 def test_a_busy_host_is_not_slow_beside_empty_ones() -> None:
     clock = Clock([1, 2, 3, 4, 5, 6])
     for _ in range(10):
@@ -252,7 +276,9 @@ def test_a_report_is_the_same_at_the_other_end() -> None:
     )
     assert Report.decoded(report.encoded()) == report
     for calls in (attrs.evolve(report, calls=(80, 412.5)), attrs.evolve(report, misses=(), calls=(1, 2.0))):
-        assert Report.decoded([*calls.encoded(), "of a later version"]) == calls
+        assert Report.decoded(calls.encoded()) == calls
+    reads = attrs.evolve(report, misses=(), reads={6: 2.5})
+    assert Report.decoded([*reads.encoded(), "of a later version"]) == reads
     heard = attrs.evolve(report, misses=())
     assert Report.decoded(report.encoded()[:-1]) == Report.decoded(heard.encoded()) == heard
     assert len(heard.encoded()) == 10, "earlier versions refuse more, and hosts of both may be together"
