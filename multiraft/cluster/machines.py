@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, cast
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple, cast
 
 import cbor2
 import trio
@@ -21,28 +21,41 @@ FORMAT: Final = 1
 MOVE: Final = "move"
 """The directory's command for a known host that comes to the address of another one."""
 
-WRITTEN_KEYS: Final = 512
-"""Keys written last that a machine remembers, to be divided between them (splitter.py)."""
+ASKED_KEYS: Final = 512
+"""Keys of the last requests that a machine remembers, to be divided between them (splitter.py)."""
 
 
 Measure = Callable[[], tuple[int, bytes | None]]
 """For another thread: about how many bytes there are, and the key in the middle; None: there is none."""
 
 
+class Piece(NamedTuple):
+    """Of a group that is weighed."""
+
+    marks: list[tuple[bytes, int]]
+    """Keys, and how many bytes were read up to and including each, since the one before."""
+    is_full: bool
+    """It is as large as a piece may be."""
+
+
 class Divisible(StateMachine):
     """Machines whose groups divide by themselves.
 
     Attributes:
-        written: Keys written lately, one of each call: at most `WRITTEN_KEYS`.
+        asked: Keys written and read lately, one of each call: at most `ASKED_KEYS`.
         unites: Whether it takes in others, too.
     """
 
-    written: deque[bytes]
+    asked: deque[bytes]
     unites: bool
 
     def measure(self) -> Measure | None:
         """None: nobody knows its size."""
         return None
+
+    def weigh(self, apart_bytes: int) -> Iterator[Piece]:  # noqa: ARG002 - as `measure`
+        """All that it has, for another thread, with a mark about every `apart_bytes`."""
+        return iter(())
 
 
 class NotMine:
@@ -158,7 +171,7 @@ class Guarded(Divisible):
         self.snapshot_on_demand = machine.snapshot_on_demand
         self.syncs_any_time = machine.syncs_any_time
         divides = type(machine).check_split is not StateMachine.check_split
-        self.written: deque[bytes] = deque(maxlen=WRITTEN_KEYS if divides else 0)
+        self.asked: deque[bytes] = deque(maxlen=ASKED_KEYS if divides else 0)
         """Empty for machines that cannot be split."""
         self.unites = type(machine).check_merge is not StateMachine.check_merge
         # As they are, so that the engine sees what is wrong with them.
@@ -191,7 +204,7 @@ class Guarded(Divisible):
             places.append(key in keys)
             if places[-1]:
                 mine.append(Entry(entry.index, entry.term, data))
-        self.written.append(key)
+        self.asked.append(key)
         results = self.machine.apply(mine) if mine else []
         if len(mine) == len(entries) or not isinstance(results, Sequence) or len(results) != len(mine):
             return results
@@ -228,6 +241,7 @@ class Guarded(Divisible):
     def query(self, request: object) -> object:
         """`request` is a key and what the program asks. After a barrier the range is that of now."""
         key, asked = cast("tuple[bytes, object]", request)
+        self.asked.append(key)
         return self.machine.query(asked) if key in (self.key_range or KeyRange()) else NOT_MINE
 
 

@@ -10,6 +10,7 @@ import attrs
 from multiraft.errors import ConfigError
 
 COPIES_MAX: Final = 15
+SPLIT_BYTES: Final = 64 << 20
 
 
 def _number(lowest: float, highest: float) -> Any:
@@ -45,8 +46,8 @@ class Settings:
     spread_s: float = attrs.field(default=45.0, validator=_number(1, 3600))
     """While there are clients, copies that are to move begin one after the other over so long, however many
     there are. With less time clients wait longer. Default: 45."""
-    split_bytes: int = attrs.field(default=64 << 20, validator=_number(0, 1 << 40))
-    """A larger group divides. 0: none does for its size. Default: 64 MiB."""
+    split_bytes: int = attrs.field(default=SPLIT_BYTES, validator=_number(0, 1 << 40))
+    """A larger group divides. 0: none does for its size; see `size_limit`. Default: 64 MiB."""
     split_operations: float = attrs.field(default=500.0, validator=_number(0, 1e9))
     """A group that is asked for more each second divides, if that is an eighth of what its host leads. 0:
     none does for its load. Default: 500."""
@@ -57,6 +58,11 @@ class Settings:
     none do by themselves. Default: 600."""
     paused: bool = attrs.field(default=False, validator=_flag)
     """Nothing moves, divides or unites by itself. What is on its way arrives. Default: false."""
+
+    @property
+    def size_limit(self) -> int:
+        """What sizes are compared with. Where none divides a group, groups still do not unite without end."""
+        return self.split_bytes or SPLIT_BYTES
 
     def changed(self, changes: Mapping[str, object]) -> Settings:
         """Raises: ConfigError, naming the setting."""

@@ -4,15 +4,14 @@ Each host looks at the groups that it leads; nobody plans it, and nothing is rem
 large or busy for a while, so that a burst divides nothing. If one division is not enough, the halves divide
 again.
 
-A busy group is divided in the middle of the keys that were written lately. A group that is large, or only
-read, is divided in the middle of its keys. If most writes are of one key, the log says so and nothing is
-divided: it would not help.
+A large group is divided in the middle of its bytes (sizes.py), a busy one in the middle of the keys that were
+asked for lately. If most requests are for one key, the log says so and nothing is divided: it would not help.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from itertools import islice
+from collections.abc import Mapping
 from typing import Final
 
 import structlog
@@ -22,7 +21,8 @@ from multiraft.cluster.loads import Loads
 from multiraft.cluster.machines import Divisible
 from multiraft.cluster.router import Router
 from multiraft.cluster.settings import Settings
-from multiraft.cluster.standing import key_range, present, written
+from multiraft.cluster.sizes import Sizes
+from multiraft.cluster.standing import key_range, present
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.threads import run_in_thread
@@ -30,20 +30,14 @@ from multiraft.types import GroupId
 
 LOOK_S: Final = 1.0
 JUDGED_KEYS: Final = 32
-"""Written keys that it takes to judge where a load is."""
+"""Keys of requests that it takes to judge where a load is."""
 SHARE: Final = 8
 """A group is not busy below one part in so many of all that its host leads."""
-GROWN_ENTRIES: Final = 1000
-"""Entries after which a group is measured again."""
-GROWN_SHARE: Final = 8
-"""Or fewer, if they weigh one part in so many of what divides a group."""
-MEASURED_S: Final = 300.0
-"""And in any case after so long, if there were entries."""
 AGAIN_S: Final = 30.0
 """Before a group is tried again of which no half would be better off. One that cannot divide now, mostly as a
 copy of it is on its way, is tried again after `LOOK_S`, then after twice as long each time, up to this."""
 AT_ONCE: Final = 4
-"""Groups that are measured, and divided, in one look."""
+"""Groups that are divided in one look."""
 
 log = structlog.get_logger("multiraft.cluster")
 
@@ -58,15 +52,8 @@ class Splitter:
         self._leading: set[Group] = set()
         self.led: dict[GroupId, tuple[Group, Divisible]] = {}
         """The groups that are led here and can divide, as of the last look."""
-        self._wrote: dict[GroupId, int] = {}
-        """Entries since it was measured, of each of them that has any, or is to be measured in any case."""
-        self._sizes: dict[GroupId, tuple[int, float]] = {}
-        """About how many bytes a group had, 0 where nobody knows, and when that was."""
-        self._written: dict[GroupId, tuple[int, int]] = {}
-        """What `written` said then."""
-        self._large: dict[GroupId, bytes] = {}
-        """Where to divide those that are too large."""
-        self._limit = 0
+        self.sizes = Sizes()
+        self._counted = trio.lowlevel.ParkingLot()
         self._since: dict[GroupId, float] = {}
         """Since when a group is large or busy."""
         self._not_before: dict[GroupId, float] = {}
@@ -80,13 +67,14 @@ class Splitter:
     async def run(self) -> None:
         """For as long as the host is open."""
         try:
-            while True:
-                await trio.sleep(LOOK_S)
-                self._count()
-                await self._measure_some()
-                async with trio.open_nursery() as nursery:
-                    for group in self._due()[:AT_ONCE]:
-                        nursery.start_soon(self._divide, group)
+            async with trio.open_nursery() as tasks:
+                tasks.start_soon(self._measure)  # by itself: to weigh a large group takes seconds
+                while True:
+                    await trio.sleep(LOOK_S)
+                    self._count()
+                    async with trio.open_nursery() as nursery:
+                        for group in self._due()[:AT_ONCE]:
+                            nursery.start_soon(self._divide, group)
         except* HostClosed:
             pass
 
@@ -96,52 +84,23 @@ class Splitter:
         leading = self._host.leading
         for group in self._leading - leading:
             self._leading.discard(group)
-            for table in (
-                self.led,
-                self._wrote,
-                self._sizes,
-                self._written,
-                self._large,
-                self._since,
-                self._not_before,
-                self._patience_s,
-            ):
+            self.sizes.forget(group.id)
+            for table in (self.led, self._since, self._not_before, self._patience_s):
                 table.pop(group.id, None)
         for group in leading - self._leading:
             self._leading.add(group)
             if isinstance(group.machine, Divisible):
                 self.led[group.id] = group, group.machine
-                self._wrote[group.id] = 0
+                self.sizes.begin(group, group.machine)
         for group_id, (writes, _) in self.loads.look().items():
-            if group_id in self.led:
-                self._wrote[group_id] = self._wrote.get(group_id, 0) + writes
+            self.sizes.wrote(group_id, writes)
+        self._counted.unpark_all()
 
-    async def _measure_some(self) -> None:
-        """Measure a few groups in each look: each takes some milliseconds of another thread."""
-        limit, now = self.settings.split_bytes, trio.current_time()
-        if limit != self._limit:  # others are large now
-            self._limit = limit
-            self._sizes.clear()
-            self._wrote = dict.fromkeys(self.led, 0)
-        due = (group for group, wrote in self._wrote.items() if self._has_changed(group, wrote, now))
-        for group_id in [*islice(due, AT_ONCE)] if limit else ():
-            del self._wrote[group_id]
-            self._written[group_id] = written(self.led[group_id][0])
-            measure = self.led[group_id][1].measure()
-            size, middle = (0, None) if measure is None else await run_in_thread(measure)
-            self._sizes[group_id] = size, now
-            self._large.pop(group_id, None)
-            if size > limit and middle is not None:
-                self._large[group_id] = middle
-
-    def _has_changed(self, group: GroupId, wrote: int, now: float) -> bool:
-        """Whether the group may have another size than when it was measured."""
-        size = self._sizes.get(group)
-        # A few entries may delete much.
-        if size is None or wrote >= GROWN_ENTRIES or now - size[1] > MEASURED_S:
-            return True
-        (before, had), (snapshot, has) = self._written.get(group, (0, 0)), written(self.led[group][0])
-        return snapshot != before or GROWN_SHARE * (has - had) >= self._limit
+    async def _measure(self) -> None:
+        while True:
+            await self._counted.park()
+            if self.settings.split_bytes or self.settings.merge_after_s:
+                await self.sizes.look(self.settings.size_limit)
 
     def _due(self) -> list[Group]:
         """Those that have been large or busy for long enough, the busiest first."""
@@ -166,25 +125,22 @@ class Splitter:
         row = self._router.table.groups.get(group)
         return row is not None and 0 < len(row.target) < len(present(self.led[group][0]))
 
-    def has(self, group: GroupId, settings: Settings) -> tuple[int, float] | None:
+    def has(self, group: GroupId) -> tuple[int, float] | None:
         """Bytes, 0 where nobody knows, and operations a second; None: not known yet."""
-        size = self._sizes.get(group)
-        if size is None and settings.split_bytes:
-            return None
-        return 0 if size is None else size[0], self.loads.rates.get(group, 0.0)
+        size = self.sizes.of(group)
+        return None if size is None else (size, self.loads.rates.get(group, 0.0))
 
-    def grown(self, group: Group, size: int) -> None:
-        """It has taken in another one."""
-        self._sizes[group.id] = size, trio.current_time()
+    @property
+    def _large(self) -> Mapping[GroupId, bytes]:
+        return self.sizes.large if self.settings.split_bytes else {}
 
     # --- dividing -------------------------------------------------------------------------------------
 
     async def _divide(self, group: Group) -> None:
+        if self.sizes.is_outdated(group.id):
+            return
         at = await self._where(group)
         self._since.pop(group.id, None)
-        self._large.pop(group.id, None)
-        self._sizes.pop(group.id, None)
-        self._wrote.setdefault(group.id, 0)
         if at is None:
             self._not_before[group.id] = trio.current_time() + AGAIN_S
             return
@@ -199,6 +155,7 @@ class Splitter:
             log.info("a group does not divide yet", group=group.id, reason=str(error))
         else:
             self._patience_s.pop(group.id, None)
+            self.sizes.begin(*self.led[group.id])
             log.info("divided a group", group=group.id, new=new.id, at=at)
 
     async def _where(self, group: Group) -> bytes | None:
@@ -210,14 +167,16 @@ class Splitter:
             return None
         middle = self._large.get(group.id)
         if middle is None:
-            last = sorted(key for key in machine.written if key in keys)
+            last = sorted(key for key in [*machine.asked] if key in keys)  # a worker may add some
             if len(last) < JUDGED_KEYS:
                 measure = machine.measure()
                 _, middle = (0, None) if measure is None else await run_in_thread(measure)
             else:
                 ((hot, times),) = Counter(last).most_common(1)
                 if 2 * times > len(last):
-                    log.warning("most writes of a group are of one key: dividing it would not help", key=hot)
+                    log.warning(
+                        "most requests to a group are for one key: dividing it would not help", key=hot
+                    )
                     return None
                 middle = last[len(last) // 2]
         return None if middle is None or middle == keys.start or middle not in keys else middle

@@ -21,6 +21,7 @@ import trio
 
 from multiraft.cluster.router import Router
 from multiraft.cluster.settings import Settings
+from multiraft.cluster.sizes import QUARTER
 from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.standing import is_member, key_range, present, stamp
 from multiraft.errors import HostClosed, MultiraftError
@@ -31,7 +32,6 @@ CALL: Final = "cluster-small"
 LOOK_S: Final = 1.0
 LOOKS: Final = 20
 """So often it is looked who is small until that has lasted for long enough: each look is at all groups."""
-QUARTER: Final = 4
 AGAIN_S: Final = 30.0
 """Before a group tries again that could not take in its neighbour; less where small groups wait for less."""
 ANSWER_S: Final = 5.0
@@ -54,7 +54,7 @@ class Small(NamedTuple):
 
     def fits(self, settings: Settings) -> bool:
         """Whether it is small."""
-        return (settings.split_bytes == 0 or QUARTER * self.size < settings.split_bytes) and (
+        return QUARTER * self.size < settings.size_limit and (
             settings.split_operations == 0 or QUARTER * self.load < settings.split_operations
         )
 
@@ -113,7 +113,7 @@ class Uniter:
         }
 
     def _small_now(self, group: GroupId, settings: Settings) -> Small | None:
-        has = self._splitter.has(group, settings)
+        has = self._splitter.has(group)
         return Small(*has) if has is not None and Small(*has).fits(settings) else None
 
     # --- who takes in whom ----------------------------------------------------------------------------
@@ -217,7 +217,7 @@ class Uniter:
                 )
                 return
             has = Small(has.size + more.size, has.load + more.load)
-            self._splitter.grown(group, has.size)
+            self._splitter.sizes.took_in(group.id, has.size)
             log.info("united two small groups", group=group.id, taken=other.id)
 
 

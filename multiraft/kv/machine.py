@@ -20,7 +20,7 @@ from typing import Final
 
 import attrs
 
-from multiraft.cluster.machines import WRITTEN_KEYS, Divisible, Measure
+from multiraft.cluster.machines import ASKED_KEYS, Divisible, Measure, Piece
 from multiraft.errors import StorageFailed
 from multiraft.interfaces import StateMachine
 from multiraft.kv import received
@@ -45,7 +45,7 @@ from multiraft.kv.commands import (
 )
 from multiraft.kv.keyspace import Keyspace, OperationError, OtherGroup
 from multiraft.kv.operations import READS, run
-from multiraft.kv.pages import Names, Rows, Size
+from multiraft.kv.pages import Names, Rows, Size, pieces
 from multiraft.kv.parts import NOWHERE, Parts
 from multiraft.kv.ranges import covers
 from multiraft.kv.rocks import TABLE_BYTES, Database, storage_errors
@@ -275,7 +275,7 @@ class KeyValueMachine(Divisible):
     def __init__(self, machines: KeyValueMachines, group: GroupId) -> None:
         self.group = group
         self._key_range: KeyRange | None = None
-        self.written = deque(maxlen=WRITTEN_KEYS)
+        self.asked = deque(maxlen=ASKED_KEYS)
         self.standing_row = applied_row(group)
         self._machines = machines
         database = machines.database
@@ -345,9 +345,10 @@ class KeyValueMachine(Divisible):
                 keys.writes[part_row(self.group)] = keys.parts.encode()
             results = [self._apply(keys, entry) for entry in entries]
             before, self.seen = self.seen, entries[-1].index
-            row = next(iter(keys.writes), b"")
-            if row[NUMBER.size : KEY_AT] == b"k":
-                self.written.append(row[KEY_AT:])
+            for row in keys.writes:
+                if row[NUMBER.size : KEY_AT] == b"k":
+                    self.asked.append(row[KEY_AT:])
+                    break
             if keys.freed or keys.left:
                 self._machines.left_behind(keys)
             try:
@@ -440,6 +441,7 @@ class KeyValueMachine(Divisible):
             operation = request.operation
             if self.key_range is not None and operation[1] not in self.key_range:
                 raise OtherGroup(operation[1])
+            self.asked.append(operation[1])
             if operation[0] == "get":
                 row = self._machines.find((keys.space or keys.parts.of(operation[1])).keys + operation[1])
                 if row is None:
@@ -533,6 +535,9 @@ class KeyValueMachine(Divisible):
     def measure(self) -> Measure:
         """About how many bytes there are, and the key in their middle."""
         return Size(self.keys.parts, self._machines.database).read
+
+    def weigh(self, apart_bytes: int) -> Iterator[Piece]:
+        return pieces(self.keys.parts, self._machines.database.iterate, apart_bytes)
 
     def check_split(self, request: bytes) -> None:  # noqa: ARG002 - at which key, the engine knows
         """Raises: ValueError."""

@@ -6,15 +6,18 @@ whatever is written while it is read.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
+from multiraft.cluster.machines import Piece
 from multiraft.kv.commands import MOMENT_MAX, Page
 from multiraft.kv.keyspace import Hash, Keyspace, MomentPassed
 from multiraft.kv.parts import Parts
 from multiraft.kv.rocks import Database
-from multiraft.kv.rows import HASH, HEAD_BYTES, KEY_AT, NUMBER, STRING, Record, Row
+from multiraft.kv.rows import HASH, HEAD_BYTES, KEY_AT, NUMBER, STRING, SUM_BYTES, Record, Row, key_of_field
+from multiraft.kv.shares import Iterate, ranges_in_order
+from multiraft.types import KeyRange
 
 SUMS: Final = 1 << 32
 """Keys are listed by their sums (rows.py), which are below this."""
@@ -28,6 +31,9 @@ SIZE_VALUES: Final = 200
 SIZE_HASHES: Final = 50
 SIZE_FIELDS: Final = 10
 """How many fields of how many hashes are looked at."""
+PIECE_ROWS: Final = 2000
+PIECE_BYTES: Final = 1 << 20
+"""What is read at a time of a group that is weighed: some milliseconds."""
 
 
 class Rows:
@@ -184,6 +190,37 @@ class _Weights:
         fields = [len(field) + len(value) for each in some for field, value in each.first(SIZE_FIELDS)]
         count = sum(each.count for each in self._hashes)
         return self._rows + (count * sum(fields) // len(fields) if fields else 0)
+
+
+def pieces(parts: Parts, iterate: Iterate, apart_bytes: int) -> Iterator[Piece]:
+    """See `Divisible.weigh`. Between two pieces nothing of RocksDB is held, and rows may change."""
+    tables = [ranges_in_order(space, keys or KeyRange()) for space, keys in parts.pieces()]
+    todo = [(False, *values) for _, _, values in tables] + [(True, *fields) for fields, _, _ in tables]
+    for of_fields, first, end in todo:
+        start: bytes | None = first
+        while start is not None:
+            marks, start = _piece(iterate(start, end), of_fields, apart_bytes)
+            yield Piece(marks, is_full=start is not None)
+
+
+def _piece(
+    rows: Iterator[Row], of_fields: bool, apart_bytes: int
+) -> tuple[list[tuple[bytes, int]], bytes | None]:
+    """The marks, and the row to go on with; None: these were all."""
+    marks: list[tuple[bytes, int]] = []
+    total, marked, row, following = 0, 0, b"", None
+    for count, (row, value) in enumerate(rows, 1):
+        name_at = row.index(b"\0\1", KEY_AT) + 2 + NUMBER.size + SUM_BYTES if of_fields else KEY_AT
+        total += len(row) - name_at + len(value)
+        if total - marked >= apart_bytes:
+            marks.append((row, total - marked))
+            marked = total
+        if count >= PIECE_ROWS or total >= PIECE_BYTES:
+            following = row + b"\0"
+            break
+    if total > marked:
+        marks.append((row, total - marked))
+    return [(key_of_field(row) if of_fields else row[KEY_AT:], size) for row, size in marks], following
 
 
 class Due:

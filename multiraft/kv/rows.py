@@ -154,6 +154,11 @@ def ended(key: bytes) -> bytes:
     return key.replace(b"\0", b"\0\xff") + b"\0\1"
 
 
+def key_of_field(row: bytes) -> bytes:
+    """The key of the hash that a row of the "f" table belongs to."""
+    return row[KEY_AT : row.index(b"\0\1", KEY_AT)].replace(b"\0\xff", b"\0")
+
+
 def after(prefix: bytes) -> bytes:
     """The first row behind all that begin with `prefix`, which is not all 255s."""
     kept = prefix.rstrip(b"\xff")

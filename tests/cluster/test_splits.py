@@ -412,7 +412,7 @@ async def test_a_group_whose_load_is_one_key_is_left_alone(tmp_path: Path) -> No
         with trio.fail_after(60), capture_logs() as lines:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(count, cluster, "hot", stop, {"hot": 0})
-                await until(lambda: any("are of one key" in line["event"] for line in lines))
+                await until(lambda: any("are for one key" in line["event"] for line in lines))
                 stop.set()
         assert len(cluster.router.table.groups) == 1
 

@@ -45,7 +45,7 @@ async def test_groups_at_rest_cost_the_clusters_tasks_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(splitter, "LOOK_S", 0.1)
-    monkeypatch.setattr(Splitter, "settings", Settings(split_bytes=0))
+    monkeypatch.setattr(Splitter, "settings", Settings(split_bytes=0, merge_after_s=0))
     few = await idle_calls(tmp_path / "few", 10)
     many = await idle_calls(tmp_path / "many", 500)
     assert many < few + 500, "less than one call for each group"

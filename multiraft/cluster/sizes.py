@@ -1,0 +1,198 @@
+"""How large the groups are that a host leads, and where their middle is.
+
+A sample of a group's keys costs little, and is taken whenever the group may have changed. But it misses a few
+heavy keys among many light ones, or meets one and takes all for as heavy. So nothing divides or unites by a
+sample alone. The group is *weighed* first: its rows are read, piece by piece, up to twice the limit.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from itertools import accumulate, islice
+from math import inf
+from typing import Final
+
+import attrs
+import trio
+
+from multiraft.cluster.machines import Divisible
+from multiraft.cluster.standing import key_range, written
+from multiraft.groups.group import Group
+from multiraft.threads import run_in_thread
+from multiraft.types import GroupId, Index, KeyRange
+
+QUARTER: Final = 4
+"""A group is small below one part in so many of what divides it."""
+GROWN_ENTRIES: Final = 1000
+"""Entries after which a group is measured again."""
+GROWN_SHARE: Final = 8
+"""Or fewer, if they weigh one part in so many of what divides a group."""
+MEASURED_S: Final = 300.0
+"""And in any case after so long, if there were entries."""
+AT_ONCE: Final = 4
+"""Groups that are measured in one look: each takes some milliseconds of another thread."""
+MARKS: Final = 32
+"""Places at which a group may be divided, for as many bytes as divide it."""
+PAUSE_TIMES: Final = 4
+"""A pause between two pieces takes so many times as long as a piece: one thread runs Python at a time."""
+
+
+@attrs.define
+class _Known:
+    """Of one group. Sizes are bytes."""
+
+    group: Group
+    machine: Divisible
+    keys: KeyRange | None
+    written: tuple[Index, int]
+    """What `written` said last."""
+    size: int | None = None
+    """None: it is still to be measured. 0: nobody knows."""
+    measured_at: float = -inf
+    entries: int = 0
+    grown: int = 0
+    """Entries since it was measured, and what they weigh."""
+    unweighed: int = 0
+    """What they weigh since it was weighed, or is led here."""
+    weight: int | None = None
+    weighed_at: float = -inf
+    off: int = 0
+    """By how much the sample fell short of `weight`."""
+    middle: bytes | None = None
+    """Where it is to be divided, as of then."""
+
+
+class Sizes:
+    """Of one host. Groups that nobody writes to cost nothing once they are measured."""
+
+    def __init__(self) -> None:
+        self._known: dict[GroupId, _Known] = {}
+        self._changed: dict[GroupId, _Known] = {}
+        """Those that had entries since they were measured, or never were."""
+        self._limit = 0
+        self.large: dict[GroupId, bytes] = {}
+        """Where to divide those that are above the limit."""
+
+    def begin(self, group: Group, machine: Divisible) -> None:
+        """The group is led here now, or has other keys: nothing is known of it."""
+        self.forget(group.id)
+        known = _Known(group, machine, key_range(group), written(group))
+        self._known[group.id] = self._changed[group.id] = known
+
+    def forget(self, group: GroupId) -> None:
+        """Another host leads it."""
+        for table in (self._known, self._changed, self.large):
+            table.pop(group, None)
+
+    def of(self, group: GroupId) -> int | None:
+        """About how many bytes it has; 0: nobody knows; None: not known yet."""
+        known = self._known.get(group)
+        return None if known is None else known.size
+
+    def is_outdated(self, group: GroupId) -> bool:
+        """Whether somebody has split or merged it since it was measured. Then that is done anew."""
+        known = self._known[group]
+        if key_range(known.group) == known.keys:
+            return False
+        self.begin(known.group, known.machine)
+        return True
+
+    def wrote(self, group: GroupId, entries: int) -> None:
+        """It has applied so many since the last call."""
+        known = self._known.get(group)
+        if known is None or not entries:
+            return
+        (before, had), known.written = known.written, written(known.group)
+        snapshot, has = known.written
+        grown = has - had if snapshot == before else has
+        known.entries += entries if snapshot == before else GROWN_ENTRIES
+        known.grown += grown
+        known.unweighed += grown
+        self._changed[group] = known
+
+    def took_in(self, group: GroupId, size: int) -> None:
+        """It has about so many bytes now, with those of another group."""
+        if (known := self._known.get(group)) is not None:
+            self.begin(known.group, known.machine)
+            self._known[group].size = size
+
+    async def look(self, limit: int) -> None:
+        """Measure a few of those that may have changed. `limit`: the bytes above which a group is large."""
+        if limit != self._limit:
+            self._limit = limit
+            for known in [*self._known.values()]:
+                self.begin(known.group, known.machine)
+        now = trio.current_time()
+        due = (each for each in self._changed.values() if self._may_differ(each, now))
+        for known in [*islice(due, AT_ONCE)]:
+            if self._is_current(known):
+                await self._measure(known)
+
+    def _is_current(self, known: _Known) -> bool:
+        return self._known.get(known.group.id) is known
+
+    def _may_differ(self, known: _Known, now: float) -> bool:
+        # A few entries may delete much.
+        return (
+            known.entries >= GROWN_ENTRIES
+            or GROWN_SHARE * known.grown >= self._limit
+            or now - known.measured_at > MEASURED_S
+        )
+
+    async def _measure(self, known: _Known) -> None:
+        group = known.group
+        del self._changed[group.id]
+        known.entries, known.grown, known.measured_at = 0, 0, trio.current_time()
+        measure = known.machine.measure()
+        sampled, middle = (0, None) if measure is None else await run_in_thread(measure)
+        if measure is not None and self._is_in_doubt(known, max(0, sampled + known.off)):
+            await self._weigh(known, sampled, middle)
+        if not self._is_current(known) or self.is_outdated(group.id):
+            return
+        known.size = max(0, sampled + known.off)
+        self.large.pop(group.id, None)
+        if known.size > self._limit and known.middle is not None:
+            self.large[group.id] = known.middle
+
+    def _is_in_doubt(self, known: _Known, size: int) -> bool:
+        """Whether the group is to be weighed, where the sample says `size`."""
+        limit, weight = self._limit, known.weight
+        if size > limit and (weight is None or weight <= limit):
+            return True
+        if QUARTER * size < limit and (weight is None or QUARTER * weight >= limit):
+            return True
+        if known.unweighed >= max(limit - (size if weight is None else weight), limit / QUARTER):
+            return True  # that may have made it large, and no sample need show it
+        is_uneven = QUARTER * abs(known.off) > limit and 2 * abs(known.off) > size
+        return is_uneven and known.measured_at - known.weighed_at > MEASURED_S
+
+    async def _weigh(self, known: _Known, sampled: int, middle: bytes | None) -> None:
+        """`sampled`, `middle`: what the sample says."""
+        known.unweighed, limit = 0, self._limit
+        pieces, marks, weight = known.machine.weigh(limit // MARKS), Counter[bytes](), 0
+        while weight <= 2 * limit and self._is_current(known):
+            began = trio.current_time()
+            piece = await run_in_thread(next, pieces, None)
+            if piece is None:
+                break
+            for key, size in piece.marks:
+                marks[key] += size
+                weight += size
+            if piece.is_full:
+                await trio.sleep(PAUSE_TIMES * (trio.current_time() - began))
+        # Of a very large group only the beginning was read.
+        by_sample = 2 * limit < weight < sampled
+        known.weight, known.weighed_at = sampled if by_sample else weight, trio.current_time()
+        known.off, known.middle = known.weight - sampled, middle if by_sample else halving(marks)
+
+
+def halving(marks: Mapping[bytes, int]) -> bytes | None:
+    """The key that has as many bytes below it as from it on, or nearly; None: all are of one key.
+
+    Args:
+        marks: How many bytes there are up to and including some keys, since the one before.
+    """
+    keys, total = sorted(marks), sum(marks.values())
+    cuts = zip(accumulate(map(marks.__getitem__, keys)), keys[1:], strict=False)
+    return min(cuts, key=lambda cut: abs(2 * cut[0] - total), default=(0, None))[1]

@@ -1,0 +1,128 @@
+"""Which groups of the store divide by themselves, where keys are of very different weight or heat."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from zlib import crc32
+
+import pytest
+import trio
+from structlog.testing import capture_logs
+
+from multiraft.cluster import splitter
+from multiraft.cluster.machines import Divisible
+from multiraft.cluster.settings import Settings
+from multiraft.cluster.sizes import Sizes, halving
+from multiraft.cluster.splitter import Splitter
+from multiraft.cluster.uniter import Small
+from multiraft.groups.group import Group
+from multiraft.kv.commands import Ask, encode_multi, encode_operations, encode_put
+from multiraft.kv.ranges import Ranges
+from tests.kv.hosts import open_one, wait_ready
+
+LIMIT = 1 << 20
+KEYS = [b"k%05d" % number for number in range(6000)]
+
+
+@asynccontextmanager
+async def light_keys(folder: Path) -> AsyncIterator[tuple[Group, Sizes]]:
+    """A group of a tenth of the limit, with too many keys to look at all. It is led here from now on."""
+    async with open_one(folder, ranges=Ranges()) as (served, client):
+        await wait_ready(client)
+        group, sizes = served.host.group(1), Sizes()
+        for at in range(0, len(KEYS), 500):
+            await group.propose(encode_multi([(key, b"v") for key in KEYS[at : at + 500]]))
+        assert isinstance(group.machine, Divisible)
+        sizes.begin(group, group.machine)
+        with trio.fail_after(30):
+            yield group, sizes
+
+
+def sampled(group: Group) -> int:
+    assert isinstance(group.machine, Divisible)
+    measure = group.machine.measure()
+    assert measure is not None
+    return measure()[0]
+
+
+async def add_hashes(group: Group, *keys: bytes) -> None:
+    for key in keys:
+        await group.propose(
+            encode_operations(1, [["set_fields", key, b"a", bytes(200_000), b"b", bytes(200_000)]])
+        )
+
+
+async def test_one_heavy_key_in_the_sample_makes_no_group_large(tmp_path: Path) -> None:
+    """Its halves would have other samples, unite, and divide again."""
+    async with light_keys(tmp_path) as (group, sizes):
+        await group.propose(encode_put(min(KEYS, key=crc32), bytes(100_000)))
+        assert sampled(group) > LIMIT
+        await sizes.look(LIMIT)
+        assert not sizes.large
+        assert 190_000 < (sizes.of(1) or 0) < 210_000
+
+
+@pytest.mark.parametrize("led_before", [False, True])
+async def test_heavy_keys_that_no_sample_meets_make_a_group_large(tmp_path: Path, led_before: bool) -> None:
+    """It is divided between them."""
+    async with light_keys(tmp_path) as (group, sizes):
+        if led_before:
+            await sizes.look(LIMIT)
+        await add_hashes(group, b"z\0", b"z\0\1", b"z1", b"z2")
+        sizes.wrote(1, 4 * led_before)
+        assert 4 * sampled(group) < LIMIT
+        await sizes.look(LIMIT)
+        assert sizes.large == {1: b"z1"}
+        await group.split(b"", at=b"z")
+        assert sizes.is_outdated(1)
+        await sizes.look(LIMIT)
+        assert not sizes.large
+        assert (sizes.of(1) or 0) < LIMIT // 8, "the other half's rows are not its own"
+
+
+def test_a_group_of_one_heavy_key_has_no_middle() -> None:
+    assert halving({b"a": 100}) is None
+    assert halving({b"a": 100, b"b": 1, b"c": 1}) == b"b"
+    assert halving({b"a": 1, b"b": 1, b"c": 100}) == b"c"
+
+
+def test_groups_do_not_unite_without_end_where_none_divides_for_its_size() -> None:
+    assert Small(1 << 20, 0).fits(Settings(split_bytes=0))
+    assert not Small(1 << 30, 0).fits(Settings(split_bytes=0))
+
+
+@pytest.fixture
+def eager(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(splitter, "LOOK_S", 0.1)
+    monkeypatch.setattr(Splitter, "settings", Settings(split_operations=50, split_after_s=0.5))
+
+
+@pytest.mark.usefixtures("eager")
+@pytest.mark.parametrize("reads", [False, True])
+async def test_one_hot_hash_is_reported_and_divides_nothing(tmp_path: Path, reads: bool) -> None:
+    async with light_keys(tmp_path) as (group, _):
+        with capture_logs() as logs:
+            while not any(each.get("key") == b"k03000x" for each in logs):
+                if reads:
+                    await group.query(Ask(["get", b"k03000x"]))
+                else:
+                    await group.propose(encode_operations(1, [["set_fields", b"k03000x", b"f", b"1"]]))
+                assert len(group.host.groups) == 1
+
+
+@pytest.mark.usefixtures("eager")
+async def test_a_group_that_is_only_read_divides_where_that_is(tmp_path: Path) -> None:
+    """What was written last was one key, as a counter is."""
+    async with light_keys(tmp_path) as (group, _):
+        for _ in range(40):
+            await group.propose(encode_put(b"counter", b"1"))
+        number = 0
+        while (keys := group.membership.key_range) is not None and keys.end is None:
+            number += 37
+            await group.read_barrier()
+            if group.membership.key_range == keys:
+                group.stale_query(Ask(["get", KEYS[number % 100]]))
+        assert keys is not None
+        assert keys.end in KEYS[20:80]
