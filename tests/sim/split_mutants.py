@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -10,13 +10,15 @@ import attrs
 
 from multiraft.environment import MemoryDeparted
 from multiraft.errors import GroupExists, SnapshotUnavailable
+from multiraft.groups.group import Group
 from multiraft.groups.log_reader import LogReader
 from multiraft.groups.members import GroupMeta
 from multiraft.host.halves import Halves, _Birth
+from multiraft.liveness import elections
 from multiraft.liveness.elections import Elections
 from multiraft.membership.founders import Founders
 from multiraft.membership.splits import Splits
-from multiraft.messages import Hello, HostMessage, Message, Snapshot
+from multiraft.messages import Hello, HostMessage, Message, MessageType, Snapshot
 from multiraft.types import GroupId
 from tests.sim.address_mutants import SHOWN_BY
 from tests.sim.members import Unheard
@@ -26,6 +28,8 @@ __all__ = ["SHOWN_BY"]
 
 SHOWN_BY |= {
     "messages_make_members_of_new_halves": "only_the_log_of_the_old_group_makes_a_member",
+    "early_votes_are_not_answered": "a_vote_that_is_asked_for_early_is_given_when_the_half_is_there",
+    "whatever_comes_early_is_kept": "a_vote_that_is_asked_for_early_is_given_when_the_half_is_there",
     "who_left_a_new_half_is_made_again": "a_member_that_left_is_not_made_again",
     "snapshots_overtake_new_halves": "one_lost_disk_loses_no_half",
     "snapshots_from_before_a_split_are_not_sent": "one_lost_disk_loses_no_half",
@@ -50,6 +54,26 @@ def messages_make_members_of_new_halves() -> Iterator[None]:
                 halves.registry.create_groups({group_id: (None, meta)}, Unheard())
 
     with replaced(Elections, "stray", stray):
+        yield
+
+
+@planted
+def early_votes_are_not_answered() -> Iterator[None]:
+    """What was asked before the group was here never reaches it."""
+    real = Elections.created
+
+    def created(self: Elections, groups: Iterable[Group], **rest: Any) -> None:
+        self._strays.clear()
+        real(self, groups, **rest)
+
+    with replaced(Elections, "created", created):
+        yield
+
+
+@planted
+def whatever_comes_early_is_kept() -> Iterator[None]:
+    """The last message waits for the group, whether it asks for a vote or not."""
+    with replaced(elections, "_VOTES", tuple(MessageType)):
         yield
 
 

@@ -74,7 +74,7 @@ def a_new_half_is_led_at_once_by_whoever_leads_the_old_one() -> None:
 
 
 def only_the_log_of_the_old_group_makes_a_member() -> None:
-    """B is asked for its vote in a group that A has and B does not yet: it answers once it has a member."""
+    """B is asked for its vote in a group that A has and B does not yet. That makes no member there."""
     stage = Stage()
     a, b, c = stage.cast()
     stage.hold((a, b))
@@ -90,6 +90,33 @@ def only_the_log_of_the_old_group_makes_a_member() -> None:
     stage.until(lambda: _has(b))
     _require(stage.group(b, NEW).log.snapshot_point.index > 0, "it has its part of the state")
     _writes(stage, b)
+
+
+def a_vote_that_is_asked_for_early_is_given_when_the_half_is_there() -> None:
+    """C is down, so A needs B, which is slow to make its half. A would ask again after half a timeout."""
+    for pre_vote in (True, False):
+        _vote_is_asked_for_early(Stage(pre_vote=pre_vote))
+
+
+def _vote_is_asked_for_early(stage: Stage) -> None:
+    a, b, c = stage.cast()
+    c.stop(power_lost=False)
+    b.work_stuck_until = stage.world.now + 0.15  # as if its part of the state were large
+    _split(stage, a)
+    stage.until(lambda: _has(a), 0.05)
+    stage.run(0.02)
+    # No `Violation`: a planted bug would pass for caught where the scene was not set.
+    assert not _has(b), "B has no member to answer"
+    assert not stage.leads(a, NEW), "A has asked, and waits"
+    beat = Message(MessageType.HEARTBEAT, stage.group(b).member_id, stage.group(a).member_id, 9)
+    assert b.scheduler is not None
+    b.scheduler.receive(a.hello, Lane.LIVENESS, [(NEW, stage.group(a, NEW).generation, beat)])
+    stage.until(lambda: _has(b), 0.2)
+    stage.run(0.05)
+    _require(stage.group(b, NEW).raft.term < beat.term, "what asks for no vote was dropped")
+    _require(stage.leads(a, NEW), "B has answered what it was asked before it had a member")
+    _require(stage.group(b, NEW).raft.vote == stage.group(a, NEW).member_id, "it has voted for A")
+    _writes(stage, b, within_s=0.5)
 
 
 def a_member_that_left_is_not_made_again() -> None:
