@@ -9,16 +9,16 @@ import pytest
 
 from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
-from multiraft.groups.members import Change
-from multiraft.groups.proposals import QueuedChange
-from multiraft.groups.unions import LEFT_IS_BEHIND, MANY_MERGES, Freeze, Gone, Unite
+from multiraft.groups.members import Change, Step, Verb
+from multiraft.groups.unions import LEFT_IS_BEHIND, MANY_MERGES, Freeze, Gone, Thaw, Unite
 from multiraft.interfaces import StateMachine
-from multiraft.membership.merges import FROZEN_MAX
-from multiraft.messages import MessageType
+from multiraft.membership.merges import FROZEN_MAX, Merges
+from multiraft.membership.splits import Splits
 from tests.host.machines import Journal
-from tests.host.test_forced_merges import LEFT, RIGHT, TERM, Taking, go_on, hear
+from tests.host.test_forced_merges import LEFT, RIGHT, TERM, Taking, frozen_pair, go_on, hear
 from tests.host.test_recovery import data_of
-from tests.scheduler.bench_host import Answer, BenchHost
+from tests.scheduler.bench_host import BenchHost
+from tests.sim.mutants import replaced
 
 
 class Willing(Journal):
@@ -26,21 +26,19 @@ class Willing(Journal):
         """Any."""
 
 
+class Uniting(Willing, Taking):
+    """Takes in any."""
+
+
 def refusal(*change: Callable[[Group, Group], None], version: int = 0, answering: bool = True) -> str | None:
     """Why group 8, which is led here, is not frozen for group 7; None: it is."""
     host = BenchHost(machines=lambda _: Willing())
     left, right = host.create(7, hosts=3), host.create(8, hosts=3)
     host.elect(right)
-    for member in (2, 3) if answering else (2,):
-        host.hear(right, member, MessageType.APP_RESP, term=right.raft.term, index=right.raft.last_index)
-    host.settle()
+    host.acknowledge(right, *((2, 3) if answering else (2,)))
     for each in change:
         each(left, right)
-    answer = Answer()
-    asked = Change(merging=Freeze(7, left.generation, version, (1, 2, 3)))
-    right.proposals.changes.append(QueuedChange(asked.conf_change().encode(), answer))
-    host.scheduler.mark_dirty(right)
-    host.settle()
+    answer = host.change(right, Change(merging=Freeze(7, left.generation, version, (1, 2, 3))))
     assert right.frozen is (answer.error is None)
     if answer.error is None:
         return None
@@ -84,18 +82,12 @@ def test_a_member_that_had_no_time_to_answer_is_waited_for(answers: bool) -> Non
     host = BenchHost(machines=lambda _: Willing())
     left, right = host.create(7, hosts=3), host.create(8, hosts=3)
     host.elect(right)
-    host.hear(right, 2, MessageType.APP_RESP, term=right.raft.term, index=right.raft.last_index)
-    host.settle()
+    host.acknowledge(right, 2)
     host.scheduler._attachments.session(right.routes[3]).is_open = True
-    answer = Answer()
-    asked = Change(merging=Freeze(7, left.generation, 0, (1, 2, 3)))
-    right.proposals.changes.append(QueuedChange(asked.conf_change().encode(), answer))
-    host.scheduler.mark_dirty(right)
-    host.settle()
+    answer = host.change(right, Change(merging=Freeze(7, left.generation, 0, (1, 2, 3))))
     assert (answer.error, right.frozen) == (None, False)
     if answers:
-        host.hear(right, 3, MessageType.APP_RESP, term=right.raft.term, index=right.raft.last_index)
-        host.settle()
+        host.acknowledge(right, 3)
         assert (answer.error, right.frozen) == (None, True)
     else:
         host.tick(3)
@@ -134,3 +126,58 @@ def test_a_snapshot_does_not_overtake_a_union_that_waits_for_the_right_group() -
     go_on(host)
     assert (left.applied, left.failed, data_of(left)) == (500, None, [b"x"])
     assert not left.applying, "or the next snapshot would wait for ever"
+
+
+def test_a_union_waits_until_a_learner_has_the_freeze() -> None:
+    """Its host would have to unite what it lacks, and nobody is left to ask."""
+    host = BenchHost(machines=lambda _: Uniting())
+    left, right = host.create(LEFT, hosts=3), host.create(RIGHT, hosts=3)
+    for group in (left, right):
+        host.elect(group)
+        host.acknowledge(group, 2, 3)
+        host.change(group, Change((Step(Verb.DEMOTE, 3),)))
+        host.acknowledge(group, 2, 3)
+        assert group.raft.progress[3].is_learner
+        host.acknowledge(group, 3)
+    last = left.raft.last_index
+    host.change(right, Change(merging=Freeze(LEFT, left.generation, left.membership.version, (1, 2, 3))))
+    host.acknowledge(right, 2)
+    assert right.status().frozen == LEFT
+    assert left.raft.last_index == last, "all voters have the freeze, and that is not enough"
+    host.acknowledge(right, 3)
+    assert left.raft.last_index == last + 1
+    host.acknowledge(left, 2)
+    assert [union.group for union in left.membership.unions] == [RIGHT]
+
+
+def test_a_frozen_group_is_not_captured() -> None:
+    """A snapshot would say that it has what is behind the freeze, and the log up to there would go."""
+    host, _, right, unite = frozen_pair()
+    hear(host, right, b"behind the freeze")
+    right.host.want_snapshot(right, None)
+    go_on(host)
+    assert right.snapshot_index < unite.index, "no snapshot while it is frozen"
+    thawed = hear(host, right, Thaw())
+    go_on(host)
+    assert right.snapshot_index >= thawed, "what was asked for is done afterwards"
+
+
+# --- planted bugs --------------------------------------------------------------------------------
+
+
+def test_voters_alone_are_missed() -> None:
+    def is_everywhere(_: Merges, right: Group, index: int) -> bool:
+        return all(each.match >= index for each in right.raft.progress.values() if not each.is_learner)
+
+    with replaced(Merges, "_is_everywhere", is_everywhere), pytest.raises(AssertionError, match="not enough"):
+        test_a_union_waits_until_a_learner_has_the_freeze()
+
+
+def test_snapshots_of_frozen_groups_are_missed() -> None:
+    real = Splits.holds
+
+    def holds(self: Splits, group: Group) -> bool:
+        return group.membership.frozen is None and real(self, group)
+
+    with replaced(Splits, "holds", holds), pytest.raises(AssertionError, match="while it is frozen"):
+        test_a_frozen_group_is_not_captured()

@@ -10,7 +10,8 @@ from multiraft.config import HostConfig
 from multiraft.environment import Environment
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
-from multiraft.groups.members import GroupMeta, Membership, predefined
+from multiraft.groups.members import Change, GroupMeta, Membership, predefined
+from multiraft.groups.proposals import QueuedChange
 from multiraft.host.recovery import Recovery
 from multiraft.host.registry import Registry
 from multiraft.interfaces import MachineFactory, SnapshotOffer
@@ -232,6 +233,14 @@ class BenchHost:
         self.scheduler.mark_dirty(group)
         return answers
 
+    def change(self, group: Group, change: Change) -> Answer:
+        """A program asks for a change of members, a split or a freeze; all happens that can."""
+        answer = Answer()
+        group.proposals.changes.append(QueuedChange(change.conf_change().encode(), answer))
+        self.scheduler.mark_dirty(group)
+        self.settle()
+        return answer
+
     def hear(
         self,
         group: Group,
@@ -248,6 +257,12 @@ class BenchHost:
         hello = Hello("c", host_id, 1, f"h{sender}:1", HostSettings.of(self.config))  # set like this one
         at = group.generation if generation is None else generation
         self.scheduler.receive(hello, Lane.BULK, [(group.id, at, message)])
+
+    def acknowledge(self, group: Group, *members: MemberId) -> None:
+        """These members have all of the log of a group that is led here; all happens that can."""
+        for member in members:
+            self.hear(group, member, MessageType.APP_RESP, term=group.raft.term, index=group.raft.last_index)
+        self.settle()
 
     def elect(self, group: Group) -> None:
         """Member 1 leads, by the vote of member 2."""
