@@ -8,10 +8,13 @@ from typing import Any
 import attrs
 
 from multiraft.environment import MemoryDeparted
+from multiraft.groups import members
+from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Membership
-from multiraft.groups.unions import Thaw, Unite
+from multiraft.groups.unions import Freeze, Thaw, Unite
 from multiraft.host.unions import _Ending
 from multiraft.membership.merges import Merges
+from multiraft.membership.splits import Splits
 from multiraft.queues.apply_job import Work
 from tests.sim.mutants import FOCUS, planted, replaced
 from tests.sim.split_mutants import SHOWN_BY
@@ -24,6 +27,10 @@ SHOWN_BY |= {
     "unions_take_any_version": "a_union_comes_late",
     "thaws_take_any_version": "a_thaw_comes_late",
     "another_version_is_enough_to_thaw": "a_leader_whose_left_member_lags_decides_nothing",
+    "groups_are_thawed_by_the_clock": "two_hosts_hear_late_of_a_union",
+    "a_right_member_that_lives_was_not_taken_in": "right_members_are_back_after_a_restart",
+    "frozen_groups_are_captured": "right_members_are_back_after_a_restart",
+    "a_union_is_forgotten_when_one_host_is_done": "two_hosts_miss_a_union",
     "snapshots_do_not_say_what_was_taken_in": "two_hosts_miss_a_union",
     "who_gets_a_snapshot_keeps_what_it_took_in": "two_hosts_miss_a_union",
     "groups_are_taken_in_before_they_have_caught_up": "a_host_hears_of_the_union_first",
@@ -111,6 +118,42 @@ def another_version_is_enough_to_thaw() -> Iterator[None]:
         return left is not None and left.membership.version != freeze.version
 
     with replaced(Merges, "_is_left_alone", is_left_alone):
+        yield
+
+
+@planted
+def groups_are_thawed_by_the_clock() -> Iterator[None]:
+    """A leader that has waited for a heartbeat interval gives up, and does not ask the left group."""
+    real = Merges._is_left_alone
+
+    def is_left_alone(self: Merges, right: Group, freeze: Freeze) -> bool:
+        waited_s = self._host.clock.now() - self.frozen[right].since
+        return waited_s >= self._patience_s or real(self, right, freeze)
+
+    with replaced(Merges, "_is_left_alone", is_left_alone):
+        yield
+
+
+@planted
+def a_right_member_that_lives_was_not_taken_in() -> Iterator[None]:
+    """A later version of the left group is enough to thaw, whatever that says it took in."""
+    with replaced(Membership, "has_taken", lambda *_: False):
+        yield
+
+
+@planted
+def frozen_groups_are_captured() -> Iterator[None]:
+    """Snapshots are taken of them as ever, also of a machine that has given its state away."""
+    real = Splits.holds
+
+    with replaced(Splits, "holds", lambda self, group: group.membership.frozen is None and real(self, group)):
+        yield
+
+
+@planted
+def a_union_is_forgotten_when_one_host_is_done() -> Iterator[None]:
+    """The first one that has deleted the right group speaks for all."""
+    with replaced(members, "without", lambda *_: ()):
         yield
 
 

@@ -10,8 +10,11 @@ import attrs
 
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.unions import Thaw, Unite
+from multiraft.host.unions import _Ending
+from multiraft.membership.merges import Merges
 from multiraft.messages import EntryKind, Lane, Message, MessageType, Run
 from tests.sim.host import SimHost
+from tests.sim.mutants import replaced
 from tests.sim.scenes import _require
 from tests.sim.split_scenes import SCENES, SHORT_LOG, _divide, _writes
 from tests.sim.splits import FIRST_NEW
@@ -270,6 +273,62 @@ def two_hosts_miss_a_union() -> None:
             _propose(stage, host, RIGHT)
         stage.run(0.1)
     stage.until(cast.united, 10 * stage.election_s)
+    cast.writes(LEFT)
+
+
+def _only_the_left_leader_unites(cast: Cast) -> None:
+    """The others hear it no more from then on, and are a majority of the right group."""
+    stage, left, right, other = cast.stage, cast.left, cast.right, cast.other
+    last = stage.group(left).raft.last_index
+    cast.ask()
+    stage.until(lambda: stage.group(left).raft.last_index > last, 0.1)
+    stage.hold((left, right))
+    stage.until(lambda: other.journal.durable[LEFT].last > last, 0.1)
+    stage.hold((left, other))
+    stage.until(lambda: RIGHT not in _groups(left), 0.1)
+
+
+def two_hosts_hear_late_of_a_union() -> None:
+    """Their programs read and write for some heartbeat intervals. However long it takes, they wait."""
+    cast = _cast()
+    stage, left, right, other = cast.stage, cast.left, cast.right, cast.other
+    _only_the_left_leader_unites(cast)
+    for host in (right, other):
+        stage.cluster.clients.read(host, RIGHT)
+        _propose(stage, host, RIGHT)
+    stage.run(stage.election_s / 2)
+    _require(len(stage.cluster.clients.pending) == 4, "nobody was answered")
+    stage.let_go((left, right), (left, other))
+    stage.until(lambda: cast.united() and not stage.cluster.clients.pending, stage.election_s)
+    cast.writes(LEFT)
+
+
+def right_members_are_back_after_a_restart() -> None:
+    """Power fails when the left state is durable, and nothing of the right group is deleted. It is empty now.
+
+    A start ends it before its first pass, so that no other rule is ever asked. Here that is put off, as the
+    model allows: the group elects a leader, and is asked for writes and for snapshots.
+    """
+    cast = _cast(durable="lazy")
+    stage = cast.stage
+    with replaced(_Ending, "delete", lambda _: None):
+        cast.ask()
+        stage.until(lambda: all(stage.group(host).membership.unions for host in cast.all))
+        stage.run(stage.election_s)
+        for host in cast.all:
+            host.stop(power_lost=True)
+    with replaced(Merges, "look", lambda *_: None):
+        for host in cast.all:
+            host.restart()
+    stage.until(lambda: all(stage.group(host, RIGHT).membership.frozen for host in cast.all))
+    stage.until(lambda: any(stage.leads(host, RIGHT) for host in cast.all))
+    for host in cast.all:
+        _propose(stage, host, RIGHT)
+        stage.group(host, RIGHT).host.want_snapshot(stage.group(host, RIGHT), None)
+    stage.run(stage.election_s)
+    for host in cast.all:
+        stage.restart(host)
+    stage.until(cast.united)
     cast.writes(LEFT)
 
 
