@@ -104,6 +104,33 @@ async def test_what_cannot_be_merged_goes_on(tmp_path: Path) -> None:
         assert await right[0].propose(change(zoe=1)) == {"zoe": 1}
 
 
+@pytest.mark.parametrize("waited", [False, True])
+async def test_a_frozen_group_is_not_removed(tmp_path: Path, waited: bool) -> None:
+    """The left group would stop at the union. `waited`: the call was in line before the group was frozen."""
+    async with open_host(host_config(tmp_path, "a"), lambda _: Accounts()) as host:
+        left, right = await host.create_group(7), await host.create_group(8)
+        await left.read_barrier()
+        await right.propose(change(zoe=1))
+        merges = vars(host._scheduler.splits.merges)
+        merges["_drive"] = lambda *_: None  # so that it stays frozen
+
+        async def remove() -> None:
+            with pytest.raises(MembershipRejected, match="about to be taken into group 7"):
+                await host.remove_group(8)
+            del merges["_drive"]
+
+        with trio.fail_after(PATIENCE_S):
+            async with trio.open_nursery() as nursery, host._at_files:
+                if waited:
+                    nursery.start_soon(remove)
+                    await until(lambda: host._at_files.statistics().tasks_waiting > 0)
+                nursery.start_soon(left.merge, 8)
+                await until(lambda: right.status().frozen == 7)
+                if not waited:
+                    await remove()
+        assert await left.query(None) == {"zoe": 1}
+
+
 @pytest.mark.parametrize("changed", [7, 8])
 async def test_a_host_that_has_yet_to_hear_of_a_change_merges_all_the_same(
     tmp_path: Path, changed: int

@@ -8,16 +8,18 @@ import attrs
 import pytest
 
 from multiraft.errors import MembershipRejected
+from multiraft.events import MergeAborted
 from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.unions import LEFT_IS_BEHIND, MANY_MERGES, Freeze, Gone, Thaw, Unite
 from multiraft.interfaces import StateMachine
-from multiraft.membership.merges import FROZEN_MAX, Merges
-from multiraft.membership.splits import Splits
+from multiraft.membership import merges
+from multiraft.membership.merges import Merges
 from tests.host.machines import Journal
 from tests.host.test_forced_merges import LEFT, RIGHT, TERM, Taking, frozen_pair, go_on, hear
 from tests.host.test_recovery import data_of
 from tests.scheduler.bench_host import BenchHost
+from tests.sim.merge_mutants import frozen_groups_are_captured
 from tests.sim.mutants import replaced
 
 
@@ -67,13 +69,40 @@ def test_the_left_group_has_to_be_at_the_version_that_was_asked_for(version: int
     assert refusal(version=version) == reason
 
 
-def test_a_host_has_few_frozen_groups() -> None:
-    def busy(left: Group, _: Group) -> None:
-        merges = vars(left.host)["splits"].merges
-        merges.frozen |= dict.fromkeys([object() for _ in range(FROZEN_MAX)])
-        merges.drive = merges.tick = lambda: None
+def led_pairs(count: int) -> tuple[BenchHost, list[tuple[Group, Change]]]:
+    """Right groups that are led here, and what freezes each. Their left groups have no leader."""
+    host = BenchHost(machines=lambda _: Willing())
+    pairs = []
+    for number in range(count):
+        left, right = host.create(10 + number, hosts=3), host.create(20 + number, hosts=3)
+        host.elect(right)
+        host.acknowledge(right, 2, 3)
+        pairs.append((right, Change(merging=Freeze(left.id, left.generation, 0, (1, 2, 3)))))
+    return host, pairs
 
-    assert refusal(busy) == MANY_MERGES
+
+def test_a_host_has_four_frozen_groups_at_most() -> None:
+    host, (*four, fifth) = led_pairs(5)
+    for right, freeze in four:
+        host.change(right, freeze)
+        host.acknowledge(right, 2, 3)
+        assert right.status().frozen is not None
+    assert MANY_MERGES in str(host.change(*fifth).error)
+    first, _ = four[0]
+    host.change(first, Change(merging=Thaw()))
+    host.acknowledge(first, 2, 3)
+    assert host.change(*fifth).error is None
+    assert fifth[0].frozen
+
+
+@pytest.mark.parametrize("united", [False, True])
+def test_programs_are_told_of_a_merge_that_came_to_nothing(united: bool) -> None:
+    host, left, right, unite = frozen_pair()
+    events = host.scheduler.events.reader(100)
+    index = hear(host, left, unite) if united else hear(host, right, Thaw())
+    go_on(host)
+    told = [(each.group, each.right, each.index) for each in events._queue if isinstance(each, MergeAborted)]
+    assert told == ([] if united else [(LEFT, RIGHT, index)])
 
 
 @pytest.mark.parametrize("answers", [True, False])
@@ -174,10 +203,11 @@ def test_voters_alone_are_missed() -> None:
 
 
 def test_snapshots_of_frozen_groups_are_missed() -> None:
-    real = Splits.holds
-
-    def holds(self: Splits, group: Group) -> bool:
-        return group.membership.frozen is None and real(self, group)
-
-    with replaced(Splits, "holds", holds), pytest.raises(AssertionError, match="while it is frozen"):
+    with frozen_groups_are_captured(), pytest.raises(AssertionError, match="while it is frozen"):
         test_a_frozen_group_is_not_captured()
+
+
+@pytest.mark.parametrize("bound", [3, 5])
+def test_another_bound_of_frozen_groups_is_missed(bound: int) -> None:
+    with replaced(merges, "FROZEN_MAX", bound), pytest.raises(AssertionError):
+        test_a_host_has_four_frozen_groups_at_most()

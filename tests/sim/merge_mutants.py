@@ -13,9 +13,10 @@ from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Membership
 from multiraft.groups.unions import Freeze, Thaw, Unite
 from multiraft.host.unions import _Ending
-from multiraft.membership.merges import Merges
+from multiraft.membership.merges import DRIVER_TIMEOUTS, Merges
 from multiraft.membership.splits import Splits
 from multiraft.queues.apply_job import Work
+from multiraft.scheduler.requests import Requests
 from tests.sim.mutants import FOCUS, planted, replaced
 from tests.sim.split_mutants import SHOWN_BY
 
@@ -23,6 +24,10 @@ __all__ = ["SHOWN_BY"]
 
 SHOWN_BY |= {
     "what_follows_a_freeze_is_applied": "what_waits_for_a_leader_comes_behind_a_freeze",
+    "frozen_groups_answer_reads": "two_hosts_hear_late_of_a_union",
+    "frozen_groups_rest": "a_leader_that_hears_nothing_of_the_left_group_hands_over",
+    "frozen_groups_keep_their_leader": "a_leader_that_hears_nothing_of_the_left_group_hands_over",
+    "a_left_member_that_is_gone_is_waited_for": "a_leader_without_the_left_group_hands_over_sooner",
     "a_majority_with_the_freeze_is_enough": "a_host_that_lacks_the_freeze_prevents_a_merge",
     "unions_take_any_version": "a_union_comes_late",
     "thaws_take_any_version": "a_thaw_comes_late",
@@ -71,6 +76,53 @@ def what_follows_a_freeze_is_applied() -> Iterator[None]:
         real(self, *arguments, **rest)
 
     with replaced(Work, "__init__", init):
+        yield
+
+
+@planted
+def frozen_groups_answer_reads() -> Iterator[None]:
+    """A majority confirms its leader, so the state seems to be the newest. It may be in another group."""
+    real = Requests.ask
+
+    def ask(self: Requests, group: Group) -> None:
+        frozen, group.frozen = group.frozen, False
+        real(self, group)
+        group.frozen = frozen
+
+    with replaced(Requests, "ask", ask):
+        yield
+
+
+@planted
+def frozen_groups_rest() -> Iterator[None]:
+    """Their logs have nothing under way, so their leaders seem to have no business."""
+    real = Merges.tick
+
+    def tick(self: Merges) -> None:
+        frozen, self.frozen = self.frozen, {}
+        real(self)
+        self.frozen = frozen
+
+    with replaced(Merges, "tick", tick):
+        yield
+
+
+@planted
+def frozen_groups_keep_their_leader() -> Iterator[None]:
+    """Also one that will never see what came of the attempt."""
+    with replaced(Merges, "_hand_over", lambda *_: None):
+        yield
+
+
+@planted
+def a_left_member_that_is_gone_is_waited_for() -> Iterator[None]:
+    """For as long as one that lags."""
+    real = Merges._hand_over
+
+    def hand_over(self: Merges, right: Group, attempt: Any, _: int) -> None:
+        real(self, right, attempt, DRIVER_TIMEOUTS)
+
+    with replaced(Merges, "_hand_over", hand_over):
         yield
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -12,9 +13,11 @@ from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.unions import Thaw, Unite
 from multiraft.host.unions import _Ending
 from multiraft.membership.merges import Merges
-from multiraft.messages import EntryKind, Lane, Message, MessageType, Run
+from multiraft.messages import EntryKind, Envelope, Lane, Message, MessageType, Run
 from tests.sim.host import SimHost
+from tests.sim.members import Unheard
 from tests.sim.mutants import replaced
+from tests.sim.network import Network
 from tests.sim.scenes import _require
 from tests.sim.split_scenes import SCENES, SHORT_LOG, _divide, _writes
 from tests.sim.splits import FIRST_NEW
@@ -248,6 +251,52 @@ def a_leader_whose_left_member_lags_decides_nothing() -> None:
         _propose(stage, other, RIGHT)
         stage.run(STEP_S)
     cast.goes_on()
+
+
+@contextmanager
+def _frozen_in_vain(cast: Cast) -> Iterator[None]:
+    """The left group was changed first. Nothing of it gets to the right leader's host, and all else does."""
+    stage, real = cast.stage, Network.send
+
+    def send(self: Network, source: SimHost, address: str, lane: Lane, items: Sequence[Envelope]) -> bool:
+        rest = [item for item in items if address != cast.right.address or item[0] != LEFT]
+        return not rest or real(self, source, address, lane, rest)
+
+    with replaced(Network, "send", send):
+        cast.change_left()
+        stage.run(2 * STEP_S)
+        cast.freeze()
+        stage.until(lambda: stage.group(cast.right, RIGHT).membership.frozen is not None, 0.1)
+        yield
+
+
+def a_leader_that_hears_nothing_of_the_left_group_hands_over() -> None:
+    """Only the others see what came of it. Until one of them leads, the group has business."""
+    cast = _cast()
+    stage, right = cast.stage, cast.right
+    group = stage.group(right, RIGHT)
+    with _frozen_in_vain(cast):
+        rested = stage.world.run_until(stage.world.now + 1.5 * stage.election_s, lambda: group.at_rest)
+        _require(not rested, "the leader of a frozen group does not rest")
+        assert group.frozen
+        stage.until(lambda: not group.frozen, stage.election_s)
+        _require(not stage.leads(right, RIGHT), "another one has thawed it")
+        cast.writes(RIGHT)
+    stage.break_lane(cast.left, right, Lane.BULK)  # as with any stream that has lost something
+    cast.goes_on()
+
+
+def a_leader_without_the_left_group_hands_over_sooner() -> None:
+    """Its member of that is deleted while the right group is frozen. It need not wait for it to catch up."""
+    cast = _cast()
+    stage, right = cast.stage, cast.right
+    group = stage.group(right, RIGHT)
+    with _frozen_in_vain(cast):
+        stage.cluster.invariants.forget(right, LEFT)
+        right.registry.remove_group(LEFT, Unheard())
+    stage.until(lambda: not group.frozen, 1.5 * stage.election_s)
+    _require(not stage.leads(right, RIGHT), "another one has thawed it")
+    cast.writes(RIGHT)
 
 
 def two_hosts_miss_a_union() -> None:
