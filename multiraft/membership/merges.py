@@ -188,7 +188,8 @@ class Merges:
             return LEFT_IS_BEHIND
         if before.version != step.version or left.generation != step.generation or left.raft.joint:
             return f"the members of group {step.left} {CHANGED}"
-        if before.frozen is not None or len(self.frozen) >= FROZEN_MAX:
+        waiting = {*self.frozen, *self.freezing} - {group}  # or all that are asked for at once would pass
+        if before.frozen is not None or len(waiting) >= FROZEN_MAX:
             return MANY_MERGES
         objection = _apart(left, group) or _silent(group) or _refusal(left, group)
         if objection is None:

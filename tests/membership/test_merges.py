@@ -95,6 +95,13 @@ def test_a_host_has_four_frozen_groups_at_most() -> None:
     assert fifth[0].frozen
 
 
+def test_freezes_that_are_not_committed_yet_count_as_well() -> None:
+    """Their callers wait already, and merges that are asked for at once would all pass."""
+    host, (*four, fifth) = led_pairs(5)
+    assert [host.change(*each).error for each in four] == [None] * 4
+    assert MANY_MERGES in str(host.change(*fifth).error)
+
+
 @pytest.mark.parametrize("united", [False, True])
 def test_programs_are_told_of_a_merge_that_came_to_nothing(united: bool) -> None:
     host, left, right, unite = frozen_pair()
