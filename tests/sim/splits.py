@@ -151,3 +151,4 @@ class Splits:
         cluster.generations[new] = self._generations[new]
         self._parents[new] = parent
         cluster.group_ids.append(new)
+        cluster.members.outcomes["split"] += 1

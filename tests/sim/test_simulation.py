@@ -89,6 +89,7 @@ def test_the_simulator_gets_somewhere() -> None:
     assert calls["read"] > 1000
     assert min(calls[outcome] for outcome in ("dropped", "unknown", "lost", "unread")) > 10
     assert min(calls[outcome] for outcome in ("changed", "change refused")) > 50
+    assert min(calls[outcome] for outcome in ("split", "merged")) > 5
     assert min(snapshots, terms, crashes) > 20
     assert min(joint, joins, deleted) > 5
     assert transfers > 0
