@@ -11,6 +11,7 @@ import structlog
 
 from tests.sim.cluster import SimulationFailed, simulate
 from tests.sim.fleet import simulate_fleet
+from tests.sim.plan import draw_plan_with_lost_disk
 
 
 def main() -> int:
@@ -20,6 +21,9 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0, help="the first of them (0)")
     parser.add_argument(
         "--clusters", action="store_true", help="clusters that hosts join, and whose groups move"
+    )
+    parser.add_argument(
+        "--lost-disk", action="store_true", help="splits, merges and changes of members, and one lost disk"
     )
     parser.add_argument("--verbose", action="store_true", help="print every line of the trace")
     parser.add_argument("--lines", type=int, default=60, help="lines of the trace shown with a failure (60)")
@@ -36,8 +40,11 @@ def main() -> int:
     for seed in seeds:
         began = time.perf_counter()
         try:
-            run = simulate_fleet if options.clusters else simulate
-            outcome = run(seed, sink=sink, lines=options.lines)
+            if options.clusters:
+                outcome = simulate_fleet(seed, sink=sink, lines=options.lines)
+            else:
+                plan = draw_plan_with_lost_disk(seed) if options.lost_disk else None
+                outcome = simulate(seed, sink=sink, lines=options.lines, plan=plan)
         except SimulationFailed as error:
             failed.append(seed)
             if options.keep_going:

@@ -86,6 +86,10 @@ class Cluster:
         self.hosts: list[SimHost] = []
         self.founders: list[SimHost] = []
         self._found()
+        self.doomed = self.world.random("doom").choice(self.founders) if "lose_disk" in plan.faults else None
+        """The host whose disk is to be lost. Programs keep the groups so that they can do without it."""
+        if self.doomed is not None:
+            self.option = "--lost-disk "
         self._faults = Faults(self)
 
     def _found(self) -> None:
@@ -111,6 +115,18 @@ class Cluster:
         """As all hosts are told at first, wherever they are by now."""
         members = [Member(self.member_id(host, group), host.first_address) for host in self.founders]
         return predefined(members)
+
+    def replace_by_spare(self, host: SimHost) -> SimHost:
+        """It is gone for good, with its disk. Returns the host that has its address now, and is down."""
+        if host.alive:
+            host.stop(power_lost=True)
+        self.world.log(host.name, "lost its disk")
+        host.lost, host.replaced = host.journal.durable, True
+        new = SimHost(self, max(each.number for each in self.hosts) + 1)
+        new.address = new.first_address = host.address
+        self.hosts[self.hosts.index(host)] = new
+        self.network.replace(host, new)
+        return new
 
     def draws_death_in_recovery(self) -> bool:
         return not self.calm and "crash_in_recovery" in self.plan.faults and self._random.random() < 0.3
@@ -252,7 +268,8 @@ class Cluster:
         for group_id in self.group_ids:
             history = self.invariants.groups[group_id]
             newest = history.configurations[max(history.configurations)]
-            if newest.outgoing or any(m.role is Role.STAGING for m in newest.members.values()):
+            staging = [id_ for id_, member in newest.members.items() if member.role is Role.STAGING]
+            if newest.outgoing or any(not history.places[id_].replaced for id_ in staging):
                 return False
         return True
 
@@ -264,12 +281,13 @@ class Cluster:
         """
         for group_id in self.group_ids:
             present = self.present(group_id)
+            places = self.invariants.groups[group_id].places
             for host in self.hosts:
                 group = host.scheduler.groups.get(group_id) if host.scheduler is not None else None
                 if group is None or group.member_id in present or group.removed is not None:
                     continue
                 known = Configuration(group.membership.members).voters
-                if group.member_id in known and known & present:
+                if group.member_id in known and any(not places[id_].replaced for id_ in known & present):
                     return False
         return True
 

@@ -48,6 +48,8 @@ class Faults:
 
     def start(self) -> None:
         self._world.after(self._pause_s(), self._strike)
+        if self._cluster.doomed is not None:
+            self._world.after(self._cluster.plan.fault_s * between(self._random, 0.1, 0.7), self._lose_disk)
 
     def _pause_s(self) -> float:
         return self._cluster.plan.fault_every_s * between(self._random, 0.1, 1.9)
@@ -82,7 +84,8 @@ class Faults:
         """A host loses all it had, its memory of votes and acknowledgements too. A majority keeps theirs.
 
         What the engine promises holds where the others have heard the host's members before, and while
-        the members stay who they are: else some of them may be needed that are gone.
+        the members stay who they are: else some of them may be needed that are gone. Among changes of members
+        there is `_lose_disk`.
         """
         cluster = self._cluster
         host = self._random.choice(cluster.founders)
@@ -92,6 +95,16 @@ class Faults:
         if all(self._knows(other, host) for other in left):
             host.lose_folder(but_its_name=self._random.random() < 0.5)
             self._world.after(between(self._random, 0.01, 1.0), host.restart)
+
+    def _lose_disk(self) -> None:
+        """The host that no majority needs loses all it had, once, whatever is under way.
+
+        An empty one takes its address, and begins no group: members that came later never heard the old one,
+        and could not tell them apart.
+        """
+        assert self._cluster.doomed is not None
+        new = self._cluster.replace_by_spare(self._cluster.doomed)
+        self._world.after(between(self._random, 0.01, 3.0), new.restart)
 
     def _knows(self, host: SimHost, other: SimHost) -> bool:
         """Whether all groups of `host` know which host the members of `other` are at home on."""

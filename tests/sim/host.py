@@ -74,6 +74,8 @@ class SimHost:
         self.drive = Drive()
         self.lost: dict[GroupId, LogModel] | None = None
         """Its folder was lost, with these logs: since then it is another host at the same address."""
+        self.replaced = False
+        """Another machine has its address, and this one never starts again."""
         self.incarnation = 0
         self.scheduler: Scheduler | None = None
         self.hello = Hello("sim", 0, 0, self.address)
@@ -203,7 +205,7 @@ class SimHost:
         self.cluster.network.host_up(self)
 
     def restart(self) -> None:
-        if not self.alive:
+        if not self.alive and not self.replaced:
             self.start()
 
     def _open(self) -> Scheduler:

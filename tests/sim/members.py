@@ -86,6 +86,8 @@ class Members:
             self._forget,
             self._forget,
         )
+        if "lose_disk" in cluster.plan.faults:
+            self._actions += (self._remove_lost,) * 6
 
     def start(self) -> None:
         if self.cluster.plan.change_every_s:
@@ -136,6 +138,10 @@ class Members:
         expected = group.membership.version if self._random.random() < 0.2 else None
         if gone and self.cluster.plan.split_every_s:
             expected = group.membership.version  # what they have seen is what counts
+        if self.cluster.doomed is not None:
+            if not self._can_do_without(self.cluster.doomed, group, steps):
+                return
+            expected = group.membership.version
         spent = group.membership.forgettable if self.cluster.plan.forget_removed else 0
         change = Change(tuple(steps), expected, spent=spent)
         call = ChangeCall(self, host, group, change)
@@ -144,6 +150,24 @@ class Members:
         self.world.log(host.name, f"group {group.id} asked to {shown}")
         group.proposals.changes.append(QueuedChange(change.conf_change().encode(), call))
         group.host.mark_dirty(group)
+
+    def _can_do_without(self, host: SimHost, group: Group, steps: list[Step]) -> bool:
+        """Whether two voters stay on other hosts: they are a majority without it, whoever else is added."""
+        places = self.cluster.invariants.groups[group.id].places
+        going = {step.id for step in steps if step.verb in (Verb.REMOVE, Verb.DEMOTE)}
+        staying = [id_ for id_ in self._with_role(group, Role.VOTER) if id_ not in going]
+        return sum(places[id_] is not host for id_ in staying) >= 2
+
+    def _remove_lost(self) -> bool:
+        """People remove the members that were on a lost disk. Until then their groups are not merged."""
+        found = self._group()
+        if found is None:
+            return False
+        places = self.cluster.invariants.groups[found[1].id].places
+        steps = [Step(Verb.REMOVE, id_) for id_ in found[1].membership.present if places[id_].replaced]
+        if steps:
+            self._change(*found, steps)
+        return bool(steps)
 
     def _one(self, verb: Verb, *roles: Role) -> bool:
         found = self._group()

@@ -158,6 +158,20 @@ class Plan:
         )
 
 
+def draw_plan_with_lost_disk(seed: int) -> Plan:
+    """That of `seed`, with splits and merges among changes of members, kills and one lost disk."""
+    plan = draw_plan(seed)
+    others = tuple(kind for kind in plan.faults if kind not in ("lose_folder", "move"))
+    return attrs.evolve(
+        plan,
+        faults=(*others, "kill", "lose_disk"),
+        groups=max(plan.groups, 2),
+        change_every_s=plan.change_every_s or 0.6,
+        split_every_s=plan.split_every_s or 1.0,
+        merge_every_s=plan.merge_every_s or 0.1,
+    )
+
+
 def draw_plan(seed: int) -> Plan:
     """The plan of `seed`; another revision of this function may draw another one."""
     source = random.Random(f"{seed}/plan")

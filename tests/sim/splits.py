@@ -94,7 +94,7 @@ class Splits:
             history = self._cluster.invariants.groups[new]
             if parent == group_id and member in history.configurations[0].members:
                 host = history.places[member]
-                if new not in host.journal.durable and (new, member) not in host.departed:
+                if not (host.replaced or new in host.journal.durable or (new, member) in host.departed):
                     return True
         return False
 

@@ -13,7 +13,7 @@ import pytest
 
 from tests.sim.cluster import SimulationFailed, simulate
 from tests.sim.mutants import MUTANTS
-from tests.sim.plan import draw_plan
+from tests.sim.plan import draw_plan, draw_plan_with_lost_disk
 
 ROOT = Path(__file__).resolve().parents[2]
 SEEDS = 128
@@ -35,6 +35,16 @@ def test_no_rule_is_broken_by_full_disks() -> None:
     for seed in range(10):
         plan = draw_plan(seed)
         simulate(seed, plan=attrs.evolve(plan, faults=(*plan.faults, "full_disk", "full_disk")))
+
+
+@pytest.mark.slow
+def test_no_rule_is_broken_by_a_lost_disk_among_splits_merges_and_changes() -> None:
+    calls: Counter[str] = Counter()
+    for seed in range(5):
+        lines: list[str] = []
+        calls.update(simulate(seed, sink=lines.append, plan=draw_plan_with_lost_disk(seed)).calls)
+        assert sum(line.endswith(" lost its disk") for line in lines) == 1
+    assert min(calls[outcome] for outcome in ("split", "merged", "changed")) > 0
 
 
 @pytest.mark.slow
