@@ -42,11 +42,13 @@ class Divisible(StateMachine):
     """Machines whose groups divide by themselves.
 
     Attributes:
-        asked: Keys written and read lately, one of each call: at most `ASKED_KEYS`.
+        written: Keys written lately, one of each call of `apply`: at most `ASKED_KEYS`.
+        read: Those that were read, likewise.
         unites: Whether it takes in others, too.
     """
 
-    asked: deque[bytes]
+    written: deque[bytes]
+    read: deque[bytes]
     unites: bool
 
     def measure(self) -> Measure | None:
@@ -171,8 +173,9 @@ class Guarded(Divisible):
         self.snapshot_on_demand = machine.snapshot_on_demand
         self.syncs_any_time = machine.syncs_any_time
         divides = type(machine).check_split is not StateMachine.check_split
-        self.asked: deque[bytes] = deque(maxlen=ASKED_KEYS if divides else 0)
-        """Empty for machines that cannot be split."""
+        self.written: deque[bytes] = deque(maxlen=ASKED_KEYS if divides else 0)
+        self.read = self.written.copy()
+        """Both stay empty for machines that cannot be split."""
         self.unites = type(machine).check_merge is not StateMachine.check_merge
         # As they are, so that the engine sees what is wrong with them.
         self.snapshot = machine.snapshot  # type: ignore[method-assign]  # passed on, not replaced
@@ -204,7 +207,7 @@ class Guarded(Divisible):
             places.append(key in keys)
             if places[-1]:
                 mine.append(Entry(entry.index, entry.term, data))
-        self.asked.append(key)
+        self.written.append(key)
         results = self.machine.apply(mine) if mine else []
         if len(mine) == len(entries) or not isinstance(results, Sequence) or len(results) != len(mine):
             return results
@@ -241,7 +244,7 @@ class Guarded(Divisible):
     def query(self, request: object) -> object:
         """`request` is a key and what the program asks. After a barrier the range is that of now."""
         key, asked = cast("tuple[bytes, object]", request)
-        self.asked.append(key)
+        self.read.append(key)
         return self.machine.query(asked) if key in (self.key_range or KeyRange()) else NOT_MINE
 
 

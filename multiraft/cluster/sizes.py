@@ -20,7 +20,7 @@ from multiraft.cluster.machines import Divisible
 from multiraft.cluster.standing import key_range, written
 from multiraft.groups.group import Group
 from multiraft.threads import run_in_thread
-from multiraft.types import GroupId, Index, KeyRange
+from multiraft.types import GroupId, KeyRange
 
 QUARTER: Final = 4
 """A group is small below one part in so many of what divides it."""
@@ -45,7 +45,7 @@ class _Known:
     group: Group
     machine: Divisible
     keys: KeyRange | None
-    written: tuple[Index, int]
+    written: int
     """What `written` said last."""
     size: int | None = None
     """None: it is still to be measured. 0: nobody knows."""
@@ -69,8 +69,10 @@ class Sizes:
     def __init__(self) -> None:
         self._known: dict[GroupId, _Known] = {}
         self._changed: dict[GroupId, _Known] = {}
-        """Those that had entries since they were measured, or never were."""
-        self._limit = 0
+        """Those that had entries since they were measured. They go first."""
+        self._new: dict[GroupId, _Known] = {}
+        """Those that never were."""
+        self._limit, self._merges = 0, True
         self.large: dict[GroupId, bytes] = {}
         """Where to divide those that are above the limit."""
 
@@ -78,11 +80,11 @@ class Sizes:
         """The group is led here now, or has other keys: nothing is known of it."""
         self.forget(group.id)
         known = _Known(group, machine, key_range(group), written(group))
-        self._known[group.id] = self._changed[group.id] = known
+        self._known[group.id] = self._new[group.id] = known
 
     def forget(self, group: GroupId) -> None:
         """Another host leads it."""
-        for table in (self._known, self._changed, self.large):
+        for table in (self._known, self._changed, self._new, self.large):
             table.pop(group, None)
 
     def of(self, group: GroupId) -> int | None:
@@ -103,10 +105,9 @@ class Sizes:
         known = self._known.get(group)
         if known is None or not entries:
             return
-        (before, had), known.written = known.written, written(known.group)
-        snapshot, has = known.written
-        grown = has - had if snapshot == before else has
-        known.entries += entries if snapshot == before else GROWN_ENTRIES
+        grown = written(known.group) - known.written
+        known.written += grown
+        known.entries += entries
         known.grown += grown
         known.unweighed += grown
         self._changed[group] = known
@@ -117,15 +118,22 @@ class Sizes:
             self.begin(known.group, known.machine)
             self._known[group].size = size
 
-    async def look(self, limit: int) -> None:
-        """Measure a few of those that may have changed. `limit`: the bytes above which a group is large."""
-        if limit != self._limit:
-            self._limit = limit
+    async def look(self, limit: int, *, merges: bool = True) -> None:
+        """Measure a few of those that may have changed.
+
+        Args:
+            limit: The bytes above which a group is large.
+            merges: Whether it matters which ones are small.
+        """
+        if (limit, merges) != (self._limit, self._merges):
+            self._limit, self._merges = limit, merges
             for known in [*self._known.values()]:
                 self.begin(known.group, known.machine)
         now = trio.current_time()
         due = (each for each in self._changed.values() if self._may_differ(each, now))
-        for known in [*islice(due, AT_ONCE)]:
+        some = {each.group.id: each for each in islice(due, AT_ONCE)}
+        some |= dict(islice(self._new.items(), max(1, AT_ONCE - len(some))))
+        for known in some.values():
             if self._is_current(known):
                 await self._measure(known)
 
@@ -142,7 +150,8 @@ class Sizes:
 
     async def _measure(self, known: _Known) -> None:
         group = known.group
-        del self._changed[group.id]
+        self._changed.pop(group.id, None)
+        self._new.pop(group.id, None)
         known.entries, known.grown, known.measured_at = 0, 0, trio.current_time()
         measure = known.machine.measure()
         sampled, middle = (0, None) if measure is None else await run_in_thread(measure)
@@ -151,6 +160,8 @@ class Sizes:
         if not self._is_current(known) or self.is_outdated(group.id):
             return
         known.size = max(0, sampled + known.off)
+        if known.weighed_at < known.measured_at and self._is_uneven(known, known.size):
+            self._changed[group.id] = known  # its heavy keys may be gone, also if nothing more is written
         self.large.pop(group.id, None)
         if known.size > self._limit and known.middle is not None:
             self.large[group.id] = known.middle
@@ -160,12 +171,16 @@ class Sizes:
         limit, weight = self._limit, known.weight
         if size > limit and (weight is None or weight <= limit):
             return True
-        if QUARTER * size < limit and (weight is None or QUARTER * weight >= limit):
+        if self._merges and QUARTER * size < limit and (weight is None or QUARTER * weight >= limit):
             return True
         if known.unweighed >= max(limit - (size if weight is None else weight), limit / QUARTER):
             return True  # that may have made it large, and no sample need show it
-        is_uneven = QUARTER * abs(known.off) > limit and 2 * abs(known.off) > size
-        return is_uneven and known.measured_at - known.weighed_at > MEASURED_S
+        divides = size > limit and known.middle is not None
+        return self._is_uneven(known, size) and (divides or known.measured_at - known.weighed_at > MEASURED_S)
+
+    def _is_uneven(self, known: _Known, size: int) -> bool:
+        """Whether samples say little of it."""
+        return QUARTER * abs(known.off) > self._limit and 2 * abs(known.off) > size
 
     async def _weigh(self, known: _Known, sampled: int, middle: bytes | None) -> None:
         """`sampled`, `middle`: what the sample says."""
@@ -184,15 +199,23 @@ class Sizes:
         # Of a very large group only the beginning was read.
         by_sample = 2 * limit < weight < sampled
         known.weight, known.weighed_at = sampled if by_sample else weight, trio.current_time()
-        known.off, known.middle = known.weight - sampled, middle if by_sample else halving(marks)
+        known.off = known.weight - sampled
+        known.middle = halving(marks, known.keys or KeyRange(), middle if by_sample else None)
 
 
-def halving(marks: Mapping[bytes, int]) -> bytes | None:
-    """The key that has as many bytes below it as from it on, or nearly; None: all are of one key.
+def halving(marks: Mapping[bytes, int], keys: KeyRange, sampled: bytes | None = None) -> bytes | None:
+    """The key that has as many bytes below it as from it on, or nearly; None: there is none.
+
+    A key that has most of the bytes gets a group to itself, in two divisions at most.
 
     Args:
         marks: How many bytes there are up to and including some keys, since the one before.
+        keys: The group's.
+        sampled: The middle by a sample, where `marks` are only of the group's beginning.
     """
-    keys, total = sorted(marks), sum(marks.values())
-    cuts = zip(accumulate(map(marks.__getitem__, keys)), keys[1:], strict=False)
-    return min(cuts, key=lambda cut: abs(2 * cut[0] - total), default=(0, None))[1]
+    order, total = sorted(marks), sum(marks.values())
+    for key in order:
+        if 2 * marks[key] > total:
+            return next((at for at in (key, key + b"\0") if at != keys.start and at in keys), None)
+    cuts = zip(accumulate(map(marks.__getitem__, order)), order[1:], strict=False)
+    return sampled or min(cuts, key=lambda cut: abs(2 * cut[0] - total), default=(0, None))[1]

@@ -5,7 +5,8 @@ large or busy for a while, so that a burst divides nothing. If one division is n
 again.
 
 A large group is divided in the middle of its bytes (sizes.py), a busy one in the middle of the keys that were
-asked for lately. If most requests are for one key, the log says so and nothing is divided: it would not help.
+written lately, or read, whichever is more. If most of these are for one key, the log says so and nothing is
+divided: it would not help.
 """
 
 from __future__ import annotations
@@ -100,7 +101,7 @@ class Splitter:
         while True:
             await self._counted.park()
             if self.settings.split_bytes or self.settings.merge_after_s:
-                await self.sizes.look(self.settings.size_limit)
+                await self.sizes.look(self.settings.size_limit, merges=self.settings.merge_after_s > 0)
 
     def _due(self) -> list[Group]:
         """Those that have been large or busy for long enough, the busiest first."""
@@ -167,7 +168,10 @@ class Splitter:
             return None
         middle = self._large.get(group.id)
         if middle is None:
-            last = sorted(key for key in [*machine.asked] if key in keys)  # a worker may add some
+            is_read = 2 * self.loads.reads.get(group.id, 0.0) > self.loads.rates.get(group.id, 0.0)
+            last = sorted(
+                key for key in [*(machine.read if is_read else machine.written)] if key in keys
+            )  # a worker may add some
             if len(last) < JUDGED_KEYS:
                 measure = machine.measure()
                 _, middle = (0, None) if measure is None else await run_in_thread(measure)

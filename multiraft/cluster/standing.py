@@ -143,9 +143,9 @@ def having(group: Group, index: Index) -> set[MemberId]:
     return {id_ for id_, each in group.raft.progress.items() if each.match >= index}
 
 
-def written(group: Group) -> tuple[Index, int]:
-    """The group's last snapshot, and the bytes that it has applied since."""
-    return group.snapshot_index, group.bytes_since_snapshot
+def written(group: Group) -> int:
+    """The bytes that the group has applied here since the host was started."""
+    return group.bytes_before_snapshot + group.bytes_since_snapshot
 
 
 def committed(group: Group) -> Index:

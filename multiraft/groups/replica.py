@@ -55,6 +55,7 @@ class Replica:
         "attached_term",
         "attached_to",
         "awake",
+        "bytes_before_snapshot",
         "bytes_since_snapshot",
         "capture_waiters",
         "dirty",
@@ -159,7 +160,8 @@ class Replica:
         self.max_uncommitted_bytes = self.limit("max_uncommitted_bytes")
         self.snapshot_interval_entries = self.limit("snapshot_interval_entries")
         self.snapshot_interval_bytes = self.limit("snapshot_interval_bytes")
-        self.bytes_since_snapshot, self.asked_snapshot = 0, False
+        self.bytes_before_snapshot = self.bytes_since_snapshot = 0
+        self.asked_snapshot = False
         self.capture_waiters: list[Waiter] = []
         self.no_leader_since: float | None = None
         self.leader_version, self.told_term = 0, 0
@@ -269,3 +271,8 @@ class Replica:
         for waiter in waiters:
             waiter.fail(error)
         self.leader_changed()
+
+    def count_bytes_anew(self) -> None:
+        """What was applied until now counts for no further snapshot."""
+        self.bytes_before_snapshot += self.bytes_since_snapshot
+        self.bytes_since_snapshot = 0

@@ -275,7 +275,7 @@ class KeyValueMachine(Divisible):
     def __init__(self, machines: KeyValueMachines, group: GroupId) -> None:
         self.group = group
         self._key_range: KeyRange | None = None
-        self.asked = deque(maxlen=ASKED_KEYS)
+        self.written, self.read = deque(maxlen=ASKED_KEYS), deque(maxlen=ASKED_KEYS)
         self.standing_row = applied_row(group)
         self._machines = machines
         database = machines.database
@@ -347,7 +347,7 @@ class KeyValueMachine(Divisible):
             before, self.seen = self.seen, entries[-1].index
             for row in keys.writes:
                 if row[NUMBER.size : KEY_AT] == b"k":
-                    self.asked.append(row[KEY_AT:])
+                    self.written.append(row[KEY_AT:])
                     break
             if keys.freed or keys.left:
                 self._machines.left_behind(keys)
@@ -441,7 +441,7 @@ class KeyValueMachine(Divisible):
             operation = request.operation
             if self.key_range is not None and operation[1] not in self.key_range:
                 raise OtherGroup(operation[1])
-            self.asked.append(operation[1])
+            self.read.append(operation[1])
             if operation[0] == "get":
                 row = self._machines.find((keys.space or keys.parts.of(operation[1])).keys + operation[1])
                 if row is None:

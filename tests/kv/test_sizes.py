@@ -14,12 +14,14 @@ from structlog.testing import capture_logs
 from multiraft.cluster import splitter
 from multiraft.cluster.machines import Divisible
 from multiraft.cluster.settings import Settings
-from multiraft.cluster.sizes import Sizes, halving
+from multiraft.cluster.sizes import GROWN_ENTRIES, Sizes, halving
 from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.uniter import Small
 from multiraft.groups.group import Group
 from multiraft.kv.commands import Ask, encode_multi, encode_operations, encode_put
 from multiraft.kv.ranges import Ranges
+from multiraft.types import KeyRange
+from tests.cluster.test_any_key import until
 from tests.kv.hosts import open_one, wait_ready
 
 LIMIT = 1 << 20
@@ -82,10 +84,39 @@ async def test_heavy_keys_that_no_sample_meets_make_a_group_large(tmp_path: Path
         assert (sizes.of(1) or 0) < LIMIT // 8, "the other half's rows are not its own"
 
 
-def test_a_group_of_one_heavy_key_has_no_middle() -> None:
-    assert halving({b"a": 100}) is None
-    assert halving({b"a": 100, b"b": 1, b"c": 1}) == b"b"
-    assert halving({b"a": 1, b"b": 1, b"c": 100}) == b"c"
+def test_a_heavy_key_gets_a_group_to_itself() -> None:
+    """Light keys have few marks. To cut at the next mark would take one key off the group each time."""
+    assert halving({b"m": 100, b"z": 1}, KeyRange()) == b"m"
+    assert halving({b"m": 100, b"z": 1}, KeyRange(b"m")) == b"m\0"
+    assert halving({b"m": 100}, KeyRange(b"m", b"m\0")) is None
+
+
+async def test_bytes_count_although_a_snapshot_follows_them(tmp_path: Path) -> None:
+    async with light_keys(tmp_path) as (group, sizes):
+        await sizes.look(LIMIT)
+        await add_hashes(group, b"z1", b"z2", b"z3")
+        await group.snapshot()
+        sizes.wrote(1, 3)
+        await sizes.look(LIMIT)
+        assert sizes.large
+
+
+async def test_a_group_is_small_again_when_its_heavy_keys_are_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No sample shows that, and nothing is written afterwards."""
+    async with light_keys(tmp_path) as (group, sizes):
+        await add_hashes(group, b"z1", b"z2")
+        await sizes.look(LIMIT)
+        await group.propose(encode_multi([(b"z1", None), (b"z2", None)]))
+        sizes.wrote(1, GROWN_ENTRIES)
+        await sizes.look(LIMIT)
+        monkeypatch.setattr("multiraft.cluster.sizes.MEASURED_S", 0.0)
+        machine = group.machine
+        assert isinstance(machine, Divisible)
+        await until(lambda: sum(size for each in machine.weigh(1) for _, size in each.marks) < LIMIT // 4)
+        await sizes.look(LIMIT)
+        assert (sizes.of(1) or 0) < LIMIT // 4
 
 
 def test_groups_do_not_unite_without_end_where_none_divides_for_its_size() -> None:
@@ -126,3 +157,15 @@ async def test_a_group_that_is_only_read_divides_where_that_is(tmp_path: Path) -
                 group.stale_query(Ask(["get", KEYS[number % 100]]))
         assert keys is not None
         assert keys.end in KEYS[20:80]
+
+
+@pytest.mark.usefixtures("eager")
+async def test_one_key_that_is_polled_keeps_no_written_group_from_dividing(tmp_path: Path) -> None:
+    """Many writes share one call of the machine, and each read has its own."""
+    async with light_keys(tmp_path) as (group, _):
+        number = 0
+        while len(group.host.groups) == 1:
+            number += 37
+            await group.propose_many([encode_put(key, b"1") for key in KEYS[number % 5000 :][:20]])
+            for _ in range(3):
+                await group.query(Ask(["get", b"flag"]))
