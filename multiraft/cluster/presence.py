@@ -166,6 +166,8 @@ class Presence:
         """Since when plans wait for hosts that have not reported yet."""
         self._patience_s = 0.0
         """After how long without a word a host was silent at the last look."""
+        self._listed: AbstractSet[int] | None = None
+        """The hosts of the table then."""
 
     def hear(self, report: Report, now: float) -> None:
         before = self.reports.pop(report.number, None)
@@ -225,6 +227,9 @@ class Presence:
         if patience_s < self._patience_s:  # until now hosts were to report less often, and did
             self._heard |= dict.fromkeys(self._heard.keys() - self.silent, now)
         self._patience_s = patience_s
+        for number in () if self._listed is None else hosts.keys() - self._listed:
+            self._heard.setdefault(number, now)  # it has just joined, and was not silent before
+        self._listed = {*hosts}
         for number in hosts:
             if self.silent_s(number, now) > patience_s:
                 self.silent.add(number)

@@ -170,6 +170,15 @@ def test_one_slow_disk_at_a_time_counts_and_not_for_a_moment() -> None:
     assert slow_after(9, host1=300, host2=300, host3=300, host4=300, host5=300) is None, "none is worse"
 
 
+def test_a_host_that_has_just_joined_was_never_silent() -> None:
+    clock = Clock([1, 2, 3])
+    clock.run(600)
+    clock.hosts[4] = HostRow(4, 4, "h4:1", machine="4")
+    assert clock.run(5, 4) == []
+    clock.run(5)
+    assert clock.presence.not_ready(4, clock.now) is None
+
+
 @pytest.mark.parametrize("removed", [False, True])
 def test_a_slow_host_that_has_ended_makes_way_for_the_next(removed: bool) -> None:
     clock = Clock([1, 2, 3, 4, 5])
