@@ -21,6 +21,7 @@ from multiraft.host.host import Host
 from multiraft.types import GroupId
 
 CALL: Final = "cluster-which"
+SHARES: Final = "cluster-shares"
 RUNS: Final = "cluster-runs"
 PROGRAM: Final = "a program with state machines of its own"
 """What a host of `open_cluster` runs. Two such programs differ only by their `cluster_id`."""
@@ -32,6 +33,11 @@ ALONE: Final = -1
 OTHER: Final = (
     "this host is to join a cluster, and its data folder belongs to another one: it stays in that. To have "
     "it join, give it an empty folder; or else the addresses of its own hosts"
+)
+FORCED: Final = (
+    "this host shares groups with the one that it is to join, but not the directory: that was forced to go "
+    "on alone. Keep the data folder. On each host that has the old one: "
+    f"`multiraft remove {DIRECTORY}`, and start it again with --join"
 )
 
 log = structlog.get_logger("multiraft.cluster")
@@ -48,6 +54,7 @@ def tell_which(host: Host, runs: str) -> None:
         return cbor2.dumps(own)
 
     host.answer(CALL, which)
+    host.answer(SHARES, lambda body: Later.of(cbor2.dumps(shares(host, cbor2.loads(body)))))
     host.answer(RUNS, lambda _: Later.of(runs.encode()))
 
 
@@ -95,7 +102,16 @@ async def compare(host: Host, join: Sequence[str]) -> None:
                 except MultiraftError:
                     continue
                 if other is not None:
-                    left.remove(address)
                     if other != own:
-                        log.error(OTHER, join=address, data_dir=host.config.data_dir)
+                        said = FORCED if await _shares_with(host, address) else OTHER
+                        log.error(said, join=address, data_dir=host.config.data_dir)
+                    left.remove(address)
         await trio.sleep(AGAIN_S)
+
+
+async def _shares_with(host: Host, address: str) -> bool:
+    """Whether the host there has one of the groups that are here. An earlier version does not say."""
+    try:
+        return bool(cbor2.loads(await host.call(address, SHARES, cbor2.dumps(own_groups(host)))))
+    except MultiraftError:
+        return False

@@ -14,6 +14,7 @@ import cbor2
 import httpx
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from multiraft import (
     ConfigError,
@@ -25,10 +26,13 @@ from multiraft import (
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.standing import TAGS
+from multiraft.cluster.status import UNLED
+from multiraft.cluster.which import FORCED, OTHER
 from multiraft.types import Entry, Member, Role
 from tests.cluster.gate import Gated
 from tests.cluster.test_any_key import Words, until, words
 from tests.host.helpers import config
+from tests.kv.hosts import free_addresses
 
 pytestmark = pytest.mark.slow
 
@@ -193,3 +197,22 @@ async def test_members_are_changed_through_the_cluster_alone(tmp_path: Path) -> 
             answer = await client.post(f"{admin}/cluster/{what}", json=told)
             assert 400 <= answer.status_code < 500
             assert reason in answer.json()["reason"]
+
+
+async def test_nobody_is_told_to_empty_a_folder_when_the_directory_was_forced(tmp_path: Path) -> None:
+    """That folder has one of the few copies that are left."""
+    first, second, third = free_addresses(3)
+    joining = ClusterConfig(host=config(tmp_path / "b", listen=second), join=[first])
+    with trio.fail_after(60):
+        async with open_cluster(ClusterConfig(host=config(tmp_path / "a", listen=first)), words) as cluster:
+            last = ClusterConfig(host=config(tmp_path / "c", listen=third), join=[first])
+            async with open_cluster(joining, words) as b, open_cluster(last, words):
+                directory = cluster.host.group(DIRECTORY)
+                await until(lambda: sum(each.role is Role.VOTER for each in directory.members.values()) == 3)
+                await until(lambda: 1 in b.host.groups and bool(b.host.group(1).members))
+            await until(lambda: UNLED in cluster.status().warnings)
+            await cluster.host.force_new_group(DIRECTORY)
+            with capture_logs() as lines:
+                async with open_cluster(joining, words):
+                    await until(lambda: any(line["event"] in (FORCED, OTHER) for line in lines))
+    assert all(line["event"] != OTHER for line in lines)
