@@ -338,7 +338,8 @@ class Api:
         if name == "NoDirectory" or (name == "NotFound" and "/admin/cluster" in reason):
             return NoCluster(
                 f"{self.place}: no host has joined this one with --join yet, so there is no directory of a "
-                "cluster; `multiraft status` shows what there is"
+                "cluster. `multiraft cluster init` makes one for a store; `multiraft status` shows what "
+                "there is"
             )
         if name in {"BadRequest", "ConfigError"}:
             field, _, rest = reason.partition(": ")

@@ -75,8 +75,10 @@ def status(all_groups: bool, api: Api, as_json: bool) -> None:
 def init(api: Api, as_json: bool) -> None:
     """Have a host begin a cluster, where all hosts of a program are told to join others.
 
-    Give it once, to one of them. So no host begins a second cluster because its disk is not mounted. Hosts of
-    the store do without: those in --peers begin together.
+    Give it once, to one of them. So no host begins a second cluster because its disk is not mounted.
+
+    Hosts of the store that began with --peers, or alone, get the directory of a cluster by it, and so its
+    settings, status and planner. Else they get that when the first other host joins them.
 
     \b
       multiraft cluster init --host 10.0.0.1:8001
@@ -84,6 +86,8 @@ def init(api: Api, as_json: bool) -> None:
     begun = api.post("cluster/init", {}, TIMEOUT_S)
     if as_json:
         print_json(begun)
+    elif begun.get("begun"):
+        print(f"the host at {begun['host']} is in a cluster now: `multiraft cluster status` shows it")
     else:
         print(f"the host at {begun['host']} begins a cluster, unless one of those that it is to join has one")
 

@@ -22,6 +22,7 @@ from multiraft.admin.kinds import BadRequest
 from multiraft.admin.live import with_text_ids
 from multiraft.admin.web import HttpApp
 from multiraft.cluster import by_hand
+from multiraft.cluster.status import UNLED
 from multiraft.cluster.table import HostState
 from multiraft.cluster.which import PROGRAM
 from multiraft.errors import MultiraftError
@@ -32,6 +33,8 @@ if TYPE_CHECKING:
 
 PATH: Final = "/admin/cluster"
 TIMEOUT_S: Final = 30.0
+FOUND_S: Final = 25.0
+LOOK_S: Final = 0.1
 
 Body = dict[str, Any]
 
@@ -110,13 +113,21 @@ class _Routes:
         if self._cluster.router.has_table:
             reason = "this host is in a cluster already"
             raise Refused(Failure(409, "MembershipRejected", reason))
-        if self._cluster.runs != PROGRAM:
-            reason = (
-                "hosts of the store need no `cluster init`: those in --peers begin, and others --join them"
-            )
-            raise Refused(Failure(409, "MembershipRejected", reason))
-        self._cluster.may_begin = True
-        return {"host": self._cluster.host.address}
+        if self._cluster.runs == PROGRAM:
+            self._cluster.may_begin = True
+        else:
+            await self._found()
+        return {"host": self._cluster.host.address, "begun": self._cluster.router.has_table}
+
+    async def _found(self) -> None:
+        """Have the hosts of a store make their directory, as for a host that joins. Raises: Refused."""
+        router = self._cluster.router
+        with trio.move_on_after(FOUND_S):
+            while not router.has_table or router.table.settings is None:
+                self._cluster.wanted()
+                await trio.sleep(LOOK_S)
+            return
+        raise Refused(Failure(503, "NoLeader", f"there is no directory yet: {self._cluster.wanted()}"))
 
     async def _split(self) -> object:
         body = await _body()
@@ -145,7 +156,9 @@ class _Routes:
         try:
             self._guard.check(request.headers.get, changes=changes)
             if not self._cluster.router.has_table and not outside:
-                reason = "no host has joined this cluster by --join ADDRESS yet, so it has no directory"
+                reason = (
+                    "there is no directory before `multiraft cluster init`, or a host joins by --join ADDRESS"
+                )
                 raise Refused(Failure(409, "NoDirectory", reason))  # noqa: TRY301 - as all others
             with trio.move_on_after(TIMEOUT_S):
                 return _answer(await run(), 200)
@@ -191,12 +204,6 @@ def _bad(reason: str) -> Refused:
     return Refused(Failure(400, "BadRequest", reason))
 
 
-UNLED: Final = (
-    "the directory has no leader that answers: this is what this host heard last. Until there is one, no "
-    "host joins and nothing moves"
-)
-
-
 async def described(
     cluster: Cluster, looking: trio.Lock, all_groups: bool = True, limit: int | None = None
 ) -> dict[str, object]:
@@ -237,7 +244,7 @@ async def described(
     return {
         "host": status.host,
         "settings": attrs.asdict(status.settings),
-        "warnings": [*(() if overview is not None else (UNLED,)), *status.warnings],
+        "warnings": [*dict.fromkeys([*[UNLED] * (overview is None), *status.warnings])],
         "hosts": hosts,
         "total": len(status.groups),
         "waiting": len(waiting),

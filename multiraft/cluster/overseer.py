@@ -405,11 +405,13 @@ class Overseer:
             waits = {**overview.waits, **waits}
         number, parted = None if own is None else own.number, () if overview is None else overview.parted
         hosts = () if overview is None else overview.hosts.values()
+        directory = self._host.groups.get(DIRECTORY)
         return partial(
             status_of,
             *(self._router.table.copy(), number, waits, parted, self._judged),
             silent={each.number for each in hosts if each.silent_s is not None},
             cut_off=overview is not None and overview.cut_off,
+            unled=directory is not None and directory.leader is None,
         )
 
     async def overview(self) -> Overview | None:

@@ -20,6 +20,12 @@ CUT_OFF: Final = (
     "more than a third of the machines are silent, so nothing is repaired: that may be the network. For "
     "hosts that are lost for good there is `multiraft cluster remove`"
 )
+UNLED: Final = (
+    "the directory has no leader that answers: this is what this host heard last. Until there is one, no "
+    "host joins and nothing moves"
+)
+UNEVEN_TIMES: Final = 1.5
+"""How many times as much room one zone has as another before that is worth a warning."""
 
 
 @attrs.frozen
@@ -78,9 +84,11 @@ def status_of(
     *,
     silent: Set[int] = frozenset(),
     cut_off: bool = False,
+    unled: bool = False,
 ) -> ClusterStatus:
     """`waits`: what moves wait for, and `parted`: hosts that cannot talk with each other, as far as it is
-    known. `judged`: what earlier calls have left. `silent`, `cut_off`: as `Presence` has them."""
+    known. `judged`: what earlier calls have left. `silent`, `cut_off`: as `Presence` has them.
+    `unled`: no leader of the directory is known."""
     places, settings = table.places(), table.settings or Settings()
     hosts = {
         number: HostView(host.zone, host.machine, host.capacity, host.state)
@@ -114,7 +122,7 @@ def status_of(
         tuple(table.hosts[number] for number in sorted(table.hosts)),
         tuple([with_reason(each) if each.id in waits else each for each in groups]),
         settings,
-        (*([CUT_OFF] if cut_off else []), *warnings(table.hosts, settings), *map(_broken, parted)),
+        (*[UNLED] * unled, *[CUT_OFF] * cut_off, *warnings(table.hosts, settings), *map(_broken, parted)),
     )
 
 
@@ -194,6 +202,7 @@ def warnings(hosts: Mapping[int, HostRow], settings: Settings) -> list[str]:
     numbers = defaultdict(list)
     for host in up:
         numbers[host.zone].append(host.number)
+    found += _of_zones({zone: each for zone, each in numbers.items() if zone}, up, settings.copies)
     rare = sorted(filter(None, zones), key=lambda zone: (zones[zone], zone))
     found += [
         f"zone {one!r} of {_hosts(sorted(numbers[one]))} looks like {other!r} misspelled: "
@@ -203,6 +212,24 @@ def warnings(hosts: Mapping[int, HostRow], settings: Settings) -> list[str]:
         if alike(one, other)
     ]
     return found
+
+
+def _of_zones(numbers: Mapping[str, Sequence[int]], up: Sequence[HostRow], copies: int) -> list[str]:
+    """What follows from zones being few, or of different size. `numbers`: the hosts of each."""
+    if not 1 < len(numbers) <= copies:
+        return []  # with more zones than copies a small one simply gets fewer
+    if len(numbers) == 2 < copies:
+        return [
+            "there are 2 zones, so each group has most of its votes in one: it stops when that zone is lost"
+        ]
+    room = {zone: sum(host.capacity for host in up if host.number in each) for zone, each in numbers.items()}
+    largest = max(sorted(room), key=room.__getitem__)
+    return [
+        f"zone {zone!r} has as many copies as {largest!r}, and less room: {_hosts(sorted(numbers[zone]))} "
+        f"must carry {room[largest] / room[zone]:.1f} times as much"
+        for zone in sorted(room)
+        if len(room) == copies and room[largest] >= UNEVEN_TIMES * room[zone]
+    ]
 
 
 def alike(one: str, other: str) -> bool:

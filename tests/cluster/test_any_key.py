@@ -23,12 +23,13 @@ from multiraft import (
 )
 from multiraft.cli.ports import free_ports
 from multiraft.cluster import Cluster, ClusterConfig, open_cluster, reconciler, verbs
-from multiraft.cluster.admin import UNLED, described
+from multiraft.cluster.admin import described
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.moves import voters_for
 from multiraft.cluster.reconciler import AGAIN_S, ANSWER_S, Reconciler
 from multiraft.cluster.site import Site
 from multiraft.cluster.standing import stand
+from multiraft.cluster.status import UNLED
 from multiraft.cluster.table import HostState
 from multiraft.host.calls import Later
 from multiraft.interfaces import StateMachine

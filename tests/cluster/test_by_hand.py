@@ -94,3 +94,16 @@ async def test_the_machine_of_a_program_is_told_the_key_of_a_split(tmp_path: Pat
     async with open_cluster(given, lambda _: Told()) as cluster:
         await command("split", 1, "--at", "m%FF", "--host", cluster.host.http_address)
     assert told == [b"m\xff"]
+
+
+async def test_hosts_that_began_together_get_settings_without_a_further_host(
+    tmp_path: Path, refused: Refused
+) -> None:
+    async with processes(tmp_path, 2) as ((a, b), client):
+        for each in (a, b):
+            each.start("--peers", f"{a.address},{b.address}")
+        await write(client, a, "z", "kept")
+        assert "`multiraft cluster init` makes one" in await refused("cluster", "pause", "--host", a.http)
+        assert (await command("cluster", "init", "--host", a.http))["begun"]
+        found = await command("cluster", "pause", "--host", a.http)
+        assert (found["settings"]["paused"], len(found["hosts"]), found["total"]) == (True, 2, 1)

@@ -74,6 +74,9 @@ def test_what_is_wrong_with_the_hosts_is_named() -> None:
     two = cluster(*APART)
     two.configure({"copies": 2})
     assert "a group stops when the host of the other one is lost" in status_of(two, 1, {}).warnings[0]
+    assert "there are 2 zones" in warnings(("a", "a"), ("a", "b"), ("c", "c"))
+    uneven = warnings(("a", "1"), ("a", "2"), ("b", "3"), ("b", "4"), ("c", "5"))
+    assert uneven == "zone 'c' has as many copies as 'a', and less room: host 5 must carry 2.0 times as much"
     misspelled = warnings(("eu-west", "1"), ("eu-west", "2"), ("eu-wset", "3"))
     assert "zone 'eu-wset' of host 3 looks like 'eu-west' misspelled" in misspelled
 
