@@ -10,6 +10,8 @@ follower    one with a copy, which hands the write to the leader
 other       one without: it sends the write to the leader's host
 misled      the same with a table that is wrong on purpose (misled.py): it names another host without a copy
 astray      the same, and made to forget where the group was found (astray.py): what that one detour costs
+relay       no host: a process that only passes bytes on to the leader's host and back, with trio (relay.py)
+bare relay  the same with nothing but two blocking sockets: what the machine takes for one more process
 
 p5, p50     of the writes, and how much more that is than through the leader's host; p5 is nearest to what it
             costs where others leave the machine alone
@@ -17,19 +19,26 @@ p5, p50     of the writes, and how much more that is than through the leader's h
 
 from __future__ import annotations
 
+import random
 import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
+import attrs
 import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import Bench, Figure, Others, arguments, percentile
 from multiraft.cli.changes import Changes
 from multiraft.cli.cluster import Cluster, ClusterHost, open_cluster
+from multiraft.cli.ports import free_ports
+from multiraft.cli.redis_door import RedisDoor
 from multiraft.cli.scratch import scratch_folder
 from multiraft.cli.workload import write
 
 BEGIN, HOSTS = 3, 6
+RELAY = str(Path(__file__).with_name("relay.py"))
 WARMUP = 100
 """Writes through each host that are not counted."""
 
@@ -64,11 +73,26 @@ async def placed(cluster: Cluster) -> dict[str, ClusterHost]:
     }
 
 
+@asynccontextmanager
+async def relay_to(host: ClusterHost, kind: str) -> AsyncIterator[ClusterHost]:
+    """The same host, behind a relay."""
+    (port,) = free_ports(1)
+    relayed = attrs.evolve(host, door=RedisDoor(f"127.0.0.1:{port}"))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.run_process, [sys.executable, RELAY, kind, str(port), host.door.address])
+        while await write(relayed, [(b"relay", b"")]) != ["ok"]:  # noqa: ASYNC110 - another process starts
+            await trio.sleep(0.1)
+        yield relayed
+        await relayed.door.aclose()
+        nursery.cancel_scope.cancel()
+
+
 async def measured(hosts: dict[str, ClusterHost], writes: int) -> dict[str, list[float]]:
     """How long each write took, in milliseconds."""
     found: dict[str, list[float]] = {name: [] for name in hosts}
     for number in range(WARMUP + writes):
-        for name, host in hosts.items():
+        # What a write leaves to be done falls on the next one, so none always comes behind the same.
+        for name, host in random.sample([*hosts.items()], len(hosts)):
             began = trio.current_time()
             (outcome,) = await write(host, [(b"%s/%d" % (name.encode(), number), b"0123456789abcdef")])
             assert outcome == "ok", f"a write through the {name} failed"
@@ -82,8 +106,9 @@ async def once(writes: int) -> dict[str, dict[str, float]]:
     with scratch_folder("routes", None) as folder:
         async with open_cluster(folder, HOSTS, begin=BEGIN) as cluster:
             hosts = await placed(cluster)
-            others = Others()
-            found = await measured(hosts, writes)
+            async with relay_to(hosts["leader"], "trio") as relay, relay_to(hosts["leader"], "bare") as bare:
+                others = Others()
+                found = await measured({**hosts, "relay": relay, "bare relay": bare}, writes)
     busy = round(others.percent(), 1)  # now that all hosts have ended, their own time is known
     rows = {name: {"others_percent": busy} for name in found}
     for name, figures in rows.items():
