@@ -18,15 +18,25 @@ from __future__ import annotations
 import random
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from collections.abc import Set as AbstractSet
 from itertools import chain
 from math import inf
 from typing import Final, NamedTuple
 
+from multiraft.cluster.layout import (
+    DRAINING,
+    GONE,
+    ROOM_MAX,
+    UP,
+    GroupView,
+    HostView,
+    crowding,
+    least_crowding,
+)
 from multiraft.cluster.presence import Burden
 from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import HostState
 from multiraft.types import GroupId
+
+__all__ = ["ROOM_MAX", "GroupView", "HostView", "Plan", "crowding", "least_crowding", "plan"]
 
 COPIES_BAND: Final = 0.05
 """Two hosts whose copies differ by less than this part of an average host's are equal."""
@@ -36,8 +46,6 @@ LOAD_LEAST: Final = 50.0
 """Operations a second that an average host counts as having. Below that, chance makes the differences."""
 FOLLOWS: Final = 0.4
 """What a write costs a follower, as a part of what it costs the leader."""
-ON_ONE_MACHINE: Final = 10
-"""How much worse two copies on one machine are than two in one zone."""
 LOOKS_MAX: Final = 64
 """Groups of one host that are looked at in a round, for balance."""
 FAILED_PAIRS_MAX: Final = 32
@@ -48,64 +56,9 @@ nobody knows."""
 FULLEST_MAX: Final = 16
 """Hosts whose leaders are looked at in a round, for balance."""
 
-ROOM_MAX: Final = 1000
-
-UP, DRAINING, GONE = HostState.UP, HostState.DRAINING, HostState.GONE
-
 MISSING, ON_LEAVING, CLOSE = range(3)
 """What may be wrong with where a group is; the worst first."""
 WHY: Final = ("a copy made anew", "copy off a draining host", "copies too close together")
-
-
-class HostView(NamedTuple):
-    """A host, as the planner sees it."""
-
-    zone: str
-    machine: str
-    capacity: float = 1.0
-    state: HostState = UP
-    ready: bool = True
-    """It is heard without a break, has caught up and has room: it may be given more."""
-    slow: bool = False
-    """It holds up the groups that it leads: others are to lead them."""
-    room: int = ROOM_MAX
-    """Groups that may be on their way to it now; fewer while there are clients (pace.py)."""
-    parted: AbstractSet[int] = frozenset()
-    """Hosts that are up, and that it cannot talk with."""
-    burden: Burden = Burden.NONE
-    """Such a host is not ready, and yet its copies may move: that is how it gets rid of some."""
-
-    @property
-    def takes_part(self) -> bool:
-        """Whether its members can be counted on while other copies of their groups move."""
-        return self.ready or self.burden is Burden.STRAINED
-
-
-class GroupView(NamedTuple):
-    """A group, as the planner sees it."""
-
-    hosts: tuple[int, ...]
-    """Those that are to carry it."""
-    leader: int = 0
-    """Its leader's host. 0: none is known, so it may have no majority."""
-    load: float = 0.0
-    """What leading it costs, in any unit that is the same for all."""
-    settled: bool = True
-    """Its members are on those hosts. False: it is on its way."""
-    coming: tuple[int, ...] = ()
-    """Those of `hosts` whose copy is still on its way."""
-    learners: tuple[int, ...] = ()
-    """Those whose member has no vote, and cannot lead."""
-    leaving: tuple[int, ...] = ()
-    """Others whose member has a vote, and is to go."""
-    adrift: int = 0
-    """How many members it has, if it has no target and needs one: it lacks votes, or a member is on no known
-    host. A half that was split off in the middle of a move begins so. 0: it does not."""
-
-    @property
-    def is_alone(self) -> bool:
-        """It is to have one copy, so it is led where that is: all of its load goes with it."""
-        return len(self.hosts) == 1 and self.leader != 0
 
 
 class Plan(NamedTuple):
@@ -143,30 +96,6 @@ def plan(
         most: So many copies may begin to move now; no further places are looked for. Default: all.
     """
     return _Planner(hosts, groups, settings, turn, small, most).run()
-
-
-def crowding(hosts: Mapping[int, HostView], carriers: Sequence[int]) -> int:
-    """How close together copies are: the pairs in one zone, and those on one machine ten times."""
-    found = 0
-    for place, one in enumerate(carriers):
-        mine = hosts[one]
-        for other in carriers[:place]:
-            theirs = hosts[other]
-            if mine.machine == theirs.machine:
-                found += ON_ONE_MACHINE
-            elif mine.zone == theirs.zone:
-                found += 1
-    return found
-
-
-def least_crowding(hosts: Mapping[int, HostView], copies: int) -> int:
-    """What the hosts that are up allow for so many copies."""
-    up = [number for number, host in hosts.items() if host.state is UP]
-    chosen: list[int] = []
-    while len(chosen) < min(copies, len(up)):
-        others = (number for number in up if number not in chosen)
-        chosen.append(min(others, key=lambda number: crowding(hosts, [*chosen, number])))
-    return crowding(hosts, chosen)
 
 
 class _Planner:

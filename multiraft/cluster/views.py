@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Set
 
+from multiraft.cluster.layout import ROOM_MAX, GroupView, HostView
 from multiraft.cluster.moves import voters_for
-from multiraft.cluster.planner import ROOM_MAX, GroupView, HostView
 from multiraft.cluster.presence import Presence
 from multiraft.cluster.table import GroupRow, HostRow, coming
 from multiraft.types import GroupId, Role

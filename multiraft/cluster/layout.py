@@ -1,0 +1,91 @@
+"""Hosts and groups as the planner sees them, and what can be said of one group's place. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from typing import Final, NamedTuple
+
+from multiraft.cluster.presence import Burden
+from multiraft.cluster.table import HostState
+
+ON_ONE_MACHINE: Final = 10
+"""How much worse two copies on one machine are than two in one zone."""
+ROOM_MAX: Final = 1000
+
+UP, DRAINING, GONE = HostState.UP, HostState.DRAINING, HostState.GONE
+
+
+class HostView(NamedTuple):
+    """A host, as the planner sees it."""
+
+    zone: str
+    machine: str
+    capacity: float = 1.0
+    state: HostState = UP
+    ready: bool = True
+    """It is heard without a break, has caught up and has room: it may be given more."""
+    slow: bool = False
+    """It holds up the groups that it leads: others are to lead them."""
+    room: int = ROOM_MAX
+    """Groups that may be on their way to it now; fewer while there are clients (pace.py)."""
+    parted: AbstractSet[int] = frozenset()
+    """Hosts that are up, and that it cannot talk with."""
+    burden: Burden = Burden.NONE
+    """Such a host is not ready, and yet its copies may move: that is how it gets rid of some."""
+
+    @property
+    def takes_part(self) -> bool:
+        """Whether its members can be counted on while other copies of their groups move."""
+        return self.ready or self.burden is Burden.STRAINED
+
+
+class GroupView(NamedTuple):
+    """A group, as the planner sees it."""
+
+    hosts: tuple[int, ...]
+    """Those that are to carry it."""
+    leader: int = 0
+    """Its leader's host. 0: none is known, so it may have no majority."""
+    load: float = 0.0
+    """What leading it costs, in any unit that is the same for all."""
+    settled: bool = True
+    """Its members are on those hosts. False: it is on its way."""
+    coming: tuple[int, ...] = ()
+    """Those of `hosts` whose copy is still on its way."""
+    learners: tuple[int, ...] = ()
+    """Those whose member has no vote, and cannot lead."""
+    leaving: tuple[int, ...] = ()
+    """Others whose member has a vote, and is to go."""
+    adrift: int = 0
+    """How many members it has, if it has no target and needs one: it lacks votes, or a member is on no known
+    host. A half that was split off in the middle of a move begins so. 0: it does not."""
+
+    @property
+    def is_alone(self) -> bool:
+        """It is to have one copy, so it is led where that is: all of its load goes with it."""
+        return len(self.hosts) == 1 and self.leader != 0
+
+
+def crowding(hosts: Mapping[int, HostView], carriers: Sequence[int]) -> int:
+    """How close together copies are: the pairs in one zone, and those on one machine ten times."""
+    found = 0
+    for place, one in enumerate(carriers):
+        mine = hosts[one]
+        for other in carriers[:place]:
+            theirs = hosts[other]
+            if mine.machine == theirs.machine:
+                found += ON_ONE_MACHINE
+            elif mine.zone == theirs.zone:
+                found += 1
+    return found
+
+
+def least_crowding(hosts: Mapping[int, HostView], copies: int) -> int:
+    """What the hosts that are up allow for so many copies."""
+    up = [number for number, host in hosts.items() if host.state is UP]
+    chosen: list[int] = []
+    while len(chosen) < min(copies, len(up)):
+        others = (number for number in up if number not in chosen)
+        chosen.append(min(others, key=lambda number: crowding(hosts, [*chosen, number])))
+    return crowding(hosts, chosen)
