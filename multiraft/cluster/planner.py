@@ -350,25 +350,23 @@ class _Planner:
         least = least_crowding(self.hosts, self.settings.copies)
         ready = [h for h in self.up if self.hosts[h].ready]
         targets = [h for h in ready if self.open_to(h)]
-        tries = LOOKS_MAX
+        refused: set[object] = set()
         faults = self.faults(least)
         for part, _, group in faults:
-            if not targets or not tries or len(self.plan.hosts) >= self.most:
+            if not targets or len(refused) >= LOOKS_MAX or len(self.plan.hosts) >= self.most:
                 break
             row = self.groups[group]
-            on = row.hosts
-            choice = self.choose(on, self.sources(part, row), targets)
-            if (
-                choice is None
-                or (part == CLOSE and choice[0] >= crowding(self.hosts, on))
+            on, sources = row.hosts, self.sources(part, row)
+            case = part, frozenset(on), frozenset(sources)
+            # Groups without a place are many, and stay so. They must not keep back those after them.
+            if case in refused or (choice := self.choose(on, sources, targets)) is None:
+                continue
+            if (part == CLOSE and choice[0] >= crowding(self.hosts, on)) or (
                 # A place that is too close to others is not taken while a better one is only busy: the copy
                 # would have to move again.
-                or (
-                    choice[0] > least
-                    and choice[0] > (self.choose(on, self.sources(part, row), ready) or choice)[0]
-                )
+                choice[0] > least and choice[0] > (self.choose(on, sources, ready) or choice)[0]
             ):
-                tries -= 1  # where there is no place these are many, and stay so
+                refused.add(case)
                 continue
             _, _, source, target = choice
             self.move(group, (*(h for h in on if h != source), target), WHY[part])

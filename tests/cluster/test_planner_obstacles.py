@@ -1,0 +1,25 @@
+"""The planner, where something is in the way: it does what can be done, and then comes to rest."""
+
+from __future__ import annotations
+
+from multiraft.cluster.layout import DRAINING, GONE, GroupView
+from multiraft.cluster.planner import plan
+from multiraft.cluster.settings import Settings
+from tests.cluster.paper import machines
+
+
+def test_groups_without_a_place_hold_up_no_others() -> None:
+    hosts = machines(4)
+    hosts[3] = hosts[3]._replace(ready=False)
+    hosts[4] = hosts[4]._replace(state=GONE, ready=False)
+    groups = {group: GroupView((1, 2, 4), leader=1) for group in range(1, 100)}
+    assert plan(hosts, {**groups, 100: GroupView((1, 3, 4), leader=1)}, Settings()).hosts == {100: (1, 3, 2)}
+
+
+def test_groups_that_wait_for_a_busy_host_hold_up_no_others() -> None:
+    hosts = machines(3, 2)
+    hosts[5] = hosts[5]._replace(state=GONE, ready=False)
+    hosts[6] = hosts[6]._replace(room=0)
+    hosts[2] = hosts[2]._replace(state=DRAINING)
+    groups = {group: GroupView((1, 3, 5), leader=1) for group in range(1, 100)}
+    assert plan(hosts, {**groups, 100: GroupView((2, 3, 6), leader=3)}, Settings()).hosts == {100: (3, 6, 1)}
