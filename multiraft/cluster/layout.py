@@ -89,3 +89,10 @@ def least_crowding(hosts: Mapping[int, HostView], copies: int) -> int:
         others = (number for number in up if number not in chosen)
         chosen.append(min(others, key=lambda number: crowding(hosts, [*chosen, number])))
     return crowding(hosts, chosen)
+
+
+def by_average(hosts: Mapping[int, HostView]) -> dict[int, HostView]:
+    """The hosts, with a capacity of 1 for the average one that is up. People may use any unit for it."""
+    up = [host.capacity for host in hosts.values() if host.state is UP]
+    unit = sum(up) / len(up) if up else 1.0
+    return {number: host._replace(capacity=host.capacity / unit) for number, host in hosts.items()}

@@ -29,6 +29,7 @@ from multiraft.cluster.layout import (
     UP,
     GroupView,
     HostView,
+    by_average,
     crowding,
     least_crowding,
 )
@@ -95,7 +96,7 @@ def plan(
             The hosts of the first unite them once they are on the same ones (uniter.py).
         most: So many copies may begin to move now; no further places are looked for. Default: all.
     """
-    return _Planner(hosts, groups, settings, turn, small, most).run()
+    return _Planner(by_average(hosts), groups, settings, turn, small, most).run()
 
 
 class _Planner:

@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from multiraft.cluster.layout import by_average
 from multiraft.cluster.planner import LOAD_LEAST, GroupView, HostView, crowding, least_crowding, plan
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import HostState
@@ -341,6 +342,7 @@ def score(
     hosts: dict[int, HostView], groups: dict[int, GroupView], settings: Settings, small: list[list[int]]
 ) -> Score:
     """What each plan has to lower: the parts in the order in which they count."""
+    hosts = by_average(hosts)
     up = {number: host for number, host in hosts.items() if host.state is UP}
     wrong = sum(abs(settings.copies - len(group.hosts)) for group in groups.values())
     draining = sum(hosts[host].state is DRAINING for group in groups.values() for host in group.hosts)

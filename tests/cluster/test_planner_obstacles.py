@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from multiraft.cluster.layout import DRAINING, GONE, GroupView
 from multiraft.cluster.planner import plan
 from multiraft.cluster.settings import Settings
-from tests.cluster.paper import machines
+from tests.cluster.paper import machines, settled
 
 
 def test_groups_without_a_place_hold_up_no_others() -> None:
@@ -23,3 +25,10 @@ def test_groups_that_wait_for_a_busy_host_hold_up_no_others() -> None:
     hosts[2] = hosts[2]._replace(state=DRAINING)
     groups = {group: GroupView((1, 3, 5), leader=1) for group in range(1, 100)}
     assert plan(hosts, {**groups, 100: GroupView((2, 3, 6), leader=3)}, Settings()).hosts == {100: (3, 6, 1)}
+
+
+@pytest.mark.parametrize("unit", [1 / 64, 16.0, 1024.0])
+def test_the_unit_of_capacity_changes_nothing(unit: float) -> None:
+    hosts = {number: host._replace(capacity=unit) for number, host in machines(6).items()}
+    paper, usual = settled(hosts, 24), settled(machines(6), 24)
+    assert (paper.members, paper.leader) == (usual.members, usual.leader)
