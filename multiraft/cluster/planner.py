@@ -242,6 +242,7 @@ class _Planner:
         """
         going = [h for h in row.leaving if h in self.hosts and h != row.leader and self.may_lead(h)]
         fit = [h for h in self.successors(row) if self.reaches_all(h, row)]
+        going = [h for h in going if row.leader not in self.hosts[h].parted]
         return fit or [h for h in going if self.reaches_all(h, row)]
 
     def may_lead(self, host: int) -> bool:
@@ -249,7 +250,7 @@ class _Planner:
         return self.hosts[host].state is UP and not self.hosts[host].slow
 
     def successors(self, row: GroupView) -> list[int]:
-        """Who may lead the group instead of its leader's host."""
+        """Who may lead the group instead of its leader's host, which has to reach them to hand it over."""
         return [
             host
             for host in row.hosts
@@ -257,6 +258,7 @@ class _Planner:
             and host != row.leader
             and host not in row.coming
             and host not in row.learners
+            and row.leader not in self.hosts[host].parted
         ]
 
     def balance_leaders(self) -> None:

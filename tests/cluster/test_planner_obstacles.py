@@ -4,10 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from multiraft.cluster.layout import DRAINING, GONE, GroupView
+from multiraft.cluster.layout import DRAINING, GONE, GroupView, HostView
 from multiraft.cluster.planner import plan
 from multiraft.cluster.settings import Settings
 from tests.cluster.paper import machines, settled
+
+
+def part(hosts: dict[int, HostView], one: int, *others: int) -> None:
+    """Break the links between a host and others."""
+    for other in others:
+        hosts[one] = hosts[one]._replace(parted={*hosts[one].parted, other})
+        hosts[other] = hosts[other]._replace(parted={*hosts[other].parted, one})
 
 
 def test_groups_without_a_place_hold_up_no_others() -> None:
@@ -32,3 +39,14 @@ def test_the_unit_of_capacity_changes_nothing(unit: float) -> None:
     hosts = {number: host._replace(capacity=unit) for number, host in machines(6).items()}
     paper, usual = settled(hosts, 24), settled(machines(6), 24)
     assert (paper.members, paper.leader) == (usual.members, usual.leader)
+
+
+def test_a_draining_host_hands_over_only_to_hosts_that_it_reaches() -> None:
+    hosts = machines(4)
+    hosts[1] = hosts[1]._replace(state=DRAINING)
+    part(hosts, 1, 2)
+    groups = {7: GroupView((1, 2, 3), leader=1)}
+    assert plan(hosts, groups, Settings()).leaders == {7: 3}
+    hosts[3] = hosts[3]._replace(slow=True, ready=False)
+    made = plan(hosts, groups, Settings())
+    assert (made.leaders, made.hosts) == ({}, {7: (2, 3, 4)}), "where there is none, its copy moves at once"
