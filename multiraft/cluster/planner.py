@@ -2,8 +2,8 @@
 
 Every plan lowers one score, which is compared part by part:
 
-    copies missing or too many; copies on draining hosts; copies too close together; small neighbours on
-    different hosts; imbalance
+    copies missing or too many; copies that cannot arrive; copies on draining hosts; copies too close
+    together; small neighbours on different hosts; imbalance
 
 No later part may cost an earlier one, and what is moved for balance has to be worth more than the move. So
 the score only falls, and no group comes back to where it was. What is on its way counts as arrived: else each
@@ -57,9 +57,14 @@ nobody knows."""
 FULLEST_MAX: Final = 16
 """Hosts whose leaders are looked at in a round, for balance."""
 
-MISSING, ON_LEAVING, CLOSE = range(3)
+MISSING, STRANDED, ON_LEAVING, CLOSE = range(4)
 """What may be wrong with where a group is; the worst first."""
-WHY: Final = ("a copy made anew", "copy off a draining host", "copies too close together")
+WHY: Final = (
+    "a copy made anew",
+    "a copy that cannot arrive",
+    "copy off a draining host",
+    "copies too close together",
+)
 
 
 class Plan(NamedTuple):
@@ -316,6 +321,28 @@ class _Planner:
         view = self.hosts[host]
         return view.ready and self.arriving[host] < min(view.room, self.settings.arriving_max)
 
+    def is_cut_off(self, host: int, row: GroupView) -> bool:
+        """Whether the group's leader cannot reach the host, and nobody who can is to take over."""
+        return row.leader in self.hosts[host].parted and not self.in_reach(row)
+
+    def can_reach(self, row: GroupView, stay: Sequence[int], new: Sequence[int]) -> bool:
+        """Whether new copies would hear a leader, beside those that stay."""
+        if not any(self.hosts[host].parted for host in new):
+            return True
+        going = [h for h in row.hosts if h not in stay and h not in row.coming and h not in row.learners]
+        row = row._replace(hosts=(*stay, *new), coming=(*row.coming, *new), leaving=(*row.leaving, *going))
+        return not any(self.is_cut_off(host, row) for host in new)
+
+    def stranded(self, row: GroupView) -> list[int]:
+        """Hosts to which a copy is on its way in vain. They are heard, so they will never count as gone."""
+        return [
+            h
+            for h in row.coming
+            if self.hosts[h].state is DRAINING
+            or self.hosts[h].burden is Burden.FULL
+            or self.is_cut_off(h, row)
+        ]
+
     def thin_out(self) -> None:
         """Groups with more copies than wanted lose those that are worth least."""
         wanted = self.settings.copies
@@ -334,7 +361,8 @@ class _Planner:
         for group, row in self.groups.items():
             if row.adrift and row.leader and group not in self.plan.hosts:
                 on, least = row.hosts, min(self.settings.copies, row.adrift)
-                while len(on) < least and (more := self.choose(on, [0], [*filter(self.open_to, self.up)])):
+                targets = [*filter(self.open_to, self.up)]
+                while len(on) < least and (more := self.choose(row._replace(hosts=on), [0], targets)):
                     on = (*on, more[-1])
                 if len(on) >= least:  # the directory takes no fewer
                     self.move(group, on, WHY[MISSING])
@@ -348,8 +376,8 @@ class _Planner:
         return *stays, -close, host == row.leader, -self.fullness(host)
 
     def mend(self) -> int:
-        """Copies that are missing, on draining hosts, or too close together; in this order. Returns how many
-        there are, or were."""
+        """Copies that are missing, cannot arrive, are on draining hosts, or too close together; in this
+        order. Returns how many there are, or were."""
         least = least_crowding(self.hosts, self.settings.copies)
         ready = [h for h in self.up if self.hosts[h].ready]
         targets = [h for h in ready if self.open_to(h)]
@@ -362,12 +390,12 @@ class _Planner:
             on, sources = row.hosts, self.sources(part, row)
             case = part, frozenset(on), frozenset(sources)
             # Groups without a place are many, and stay so. They must not keep back those after them.
-            if case in refused or (choice := self.choose(on, sources, targets)) is None:
+            if case in refused or (choice := self.choose(row, sources, targets)) is None:
                 continue
             if (part == CLOSE and choice[0] >= crowding(self.hosts, on)) or (
                 # A place that is too close to others is not taken while a better one is only busy: the copy
                 # would have to move again.
-                choice[0] > least and choice[0] > (self.choose(on, sources, ready) or choice)[0]
+                choice[0] > least and choice[0] > (self.choose(row, sources, ready) or choice)[0]
             ):
                 refused.add(case)
                 continue
@@ -387,7 +415,9 @@ class _Planner:
             on = row.hosts
             if group in self.plan.hosts or row.adrift:
                 continue
-            if not leaving.isdisjoint(on):
+            if row.coming and row.leader and gone.isdisjoint(on) and self.stranded(row):
+                found.append((STRANDED, 0, group))
+            elif not leaving.isdisjoint(on):
                 lost = gone.intersection(on)
                 if lost:
                     if row.leader:  # without one it has no majority, and nobody can change its members
@@ -412,6 +442,8 @@ class _Planner:
         """Hosts of which one is to lose its copy; 0: none has to."""
         if part == MISSING:
             return [h for h in row.hosts if self.hosts[h].state is GONE][:1] or [0]
+        if part == STRANDED:
+            return self.stranded(row)[:1]
         if part == ON_LEAVING:
             # The leader's copy goes last: it is handed over first, unless there is nobody to hand it to.
             leaving = [h for h in row.hosts if self.hosts[h].state is DRAINING]
@@ -419,14 +451,16 @@ class _Planner:
         return sorted(row.hosts, key=lambda h: h == row.leader)  # the leader's only if no other helps
 
     def choose(
-        self, on: tuple[int, ...], sources: list[int], targets: list[int]
+        self, row: GroupView, sources: list[int], targets: list[int]
     ) -> tuple[int, float, int, int] | None:
         """(crowding, fullness, source, target) of the best exchange."""
         best = None
         for source in sources:
-            stay = [h for h in on if h != source]
+            stay = [h for h in row.hosts if h != source]
             for target in targets:
-                if target not in on:
+                if target not in row.hosts and (
+                    not self.hosts[target].parted or self.can_reach(row, stay, [target])
+                ):
                     place = crowding(self.hosts, [*stay, target]), self.fullness(target), source, target
                     if best is None or place[0] < best[0] or (source == best[2] and place < best):
                         best = place
@@ -448,6 +482,7 @@ class _Planner:
                     and row.settled
                     and group not in self.plan.hosts
                     and all(map(self.open_to, new))
+                    and self.can_reach(row, [host for host in place.hosts if host not in new], new)
                     and len(place.hosts) == len(row.hosts)
                     and crowding(self.hosts, place.hosts) <= crowding(self.hosts, row.hosts)
                 ):
@@ -517,7 +552,10 @@ class _Planner:
                 continue
             if not all(self.hosts[h].takes_part or h == full for h in row.hosts):
                 continue  # with a member silent, another one's move is a risk that mere balance is not worth
-            after = (*(h for h in row.hosts if h != source), target)
+            stay = [h for h in row.hosts if h != source]
+            if not self.can_reach(row, stay, [target]):
+                continue
+            after = (*stay, target)
             if crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):
                 best, found = gains[moved], (group, after)
         return found

@@ -6,6 +6,7 @@ import pytest
 
 from multiraft.cluster.layout import DRAINING, GONE, GroupView, HostView
 from multiraft.cluster.planner import plan
+from multiraft.cluster.presence import Burden
 from multiraft.cluster.settings import Settings
 from tests.cluster.paper import machines, settled
 
@@ -50,3 +51,39 @@ def test_a_draining_host_hands_over_only_to_hosts_that_it_reaches() -> None:
     hosts[3] = hosts[3]._replace(slow=True, ready=False)
     made = plan(hosts, groups, Settings())
     assert (made.leaders, made.hosts) == ({}, {7: (2, 3, 4)}), "where there is none, its copy moves at once"
+
+
+ON_ITS_WAY = GroupView((2, 3, 4), leader=2, settled=False, coming=(4,), leaving=(1,))
+
+
+@pytest.mark.parametrize("obstacle", ["full", "draining", "parted"])
+def test_a_copy_that_cannot_arrive_goes_elsewhere(obstacle: str) -> None:
+    hosts = machines(5)
+    hosts[1] = hosts[1]._replace(state=GONE, ready=False)
+    if obstacle == "full":
+        hosts[4] = hosts[4]._replace(ready=False, burden=Burden.FULL)
+    elif obstacle == "draining":
+        hosts[4] = hosts[4]._replace(state=DRAINING)
+    else:
+        part(hosts, 4, 2, 3)
+    assert plan(hosts, {7: ON_ITS_WAY}, Settings()).hosts == {7: (2, 3, 5)}
+
+
+def test_a_copy_that_can_still_arrive_stays_on_its_way() -> None:
+    hosts = machines(5)
+    hosts[4] = hosts[4]._replace(ready=False, burden=Burden.STRAINED)
+    part(hosts, 4, 2)
+    made = plan(hosts, {7: ON_ITS_WAY}, Settings())
+    assert (made.hosts, made.leaders) == ({}, {7: 3})
+
+
+def test_no_copy_is_sent_where_no_leader_reaches() -> None:
+    """Not as a repair, nor for balance, nor to a small neighbour: it would be called back each time."""
+    hosts = machines(5)
+    part(hosts, 4, 1, 2, 3)
+    groups = {group: GroupView((1, 2, 3), leader=1 + group % 3) for group in range(1, 31)}
+    assert all(4 not in target for target in plan(hosts, groups, Settings()).hosts.values())
+    neighbours = {1: GroupView((2, 3, 4), leader=2), 2: groups[2]}
+    assert plan(hosts, neighbours, Settings(), small=[[1, 2]]).hosts == {}
+    hosts[1] = hosts[1]._replace(state=GONE, ready=False)
+    assert plan(hosts, {1: groups[1]}, Settings()).hosts == {1: (2, 3, 5)}
