@@ -347,8 +347,10 @@ class _Planner:
         """Groups with more copies than wanted lose those that are worth least."""
         wanted = self.settings.copies
         for group, row in self.groups.items():
-            if len(row.hosts) <= wanted or not row.settled or not row.leader:
+            if len(row.hosts) <= wanted or not row.leader:
                 continue
+            if not (row.settled or self.stranded(row) or any(self.hosts[h].state is GONE for h in row.hosts)):
+                continue  # it will arrive
             stay = row.hosts
             while len(stay) > wanted:
                 _, worst = min((self.worth(host, stay, row), host) for host in stay)
@@ -372,8 +374,8 @@ class _Planner:
         view = self.hosts[host]
         others = [each for each in on if each != host]
         close = crowding(self.hosts, on) - crowding(self.hosts, others)
-        stays = view.state is not GONE, view.state is UP, view.takes_part
-        return *stays, -close, host == row.leader, -self.fullness(host)
+        stays = view.state is not GONE, host not in self.stranded(row), view.state is UP, view.takes_part
+        return *stays, -close, host not in row.coming, host == row.leader, -self.fullness(host)
 
     def mend(self) -> int:
         """Copies that are missing, cannot arrive, are on draining hosts, or too close together; in this

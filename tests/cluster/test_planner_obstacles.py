@@ -87,3 +87,12 @@ def test_no_copy_is_sent_where_no_leader_reaches() -> None:
     assert plan(hosts, neighbours, Settings(), small=[[1, 2]]).hosts == {}
     hosts[1] = hosts[1]._replace(state=GONE, ready=False)
     assert plan(hosts, {1: groups[1]}, Settings()).hosts == {1: (2, 3, 5)}
+
+
+def test_fewer_copies_free_a_group_that_would_never_arrive() -> None:
+    hosts = machines(4)
+    hosts[1] = hosts[1]._replace(state=DRAINING)
+    lost = {**hosts, 4: hosts[4]._replace(state=GONE, ready=False)}
+    assert plan(lost, {7: ON_ITS_WAY}, Settings(copies=2)).hosts == {7: (2, 3)}
+    part(hosts, 4, 2, 3)
+    assert plan(hosts, {7: ON_ITS_WAY}, Settings(copies=2)).hosts == {7: (2, 3)}
