@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
@@ -96,3 +97,13 @@ def by_average(hosts: Mapping[int, HostView]) -> dict[int, HostView]:
     up = [host.capacity for host in hosts.values() if host.state is UP]
     unit = sum(up) / len(up) if up else 1.0
     return {number: host._replace(capacity=host.capacity / unit) for number, host in hosts.items()}
+
+
+def circles(hosts: Mapping[int, HostView]) -> list[tuple[int, ...]]:
+    """The hosts that are up: all, those of each zone, and those of each machine; where there are several."""
+    found = defaultdict[tuple[str, ...], list[int]](list)
+    for number, host in hosts.items():
+        if host.state is UP:
+            for name in ((), (host.zone,), (host.zone, host.machine)):
+                found[name].append(number)
+    return [*dict.fromkeys(tuple(each) for each in found.values() if len(each) > 1)]

@@ -30,6 +30,7 @@ from multiraft.cluster.layout import (
     GroupView,
     HostView,
     by_average,
+    circles,
     crowding,
     least_crowding,
 )
@@ -121,6 +122,7 @@ class _Planner:
         self.random = random.Random(turn)
         self.plan = Plan({}, {}, Counter())
         self.up = [number for number, host in hosts.items() if host.state is UP]
+        self.circles = circles(hosts)
         rows = groups.values()
         self.small = small
         self.ending = {group for row in small for group in row[1:]}
@@ -499,7 +501,12 @@ class _Planner:
         while targets and len(failed) < FAILED_PAIRS_MAX and len(self.plan.hosts) < self.most:
             difference, source, target = max(self.pairs(targets, failed), default=(0.0, 0, 0))
             if difference <= 0:
-                return
+                # The emptiest hosts may be unable to take anything. Then it is the turn of the next ones.
+                tried = targets.intersection(host for _, host in failed)
+                if not tried:
+                    return
+                targets -= tried
+                continue
             if source not in carried:
                 carried[source] = [
                     group
@@ -520,23 +527,23 @@ class _Planner:
         return host in row.hosts and (row.leader != host or row.is_alone) and row.settled
 
     def pairs(self, targets: set[int], failed: set[tuple[int, int]]) -> Iterator[tuple[float, int, int]]:
-        """The fullest and the emptiest host, of all and of each zone: often nothing may leave its zone."""
-        zones = defaultdict(list)
-        for host in self.up:
-            zones[self.hosts[host].zone].append(host)
-        measures = (
-            (self.copies, self.copies_mean, COPIES_BAND, 1 / self.copies_mean),
+        """The fullest and the emptiest host: of all, of each zone and of each machine. Often nothing may
+        leave its zone or its machine."""
+        measures = [
+            (self.copies, self.copies_mean, COPIES_BAND, 0.5),
             (self.load, self.load_mean, LOAD_BAND, 0.0),
-        )
+        ]
         # Load goes with leaders. Where these have yet to go to where they are due, as after a restart of a
         # host, copies do not follow them.
-        for amounts, mean, band, one in measures[: 1 if self.plan.leaders else 2]:
-            share = {h: amounts[h] / self.hosts[h].capacity / mean for h in self.up}
-            for hosts in (self.up, *zones.values()):
-                least = min((h for h in hosts if h in targets), key=share.__getitem__, default=0)
-                most = max((h for h in hosts if (h, least) not in failed), key=share.__getitem__, default=0)
+        for amounts, mean, band, half in measures[: 1 if self.plan.leaders else 2]:
+            # Shares halfway through a move, as in `benefit`: one copy may be too much for a tiny host.
+            gives = {h: (amounts[h] - half) / self.hosts[h].capacity / mean for h in self.up}
+            takes = {h: (amounts[h] + half) / self.hosts[h].capacity / mean for h in targets}
+            for hosts in self.circles:
+                least = min((h for h in hosts if h in targets), key=takes.__getitem__, default=0)
+                most = max((h for h in hosts if (h, least) not in failed), key=gives.__getitem__, default=0)
                 if least and most and most != least:
-                    yield share[most] - share[least] - one - band, most, least
+                    yield gives[most] - takes[least] - band, most, least
 
     def look(self, source: int, target: int, mine: list[GroupId]) -> tuple[GroupId, tuple[int, ...]] | None:
         """The best of some groups of a host to bring to another."""

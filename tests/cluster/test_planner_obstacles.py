@@ -96,3 +96,29 @@ def test_fewer_copies_free_a_group_that_would_never_arrive() -> None:
     assert plan(lost, {7: ON_ITS_WAY}, Settings(copies=2)).hosts == {7: (2, 3)}
     part(hosts, 4, 2, 3)
     assert plan(hosts, {7: ON_ITS_WAY}, Settings(copies=2)).hosts == {7: (2, 3)}
+
+
+@pytest.mark.parametrize("crowd", [8, 40])
+def test_empty_hosts_that_can_take_nothing_keep_no_others_empty(crowd: int) -> None:
+    """Each machine has one copy of each group, so those of the crowded one have all that they may have."""
+    paper = settled({number: HostView("", name) for number, name in enumerate("AB" + "C" * crowd, 1)}, 80)
+    paper.hosts[99] = HostView("", "A")
+    paper.settle()
+    assert paper.carried(99) >= 38
+
+
+def test_a_tiny_host_keeps_no_others_empty() -> None:
+    hosts = machines(7)
+    hosts[4] = hosts[4]._replace(capacity=0.05)
+    paper = settled({number: hosts[number] for number in range(1, 5)}, 12)
+    paper.hosts = hosts
+    paper.settle()
+    assert [paper.carried(host) for host in hosts] == [6, 6, 6, 0, 6, 6, 6]
+
+
+def test_load_goes_past_an_idle_host_that_can_take_none() -> None:
+    hosts = machines(3)
+    hosts[2] = hosts[2]._replace(capacity=0.01)
+    groups = {group: GroupView((1,), leader=1, load=1000.0) for group in (1, 2)}
+    groups |= {group: GroupView((3,), leader=3, load=1.0) for group in (3, 4)}
+    assert (3,) in plan(hosts, groups, Settings(copies=1)).hosts.values()
