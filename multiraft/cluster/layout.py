@@ -64,8 +64,13 @@ class GroupView(NamedTuple):
 
     @property
     def is_alone(self) -> bool:
-        """It is to have one copy, so it is led where that is: all of its load goes with it."""
-        return len(self.hosts) == 1 and self.leader != 0
+        """It is to have one voter, so it is led where that is: its leader goes with that copy."""
+        return self.leader != 0 and (len(self.hosts) == 1 or (len(self.hosts) == 2 and bool(self.learners)))
+
+    @property
+    def seat(self) -> int:
+        """Where it is led once it has arrived. If a single voter goes, the first named host gets the vote."""
+        return self.hosts[0] if self.is_alone and self.leader not in self.hosts else self.leader
 
 
 def crowding(hosts: Mapping[int, HostView], carriers: Sequence[int]) -> int:

@@ -130,14 +130,14 @@ class _Planner:
         them, and take that back."""
         staying = [row for id_, row in groups.items() if id_ not in self.ending] if small else rows
         self.copies = Counter(chain.from_iterable([row.hosts for row in staying]))
-        self.leaders = Counter([row.hosts[0] if row.is_alone else row.leader for row in rows])
+        self.leaders = Counter([row.seat for row in rows])
         self.load: defaultdict[int, float] = defaultdict(float)
         self.arriving: Counter[int] = Counter()
         for row in rows:
             if row.load:
                 for host in row.hosts:
                     self.load[host] += row.load * FOLLOWS
-                self.load[row.hosts[0] if row.is_alone else row.leader] += row.load * (1 - FOLLOWS)
+                self.load[row.seat] += row.load * (1 - FOLLOWS)
             if row.coming and row.leader:  # without one it stays on its way, and must not keep others back
                 self.arriving.update(row.coming)
         room = sum(hosts[number].capacity for number in self.up) or 1.0
@@ -307,8 +307,8 @@ class _Planner:
         row = self.groups[group]
         self.plan.hosts[group] = hosts
         self.plan.why[why] += 1
-        if row.is_alone and len(hosts) == 1:
-            self.count_leader(row._replace(leader=row.hosts[0]), hosts[0])
+        if row.is_alone and len(hosts) <= 2 and row.seat not in hosts:
+            self.count_leader(row._replace(leader=row.seat), hosts[0])
         one = group not in self.ending
         for host in set(row.hosts).difference(hosts):
             self.copies[host] -= one
@@ -529,13 +529,15 @@ class _Planner:
     def pairs(self, targets: set[int], failed: set[tuple[int, int]]) -> Iterator[tuple[float, int, int]]:
         """The fullest and the emptiest host: of all, of each zone and of each machine. Often nothing may
         leave its zone or its machine."""
-        measures = [
-            (self.copies, self.copies_mean, COPIES_BAND, 0.5),
-            (self.load, self.load_mean, LOAD_BAND, 0.0),
-        ]
+        measures: list[tuple[Mapping[int, float], float, float, float]]
+        measures = [(self.copies, self.copies_mean, COPIES_BAND, 0.5)]
         # Load goes with leaders. Where these have yet to go to where they are due, as after a restart of a
         # host, copies do not follow them.
-        for amounts, mean, band, half in measures[: 1 if self.plan.leaders else 2]:
+        if not self.plan.leaders:
+            measures.append((self.load, self.load_mean, LOAD_BAND, 0.0))
+        if self.settings.copies == 2:  # one votes: a leader moves only with its copy
+            measures.append((self.leaders, self.leaders_mean, LEADERS_BAND, 0.5))
+        for amounts, mean, band, half in measures:
             # Shares halfway through a move, as in `benefit`: one copy may be too much for a tiny host.
             gives = {h: (amounts[h] - half) / self.hosts[h].capacity / mean for h in self.up}
             takes = {h: (amounts[h] + half) / self.hosts[h].capacity / mean for h in targets}
@@ -554,7 +556,8 @@ class _Planner:
             if target in row.hosts or group in self.plan.hosts or group in self.plan.leaders:
                 continue
             load = 0.0 if self.plan.leaders else row.load * FOLLOWS
-            moved = (1, row.load) if row.is_alone else (0, load)
+            leads = row.is_alone and row.leader == source
+            moved = (1, row.load) if leads else (0, load)
             if moved not in gains:
                 gains[moved] = self.benefit(source, target, 1, *moved)
             if gains[moved] <= best or len(row.hosts) < min(self.settings.copies, len(self.up)):
@@ -564,7 +567,7 @@ class _Planner:
             stay = [h for h in row.hosts if h != source]
             if not self.can_reach(row, stay, [target]):
                 continue
-            after = (*stay, target)
+            after = (target, *stay) if leads else (*stay, target)  # the first named gets the vote
             if crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):
                 best, found = gains[moved], (group, after)
         return found

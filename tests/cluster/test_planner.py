@@ -373,6 +373,10 @@ def test_every_plan_lowers_the_score_with_one_copy() -> None:
     lowers_the_score(Settings(copies=1))
 
 
+def test_every_plan_lowers_the_score_with_two_copies() -> None:
+    lowers_the_score(Settings(copies=2))
+
+
 def test_every_plan_lowers_the_score() -> None:
     lowers_the_score(Settings())
 
@@ -404,7 +408,8 @@ def lowers_the_score(settings: Settings) -> None:
             for group, target in made.hosts.items():
                 leader = groups[group].leader
                 leader = leader if leader in target else target[0]
-                groups[group] = groups[group]._replace(hosts=target, leader=leader)
+                learners = tuple(host for host in target if host != leader and len(target) == 2)
+                groups[group] = groups[group]._replace(hosts=target, leader=leader, learners=learners)
             after = score(hosts, groups, settings, small)
             assert after <= (*before[:5], before[5] + 1e-9), (seed, turn, made.why)
             before = after

@@ -122,3 +122,26 @@ def test_load_goes_past_an_idle_host_that_can_take_none() -> None:
     groups = {group: GroupView((1,), leader=1, load=1000.0) for group in (1, 2)}
     groups |= {group: GroupView((3,), leader=3, load=1.0) for group in (3, 4)}
     assert (3,) in plan(hosts, groups, Settings(copies=1)).hosts.values()
+
+
+@pytest.mark.parametrize("count", [3, 6])
+def test_of_two_copies_the_one_that_votes_moves_too(count: int) -> None:
+    hosts = machines(count)
+    on: dict[int, tuple[int, ...]] = {group: (1, 2 + group % 2) for group in range(60)}
+    for turn in range(100):
+        groups = {group: GroupView(pair, pair[0], learners=pair[1:]) for group, pair in on.items()}
+        made = plan(hosts, groups, Settings(copies=2), turn)
+        on |= made.hosts  # a voter that stays is named first, and else the first named gets the vote
+    assert not made.hosts
+    for host in hosts:
+        assert abs(sum(pair[0] == host for pair in on.values()) - 60 / count) <= 2
+        assert abs(sum(host in pair for pair in on.values()) - 120 / count) <= 2
+
+
+def test_a_single_voter_on_its_way_counts_as_arrived() -> None:
+    groups = {group: GroupView((1, 2), leader=1, learners=(2,)) for group in range(30)}
+    made = plan(machines(3), groups, Settings(copies=2))
+    for group, target in made.hosts.items():
+        learners = tuple(host for host in target if host == 2)
+        groups[group] = GroupView(target, 1, settled=False, coming=(3,), learners=learners)
+    assert sum(row.seat == 3 for row in groups.values()) >= 10
