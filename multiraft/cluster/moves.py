@@ -30,7 +30,11 @@ def voters_for(hosts: int) -> int:
 
 
 def next_step(
-    members: Sequence[Member], places: Mapping[MemberId, int], target: Sequence[int], ready: Set[MemberId]
+    members: Sequence[Member],
+    places: Mapping[MemberId, int],
+    target: Sequence[int],
+    ready: Set[MemberId],
+    gone: Set[int] = frozenset(),
 ) -> Step | str | None:
     """The change that brings the group to its target; a text: what that waits for; None: it is there.
 
@@ -42,6 +46,7 @@ def next_step(
         places: The host's number for each, where that is known.
         target: Numbers of hosts.
         ready: Members that answered just now, and have caught up. The leader is one of them.
+        gone: Numbers of hosts that are given up. Not those that are only silent: votes would go to and fro.
     """
     staying: dict[int, Member] = {}
     for member in sorted(members, key=lambda each: (each.role is not Role.VOTER, each.id not in ready)):
@@ -51,8 +56,8 @@ def next_step(
     missing = [number for number in target if number not in staying]
     if missing:
         return f"host {missing[0]} has no copy yet"
-    # Present voters keep their votes. Of the others the first named get one.
-    order = sorted(target, key=lambda number: staying[number].role is not Role.VOTER)
+    # Present voters keep their votes, unless their hosts are gone. Of the others the first named get one.
+    order = sorted(target, key=lambda number: (number in gone, staying[number].role is not Role.VOTER))
     voters = {staying[number].id for number in order[: voters_for(len(target))]}
     step = Step(
         promote=tuple(

@@ -113,6 +113,8 @@ class Reconciler:
         self._due: dict[GroupId, float] = {}
         """Groups to look at, and from when on."""
         self._busy: set[GroupId] = set()
+        self._gone: Set[int] = frozenset()
+        """Hosts that are gone: their members' votes go to learners, where there are any."""
         self._turns = Turns(LOOK_S)
         self._news = News()
         self._places = trio.CapacityLimiter(MOVES_MAX)
@@ -171,8 +173,11 @@ class Reconciler:
             self._note(events.take())
             directory = self._router.directory
             if directory is not None and self.own is not None:  # until then nothing can be said of any group
-                if directory.table is not table:
-                    table = directory.table
+                gone = {
+                    each.number for each in directory.table.hosts.values() if each.state is HostState.GONE
+                }
+                if directory.table is not table or gone != self._gone:
+                    table, self._gone = directory.table, gone
                     self._all_due()
                 changed, directory.changed = directory.changed, set()
                 self._due.update(dict.fromkeys(changed, 0.0))
@@ -373,7 +378,7 @@ class Reconciler:
     def _next_step(
         self, row: GroupRow, members: tuple[Member, ...], ready: Set[MemberId]
     ) -> Step | str | None:
-        return next_step(members, self._router.table.numbers(members), row.target, ready)
+        return next_step(members, self._router.table.numbers(members), row.target, ready, self._gone)
 
     async def _step(self, row: GroupRow, group: Group, before: Mark) -> Step | str | None:
         """The change to be made, by what the members say now. Ready is who has all from `before`."""

@@ -41,16 +41,25 @@ def test_of_two_hosts_one_has_no_vote() -> None:
     assert next_step(members(VOTER, LEARNER), {1: 1, 2: 2}, [1, 2], set()) is None
 
 
+def test_a_learner_takes_the_vote_of_a_host_that_is_gone() -> None:
+    four, target = members(VOTER, VOTER, VOTER, LEARNER), [1, 2, 3, 4]
+    assert next_step(four, places(four), target, {1, 3, 4}) is None, "silence is not enough"
+    assert next_step(four, places(four), target, {1, 3, 4}, {2}) == Step(promote=(4,), demote=(2,))
+    assert next_step(four, places(four), target, {1, 3}, {2}) == "the copy on host 4 has not caught up"
+    assert next_step(four, places(four), target, {1, 3}, {2, 4}) is None
+
+
 @given(
     st.lists(st.sampled_from([VOTER, LEARNER]), min_size=1, max_size=7),
     st.lists(st.integers(1, 8), min_size=1, max_size=7, unique=True),
     st.sets(st.integers(1, 7)),
+    st.sets(st.integers(1, 7)),
 )
 def test_whatever_is_changed_leaves_an_odd_number_of_voters_and_a_majority(
-    roles: list[Role], target: list[int], ready: set[int]
+    roles: list[Role], target: list[int], ready: set[int], gone: set[int]
 ) -> None:
     present = members(*roles)
-    step = next_step(present, places(present), target, ready)
+    step = next_step(present, places(present), target, ready, gone)
     if isinstance(step, Step):
         voters = {each.id for each in present if each.role is VOTER}
         after = (voters | {*step.promote}) - {*step.demote, *step.remove}
@@ -61,7 +70,7 @@ def test_whatever_is_changed_leaves_an_odd_number_of_voters_and_a_majority(
         assert {*step.promote} <= ready
         # And then it is done.
         now = [Member(id_, f"h{id_}:1", VOTER if id_ in after else LEARNER) for id_ in sorted(left)]
-        assert next_step(now, places(now), target, ready) is None
+        assert next_step(now, places(now), target, ready, gone) is None
 
 
 def test_three_of_three_hosts_vote_on_the_table_and_five_of_five() -> None:

@@ -98,9 +98,10 @@ def voters_go_while_others_are_silent() -> Iterator[None]:
         places: Mapping[MemberId, int],
         target: Sequence[int],
         ready: Set[MemberId],
+        gone: Set[int],
     ) -> object:
         voting = {each.id for each in members if each.role.value == "voter"} if ready else set()
-        return moves.next_step(members, places, target, ready | voting)
+        return moves.next_step(members, places, target, ready | voting, gone)
 
     with replaced(reconciler, "next_step", next_step):
         yield
