@@ -126,8 +126,11 @@ class _Routes:
             while not router.has_table or router.table.settings is None:
                 self._cluster.wanted()
                 await trio.sleep(LOOK_S)
-            return
-        raise Refused(Failure(503, "NoLeader", f"there is no directory yet: {self._cluster.wanted()}"))
+        if not router.has_table:  # else it only lacks groups without a leader
+            reason = (
+                f"there is no directory yet, and it is made as soon as it can be: {self._cluster.wanted()}"
+            )
+            raise Refused(Failure(503, "NoLeader", reason, "maybe"))
 
     async def _split(self) -> object:
         body = await _body()

@@ -34,6 +34,7 @@ AT_ONCE: Final = 4
 """Groups that are measured in one look: each takes some milliseconds of another thread."""
 MARKS: Final = 32
 """Places at which a group may be divided, for as many bytes as divide it."""
+LONG_KEY_BYTES: Final = 1024
 PAUSE_TIMES: Final = 4
 """A pause between two pieces takes so many times as long as a piece: one thread runs Python at a time."""
 
@@ -72,7 +73,7 @@ class Sizes:
         """Those that had entries since they were measured. They go first."""
         self._new: dict[GroupId, _Known] = {}
         """Those that never were."""
-        self._limit, self._merges = 0, True
+        self._limit = 0
         self.large: dict[GroupId, bytes] = {}
         """Where to divide those that are above the limit."""
 
@@ -118,15 +119,10 @@ class Sizes:
             self.begin(known.group, known.machine)
             self._known[group].size = size
 
-    async def look(self, limit: int, *, merges: bool = True) -> None:
-        """Measure a few of those that may have changed.
-
-        Args:
-            limit: The bytes above which a group is large.
-            merges: Whether it matters which ones are small.
-        """
-        if (limit, merges) != (self._limit, self._merges):
-            self._limit, self._merges = limit, merges
+    async def look(self, limit: int) -> None:
+        """Measure a few of those that may have changed. `limit`: the bytes above which a group is large."""
+        if limit != self._limit:
+            self._limit = limit
             for known in [*self._known.values()]:
                 self.begin(known.group, known.machine)
         now = trio.current_time()
@@ -171,12 +167,12 @@ class Sizes:
         limit, weight = self._limit, known.weight
         if size > limit and (weight is None or weight <= limit):
             return True
-        if self._merges and QUARTER * size < limit and (weight is None or QUARTER * weight >= limit):
+        if QUARTER * size < limit and (weight is None or QUARTER * weight >= limit):
             return True
         if known.unweighed >= max(limit - (size if weight is None else weight), limit / QUARTER):
             return True  # that may have made it large, and no sample need show it
-        divides = size > limit and known.middle is not None
-        return self._is_uneven(known, size) and (divides or known.measured_at - known.weighed_at > MEASURED_S)
+        # One that stays large, as nothing may divide it, is not read again and again.
+        return self._is_uneven(known, size) and known.measured_at - known.weighed_at > MEASURED_S
 
     def _is_uneven(self, known: _Known, size: int) -> bool:
         """Whether samples say little of it."""
@@ -216,6 +212,12 @@ def halving(marks: Mapping[bytes, int], keys: KeyRange, sampled: bytes | None = 
     order, total = sorted(marks), sum(marks.values())
     for key in order:
         if 2 * marks[key] > total:
-            return next((at for at in (key, key + b"\0") if at != keys.start and at in keys), None)
+            return next((at for at in (key, _behind(key)) if at != keys.start and at in keys), None)
     cuts = zip(accumulate(map(marks.__getitem__, order)), order[1:], strict=False)
     return sampled or min(cuts, key=lambda cut: abs(2 * cut[0] - total), default=(0, None))[1]
+
+
+def _behind(key: bytes) -> bytes:
+    """A key right behind it. That of a long key is no longer, or it might be too long to be one."""
+    kept = key.rstrip(b"\xff")
+    return key + b"\0" if len(key) < LONG_KEY_BYTES or not kept else kept[:-1] + bytes((kept[-1] + 1,))

@@ -101,7 +101,7 @@ class Splitter:
         while True:
             await self._counted.park()
             if self.settings.split_bytes or self.settings.merge_after_s:
-                await self.sizes.look(self.settings.size_limit, merges=self.settings.merge_after_s > 0)
+                await self.sizes.look(self.settings.size_limit)
 
     def _due(self) -> list[Group]:
         """Those that have been large or busy for long enough, the busiest first."""

@@ -202,7 +202,8 @@ def warnings(hosts: Mapping[int, HostRow], settings: Settings) -> list[str]:
     numbers = defaultdict(list)
     for host in up:
         numbers[host.zone].append(host.number)
-    found += _of_zones({zone: each for zone, each in numbers.items() if zone}, up, settings.copies)
+    if "" not in zones:
+        found += _of_zones(numbers, up, settings.copies)
     rare = sorted(filter(None, zones), key=lambda zone: (zones[zone], zone))
     found += [
         f"zone {one!r} of {_hosts(sorted(numbers[one]))} looks like {other!r} misspelled: "

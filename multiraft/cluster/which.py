@@ -21,7 +21,7 @@ from multiraft.host.host import Host
 from multiraft.types import GroupId
 
 CALL: Final = "cluster-which"
-SHARES: Final = "cluster-shares"
+WAS_IN: Final = "cluster-was-in"
 RUNS: Final = "cluster-runs"
 PROGRAM: Final = "a program with state machines of its own"
 """What a host of `open_cluster` runs. Two such programs differ only by their `cluster_id`."""
@@ -35,7 +35,7 @@ OTHER: Final = (
     "it join, give it an empty folder; or else the addresses of its own hosts"
 )
 FORCED: Final = (
-    "this host shares groups with the one that it is to join, but not the directory: that was forced to go "
+    "this host was in a cluster with the one that it is to join, and the directory was forced there to go "
     "on alone. Keep the data folder. On each host that has the old one: "
     f"`multiraft remove {DIRECTORY}`, and start it again with --join"
 )
@@ -54,7 +54,7 @@ def tell_which(host: Host, runs: str) -> None:
         return cbor2.dumps(own)
 
     host.answer(CALL, which)
-    host.answer(SHARES, lambda body: Later.of(cbor2.dumps(shares(host, cbor2.loads(body)))))
+    host.answer(WAS_IN, lambda body: Later.of(cbor2.dumps(_was_in(host, *cbor2.loads(body)))))
     host.answer(RUNS, lambda _: Later.of(runs.encode()))
 
 
@@ -103,15 +103,22 @@ async def compare(host: Host, join: Sequence[str]) -> None:
                     continue
                 if other is not None:
                     if other != own:
-                        said = FORCED if await _shares_with(host, address) else OTHER
+                        said = FORCED if await _was_forced(host, address) else OTHER
                         log.error(said, join=address, data_dir=host.config.data_dir)
                     left.remove(address)
         await trio.sleep(AGAIN_S)
 
 
-async def _shares_with(host: Host, address: str) -> bool:
-    """Whether the host there has one of the groups that are here. An earlier version does not say."""
+async def _was_forced(host: Host, address: str) -> bool:
+    """Whether the host there was in this one's cluster once. An earlier version does not say."""
+    asked = cbor2.dumps([cluster_of(host), own_groups(host)])
     try:
-        return bool(cbor2.loads(await host.call(address, SHARES, cbor2.dumps(own_groups(host)))))
+        return bool(cbor2.loads(await host.call(address, WAS_IN, asked)))
     except MultiraftError:
         return False
+
+
+def _was_in(host: Host, cluster: int, groups: Sequence[tuple[GroupId, int]]) -> bool:
+    """The host where the directory was forced remembers the one before. Others may still share groups."""
+    directory = host.groups.get(DIRECTORY)
+    return (directory is not None and cluster in directory.meta.former) or shares(host, groups)

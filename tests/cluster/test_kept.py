@@ -211,7 +211,8 @@ async def test_nobody_is_told_to_empty_a_folder_when_the_directory_was_forced(tm
                 await until(lambda: sum(each.role is Role.VOTER for each in directory.members.values()) == 3)
                 await until(lambda: 1 in b.host.groups and bool(b.host.group(1).members))
             await until(lambda: UNLED in cluster.status().warnings)
-            await cluster.host.force_new_group(DIRECTORY)
+            for group in (1, DIRECTORY):
+                await cluster.host.force_new_group(group)
             with capture_logs() as lines:
                 async with open_cluster(joining, words):
                     await until(lambda: any(line["event"] in (FORCED, OTHER) for line in lines))

@@ -18,7 +18,7 @@ from multiraft.cluster.sizes import GROWN_ENTRIES, Sizes, halving
 from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.uniter import Small
 from multiraft.groups.group import Group
-from multiraft.kv.commands import Ask, encode_multi, encode_operations, encode_put
+from multiraft.kv.commands import KEY_BYTES_MAX, Ask, encode_multi, encode_operations, encode_put
 from multiraft.kv.ranges import Ranges
 from multiraft.types import KeyRange
 from tests.cluster.test_any_key import until
@@ -89,6 +89,8 @@ def test_a_heavy_key_gets_a_group_to_itself() -> None:
     assert halving({b"m": 100, b"z": 1}, KeyRange()) == b"m"
     assert halving({b"m": 100, b"z": 1}, KeyRange(b"m")) == b"m\0"
     assert halving({b"m": 100}, KeyRange(b"m", b"m\0")) is None
+    longest = b"m" * KEY_BYTES_MAX
+    assert halving({longest: 100}, KeyRange(longest)) == longest[:-1] + b"n"
 
 
 async def test_bytes_count_although_a_snapshot_follows_them(tmp_path: Path) -> None:
