@@ -411,6 +411,7 @@ class Overseer:
             *(self._router.table.copy(), number, waits, parted, self._judged),
             silent={each.number for each in hosts if each.silent_s is not None},
             cut_off=overview is not None and overview.cut_off,
+            not_ready={each.number: each.not_ready for each in hosts if each.not_ready is not None},
             unled=directory is not None and directory.leader is None,
         )
 

@@ -24,6 +24,7 @@ UNLED: Final = (
     "the directory has no leader that answers: this is what this host heard last. Until there is one, no "
     "host joins and nothing moves"
 )
+TURN_COMES: Final = "; its turn comes"
 UNEVEN_TIMES: Final = 1.5
 """How many times as much room one zone has as another before that is worth a warning."""
 
@@ -85,10 +86,11 @@ def status_of(
     silent: Set[int] = frozenset(),
     cut_off: bool = False,
     unled: bool = False,
+    not_ready: Mapping[int, str] | None = None,
 ) -> ClusterStatus:
     """`waits`: what moves wait for, and `parted`: hosts that cannot talk with each other, as far as it is
     known. `judged`: what earlier calls have left. `silent`, `cut_off`: as `Presence` has them.
-    `unled`: no leader of the directory is known."""
+    `unled`: no leader of the directory is known. `not_ready`: why hosts get no further copies."""
     places, settings = table.places(), table.settings or Settings()
     hosts = {
         number: HostView(host.zone, host.machine, host.capacity, host.state)
@@ -113,6 +115,9 @@ def status_of(
         return attrs.evolve(group, waits=": ".join(filter(None, (group.waits, waits[group.id]))))
 
     groups = (judged or Judged()).of(table, place)
+    if not_ready:
+        up = {number for number, host in hosts.items() if host.state is HostState.UP}
+        groups = [_without_room(each, up, not_ready, settings) if each.waits else each for each in groups]
     if silent:
         groups = [
             each if silent.isdisjoint(each.hosts) else _stopped(each, places, silent) for each in groups
@@ -124,6 +129,17 @@ def status_of(
         settings,
         (*[UNLED] * unled, *[CUT_OFF] * cut_off, *warnings(table.hosts, settings), *map(_broken, parted)),
     )
+
+
+def _without_room(
+    group: GroupPlace, up: Set[int], not_ready: Mapping[int, str], settings: Settings
+) -> GroupPlace:
+    """The group; if its turn does not come as no host may get its copy, with the reason."""
+    what, waits, _ = (group.waits or "").partition(TURN_COMES)
+    others = sorted(up - {*group.hosts})
+    if not waits or not others or len(group.hosts) > settings.copies or not not_ready.keys() >= {*others}:
+        return group
+    return attrs.evolve(group, waits=f"{what}, and host {others[0]} gets no more: {not_ready[others[0]]}")
 
 
 def _stopped(group: GroupPlace, places: Mapping[str, int], silent: Set[int]) -> GroupPlace:
@@ -161,7 +177,7 @@ def lacks(view: GroupView, hosts: Mapping[int, HostView], settings: Settings, le
     room = any(host.state is HostState.UP and number not in view.hosts for number, host in hosts.items())
     if missing >= 0 and not room:
         return f"{what}, and there is no other host for it"
-    return f"{what}; its turn comes"
+    return what + TURN_COMES
 
 
 def _hosts(numbers: Sequence[int]) -> str:

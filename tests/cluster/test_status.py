@@ -52,6 +52,9 @@ def test_what_a_group_waits_for_is_named() -> None:
     assert waits(table) == "the copy on host 3 is to leave, and there is no other host for it"
     table.register(4, "h4:1", "d", "d")
     assert waits(table) == "the copy on host 3 is to leave; its turn comes"
+    full = status_of(table, 1, {}, not_ready={4: "its disk is full"}).groups[0].waits
+    assert full == "the copy on host 3 is to leave, and host 4 gets no more: its disk is full"
+    assert status_of(table, 1, {}, not_ready={2: "its disk is full"}).groups[0].waits == waits(table)
     table.configure({"paused": True})
     assert waits(table) == "the copy on host 3 is to leave; the cluster is paused"
     table.aim(1, [1, 2, 4])
