@@ -160,8 +160,7 @@ class Replica:
         self.max_uncommitted_bytes = self.limit("max_uncommitted_bytes")
         self.snapshot_interval_entries = self.limit("snapshot_interval_entries")
         self.snapshot_interval_bytes = self.limit("snapshot_interval_bytes")
-        self.bytes_before_snapshot = self.bytes_since_snapshot = 0
-        self.asked_snapshot = False
+        self.bytes_before_snapshot, self.bytes_since_snapshot, self.asked_snapshot = 0, 0, False
         self.capture_waiters: list[Waiter] = []
         self.no_leader_since: float | None = None
         self.leader_version, self.told_term = 0, 0
@@ -271,8 +270,3 @@ class Replica:
         for waiter in waiters:
             waiter.fail(error)
         self.leader_changed()
-
-    def count_bytes_anew(self) -> None:
-        """What was applied until now counts for no further snapshot."""
-        self.bytes_before_snapshot += self.bytes_since_snapshot
-        self.bytes_since_snapshot = 0

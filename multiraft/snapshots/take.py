@@ -147,7 +147,7 @@ class Snapshots:
             self._written(group, file, None)
             return
         self._take_waiters(group)
-        group.count_bytes_anew()
+        _count_anew(group)
 
         def write() -> SnapshotFile:
             if durable:
@@ -256,7 +256,7 @@ class Snapshots:
         group.snapshot_file = file
         group.machine_at = group.applied = file.snapshot.index
         group.snapshot_index = file.snapshot.index
-        group.count_bytes_anew()
+        _count_anew(group)
         if group.asked_snapshot:
             self._committed.want_capture(group)
         done()
@@ -291,7 +291,7 @@ class Snapshots:
         if error is not None:
             self._failed(group, error, "sync")
         elif group.failed is None and group.snapshot_index < point.index >= group.raft.first_index - 1:
-            group.count_bytes_anew()
+            _count_anew(group)
             group.snapshot_index = point.index
             # Of raft's own entries the machine knows nothing. Those at the end stay, as they say at the
             # next start that it lacks no other: `standing_of`. One that passes over proposals may lack
@@ -478,3 +478,9 @@ def restore_machine(
         assert standing.file is not None
         restore(machine, store.read(standing.file))
     return standing
+
+
+def _count_anew(group: Group) -> None:
+    """What the group has applied until now counts for no further snapshot."""
+    group.bytes_before_snapshot += group.bytes_since_snapshot
+    group.bytes_since_snapshot = 0

@@ -163,6 +163,7 @@ async def test_snapshots_are_taken_kept_sent_and_installed(
             # When asked: the file is named, and there are so many older ones.
             for _ in range(OLD_FILES + 2):
                 await write(there[0], 1)
+                await wait_same(there)  # else the snapshot may be the one before again
                 capsys.readouterr()
                 assert await command("snapshot", GROUP, "--host", there[1].http, "--json") == 0
                 asked = json.loads(capsys.readouterr().out.splitlines()[-1])
