@@ -36,6 +36,15 @@ def moved(group: Group, own: int, table: Table) -> dict[MemberId, str]:
     return found
 
 
+def is_unsure(group: Group, own: int, table: Table) -> bool:
+    """Whether this host leads, and has yet to hear a member that is listed where some host has left.
+
+    Until then it cannot tell whether that member has moved, and nothing announces its first word.
+    """
+    listed = (each for each in present(group) if each.address in table.left)
+    return leads(group) and any(home_of(group, each.id, own) is None for each in listed)
+
+
 def next_address(group: Group, own: int, table: Table) -> tuple[MemberId, str] | None:
     """The next member whose address is to be put right, and to what.
 

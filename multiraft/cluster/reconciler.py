@@ -21,7 +21,7 @@ import cbor2
 import structlog
 import trio
 
-from multiraft.cluster.addresses import moved, next_address, tell
+from multiraft.cluster.addresses import is_unsure, moved, next_address, tell
 from multiraft.cluster.machines import DIRECTORY, FORMAT
 from multiraft.cluster.moves import Step, next_step
 from multiraft.cluster.news import News
@@ -234,6 +234,12 @@ class Reconciler:
         change = None if group is None else next_address(group, self._host.id, self._router.table)
         if group is not None and change is not None:
             return lambda: tell(group, *change)
+        if (
+            group is not None
+            and self._router.table.left
+            and is_unsure(group, self._host.id, self._router.table)
+        ):
+            self._due[group_id] = trio.current_time() + AGAIN_S
         if own is None or group_id == DIRECTORY:
             return None
         if group is None and row is not None and (into := taken_into(self._host, group_id)) is not None:
