@@ -356,7 +356,8 @@ class Overseer:
             log.info("planned moves", wanted=dict(made.why), taken=len(taken))
         handed = 0
         for group, host in made.leaders.items():
-            member = _voter_on(rows[group], places, host)
+            # Whatever a plan says: of a group that nobody reports there is no leader to ask.
+            member = _voter_on(rows[group], places, host) if group in leaders and group in rows else None
             if member is not None and group not in self._handed and handed < leaders_max:
                 self._handed[group] = host, now + 2 * report_s(settings) + CALL_S
                 # Other members may be out of its reach: then only this one can hand it over.
