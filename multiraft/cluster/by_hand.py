@@ -53,6 +53,8 @@ async def merge(router: Router, left: GroupId, right: GroupId) -> str | None:
     if not _follows(router, left, right):
         raise MembershipRejected(f"the keys of group {right} are not those that follow group {left}")
     hosts = sorted(taker.target or table.numbers(taker.members).values())
+    if not taker.target and len(hosts) < len(taker.members):  # to follow it would cost the other one copies
+        return f"a member of group {left} is on no known host"
     if sorted(taken.target or table.numbers(taken.members).values()) != hosts:
         await propose(router, "target", right, hosts)
     elif all(sorted(table.numbers(each.members).values()) == hosts for each in (taker, taken)):

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from types import SimpleNamespace
+from typing import cast
 
 import pytest
 import trio
 
 from multiraft.cli import main
-from multiraft.cluster import ClusterConfig, open_cluster
+from multiraft.cluster import ClusterConfig, by_hand, open_cluster
+from multiraft.cluster.router import Router
+from multiraft.cluster.table import GroupRow, Table
 from multiraft.interfaces import StateMachine
-from multiraft.types import Entry
+from multiraft.types import Entry, KeyRange, Member
 from tests.cluster.joined import command, processes, until, write
 from tests.cluster.test_any_key import Words
 from tests.host.helpers import config
@@ -107,3 +111,13 @@ async def test_hosts_that_began_together_get_settings_without_a_further_host(
         assert (await command("cluster", "init", "--host", a.http))["begun"]
         found = await command("cluster", "pause", "--host", a.http)
         assert (found["settings"]["paused"], len(found["hosts"]), found["total"]) == (True, 2, 1)
+
+
+async def test_no_group_loses_copies_to_follow_one_with_a_member_on_no_known_host() -> None:
+    table = Table()
+    for number in (1, 2, 3):
+        table.register(number, f"h{number}:1", "")
+    for id_, keys, hosts in ((1, KeyRange(b"", b"m"), (1, 2, 9)), (2, KeyRange(b"m"), (1, 2, 3))):
+        table.report(GroupRow(id_, keys, (0, 1), tuple(Member(each, f"h{each}:1") for each in hosts)))
+    router = cast("Router", SimpleNamespace(table=table))  # it has no host, so it can propose nothing
+    assert await by_hand.merge(router, 1, 2) == "a member of group 1 is on no known host"
