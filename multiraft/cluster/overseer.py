@@ -21,10 +21,11 @@ import cbor2
 import structlog
 import trio
 
+from multiraft.cluster.layout import ROOM_MAX
 from multiraft.cluster.loads import Loads
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.pace import Brake, pace_of_copies, pace_of_leaders
-from multiraft.cluster.planner import ROOM_MAX, Plan, plan
+from multiraft.cluster.planner import Plan, plan
 from multiraft.cluster.presence import (
     BEHIND,
     CLOSING,

@@ -25,7 +25,6 @@ from typing import Final, NamedTuple
 from multiraft.cluster.layout import (
     DRAINING,
     GONE,
-    ROOM_MAX,
     UP,
     GroupView,
     HostView,
@@ -37,8 +36,6 @@ from multiraft.cluster.layout import (
 from multiraft.cluster.presence import Burden
 from multiraft.cluster.settings import Settings
 from multiraft.types import GroupId
-
-__all__ = ["ROOM_MAX", "GroupView", "HostView", "Plan", "crowding", "least_crowding", "plan"]
 
 COPIES_BAND: Final = 0.05
 """Two hosts whose copies differ by less than this part of an average host's are equal."""

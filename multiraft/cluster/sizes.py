@@ -35,6 +35,7 @@ AT_ONCE: Final = 4
 MARKS: Final = 32
 """Places at which a group may be divided, for as many bytes as divide it."""
 LONG_KEY_BYTES: Final = 1024
+"""From so many bytes on, no group is divided at a key that is longer than one of its own."""
 PAUSE_TIMES: Final = 4
 """A pause between two pieces takes so many times as long as a piece: one thread runs Python at a time."""
 

@@ -169,9 +169,8 @@ class Splitter:
         middle = self._large.get(group.id)
         if middle is None:
             is_read = 2 * self.loads.reads.get(group.id, 0.0) > self.loads.rates.get(group.id, 0.0)
-            last = sorted(
-                key for key in [*(machine.read if is_read else machine.written)] if key in keys
-            )  # a worker may add some
+            asked = [*(machine.read if is_read else machine.written)]  # a copy: a worker may add to them
+            last = sorted(key for key in asked if key in keys)
             if len(last) < JUDGED_KEYS:
                 measure = machine.measure()
                 _, middle = (0, None) if measure is None else await run_in_thread(measure)

@@ -8,8 +8,8 @@ from typing import Final
 
 import attrs
 
+from multiraft.cluster.layout import GroupView, HostView, crowding, least_crowding
 from multiraft.cluster.moves import voters_for
-from multiraft.cluster.planner import GroupView, HostView, crowding, least_crowding
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import GroupRow, HostRow, HostState, Table
 from multiraft.cluster.views import group_view

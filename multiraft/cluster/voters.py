@@ -8,9 +8,9 @@ from typing import Final
 import structlog
 import trio
 
+from multiraft.cluster.layout import HostView, crowding
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.moves import Step, directory_step
-from multiraft.cluster.planner import HostView, crowding
 from multiraft.cluster.router import Router
 from multiraft.cluster.standing import Stand, committed, leads, present, stamp
 from multiraft.cluster.table import HostState, Table

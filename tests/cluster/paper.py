@@ -6,7 +6,8 @@ import random
 from collections import Counter
 from typing import Any
 
-from multiraft.cluster.planner import FOLLOWS, GroupView, HostView, Plan, plan
+from multiraft.cluster.layout import GroupView, HostView
+from multiraft.cluster.planner import FOLLOWS, Plan, plan
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import HostState
 

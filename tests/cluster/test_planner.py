@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from multiraft.cluster.layout import by_average
-from multiraft.cluster.planner import LOAD_LEAST, GroupView, HostView, crowding, least_crowding, plan
+from multiraft.cluster.layout import GroupView, HostView, by_average, crowding, least_crowding
+from multiraft.cluster.planner import LOAD_LEAST, plan
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import HostState
 from multiraft.errors import ConfigError

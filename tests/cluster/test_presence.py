@@ -7,7 +7,8 @@ from collections.abc import Mapping
 import attrs
 import pytest
 
-from multiraft.cluster.planner import GroupView, plan
+from multiraft.cluster.layout import GroupView
+from multiraft.cluster.planner import plan
 from multiraft.cluster.presence import CLOSING, STARTING, Presence, Report, report_s
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import GroupRow, HostRow, HostState, Table

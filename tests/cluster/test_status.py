@@ -6,7 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from multiraft.cluster.planner import HostView, plan
+from multiraft.cluster.layout import HostView
+from multiraft.cluster.planner import plan
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.status import Judged, alike, status_of
 from multiraft.cluster.table import GroupRow, HostState, Table

@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from multiraft.cluster import overseer
-from multiraft.cluster.planner import HostView, Plan
+from multiraft.cluster.layout import HostView
+from multiraft.cluster.planner import Plan
 from multiraft.types import GroupId
 
 NOWHERE = 99
