@@ -6,13 +6,15 @@ with a *step*, a plain function, and the poller calls that in its place: first t
 be read, then those that were asked for meanwhile.
 
 A step still belongs to its task. It runs in the task's context, what it raises is raised in the task, and it
-is not called once the task is cancelled. There is one poller for each `trio.run`.
+is not called once the task is cancelled. There is one poller for each `trio.run`. With `PollingClock` most
+turns are made between trio's tasks, so a step must not ask for the current one.
 """
 
 from __future__ import annotations
 
 import os
 import select
+import time
 import weakref
 from collections import deque
 from collections.abc import Callable
@@ -21,6 +23,9 @@ from typing import Final
 
 import outcome
 import trio
+
+SLEEP_S_MAX: Final = 3600.0
+"""In one piece: the system takes no endless time."""
 
 _CURRENT: Final = trio.lowlevel.RunVar["Poller | None"]("multiraft poller")
 
@@ -118,10 +123,12 @@ class Poller:
 
     Attributes:
         due: Whose steps this turn makes after those of the files, in order. None: there is no turn.
+        file: Can be read when there is something for a turn. None: its task does not run.
     """
 
     def __init__(self) -> None:
         self.due: list[Standby] | None = None
+        self.file: int | None = None
         self._epoll = select.epoll()
         self._readers: dict[int, Standby] = {}
         self._delivered: deque[Callable[[], object]] = deque()
@@ -151,12 +158,16 @@ class Poller:
     async def run(self) -> None:
         """One turn after the other, until trio's run ends."""
         with self._epoll:
-            number = self._epoll.fileno()
-            while True:
-                await trio.lowlevel.wait_readable(number)
-                self._turn()
+            self.file = self._epoll.fileno()
+            try:
+                while True:
+                    await trio.lowlevel.wait_readable(self.file)
+                    self.turn()
+            finally:
+                self.file = None
 
-    def _turn(self) -> None:
+    def turn(self) -> None:
+        """Make the steps and calls that are due."""
         due = self.due = []
         readers, delivered = self._readers, self._delivered
         for file, _ in self._epoll.poll(0, len(readers) + 1):
@@ -167,6 +178,64 @@ class Poller:
         for each in due:  # it grows meanwhile
             each.make_step()
         self.due = None
+
+
+class PollingClock(trio.abc.Clock):
+    """A clock for one `trio.run`. Where trio would sleep it sleeps itself, and makes the poller's next turn.
+
+    Else trio wakes the poller's task for each turn, and has to watch its file anew afterwards. That is a
+    tenth of the work of a host that sleeps between requests, and each frame waits for it. A busy trio does
+    not sleep: then the task makes the turns, as with any other clock.
+
+    Make it right before the run, while no other thread opens an epoll. It has to find trio's among the open
+    files, to wake up for that as well. Where it does not, it leaves the sleeping to trio.
+    """
+
+    def __init__(self) -> None:
+        self._epolls_before = _epolls()
+        self._trio_file: int | None = None
+        self._poller: Poller | None = None
+        self._both = select.poll()
+
+    def start_clock(self) -> None:
+        """trio has opened its files."""
+        opened = _epolls() - self._epolls_before
+        if len(opened) == 1:
+            (self._trio_file,) = opened
+
+    def current_time(self) -> float:
+        """Seconds; never falls."""
+        return time.perf_counter()
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        """No task has anything to do before `deadline`. Returns for how long trio is still to sleep."""
+        left_s = deadline - time.perf_counter()
+        poller = self._poller or self._find_poller()
+        if poller is None or poller.file is None or left_s <= 0:
+            return left_s
+        if (poller.file, select.POLLIN) in self._both.poll(1e3 * min(left_s, SLEEP_S_MAX)):
+            poller.turn()
+        # One turn only: it may have woken tasks or moved a deadline, and trio's own files have their turn.
+        return 0.0
+
+    def _find_poller(self) -> Poller | None:
+        poller = _CURRENT.get(None)
+        if poller is not None and poller.file is not None and self._trio_file is not None:
+            self._poller = poller
+            self._both.register(poller.file, select.POLLIN)
+            self._both.register(self._trio_file, select.POLLIN)
+        return self._poller
+
+
+def _epolls() -> set[int]:
+    """Those of this process, by number; none where the system does not say."""
+    found: set[int] = set()
+    with suppress(OSError):
+        for number in os.listdir("/proc/self/fd"):
+            with suppress(OSError):  # it is closed by now
+                if os.readlink(f"/proc/self/fd/{number}") == "anon_inode:[eventpoll]":
+                    found.add(int(number))
+    return found
 
 
 def current_poller() -> Poller:

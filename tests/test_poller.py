@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import select
+import signal
 import socket
 import threading
+import time
 from collections.abc import Iterator
+from contextlib import nullcontext
 from contextvars import ContextVar
 from functools import partial
 
@@ -12,7 +17,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from multiraft.poller import Standby, current_poller
+from multiraft.poller import PollingClock, Standby, current_poller
 
 WHO = ContextVar("who", default="nobody")
 
@@ -137,3 +142,66 @@ async def test_no_call_of_another_thread_is_lost_or_overtaken() -> None:
         await done.wait()
     thread.join()
     assert seen == list(range(5000))
+
+
+# --- with the clock that polls ---------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("finds_trio", [True, False])
+def test_the_clock_makes_the_turns_of_a_host_that_sleeps(finds_trio: bool) -> None:
+    """With two new epolls it cannot tell which is trio's, and the poller's task makes them."""
+    in_task: list[bool] = []
+
+    async def main(here: socket.socket, there: socket.socket) -> None:
+        def step() -> bool:
+            here.recv(1)
+            in_task.append(trio.lowlevel.in_trio_task())
+            return True
+
+        for _ in range(20):
+            timer = threading.Timer(0.01, there.send, [b"x"])
+            timer.start()
+            with trio.fail_after(5):
+                await Standby(step).read(here.fileno())
+            timer.join()
+
+    here, there = socket.socketpair()
+    clock = PollingClock()
+    with here, there, nullcontext() if finds_trio else select.epoll():
+        trio.run(main, here, there, clock=clock)
+    assert len(in_task) == 20
+    assert all(in_task) != finds_trio
+
+
+def test_the_clock_wakes_for_all_that_trio_waits_for() -> None:
+    async def main(here: socket.socket, there: socket.socket) -> None:
+        poller = current_poller()
+        with trio.fail_after(20), trio.open_signal_receiver(signal.SIGUSR1) as signals:
+            await trio.sleep(0.02)
+            await trio.to_thread.run_sync(time.sleep, 0.02)
+            threading.Timer(0.02, there.send, [b"x"]).start()
+            await trio.lowlevel.wait_readable(here)
+            threading.Timer(0.02, os.kill, [os.getpid(), signal.SIGUSR1]).start()
+            await anext(signals)
+            with trio.CancelScope() as scope:
+                soon = partial(setattr, scope, "deadline", trio.current_time() + 0.05)
+                threading.Timer(0.02, poller.deliver, [soon]).start()
+                await trio.sleep_forever()
+
+    here, there = socket.socketpair()
+    began, used = time.monotonic(), time.thread_time()
+    with here, there:
+        trio.run(main, here, there, clock=PollingClock())
+    assert time.monotonic() - began < 10, "nothing waited for the last deadline"
+    assert time.thread_time() - used < 0.1, "it slept meanwhile"
+
+
+def test_a_file_that_can_always_be_read_keeps_no_task_waiting(readable: socket.socket) -> None:
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Standby(lambda: False).read, readable.fileno())
+            await trio.to_thread.run_sync(time.sleep, 0.02)
+            await trio.sleep(0.02)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=PollingClock())

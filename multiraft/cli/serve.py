@@ -26,6 +26,7 @@ from multiraft.kv.config import (
     serve_config,
 )
 from multiraft.logs import LEVELS, log_to_stderr
+from multiraft.poller import PollingClock
 from multiraft.transport.visits import raise_file_limit
 
 HOST_OPTIONS: Final = ("listen", "advertise", "http", "data_dir", "cluster_id")
@@ -128,7 +129,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
                 trio.run(serve_many, count, options, same)
                 return
         with _traces(wanted.host):
-            trio.run(_serve, wanted, options["shared_http"])
+            trio.run(_serve, wanted, options["shared_http"], clock=PollingClock())
     except BaseExceptionGroup as group:
         error = bare(group)
         raise error from error.__cause__

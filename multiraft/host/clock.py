@@ -17,6 +17,8 @@ from typing import Final
 
 import trio
 
+from multiraft.poller import PollingClock
+
 BOOTTIME: Final[int | None] = getattr(time, "CLOCK_BOOTTIME", None)
 
 
@@ -41,9 +43,10 @@ class HostClock:
         self._clock = trio.lowlevel.current_clock()
         self._before = self._most = suspended_s()
         self.now: Callable[[], float] = self._sum
-        if BOOTTIME is not None and type(self._clock).__name__ == "SystemClock":
-            # This is trio's default clock, so the system can be asked directly. A pass asks for the time six
-            # times, and `_sum` makes six calls of it each time.
+        is_real = isinstance(self._clock, PollingClock) or type(self._clock).__name__ == "SystemClock"
+        if BOOTTIME is not None and is_real:
+            # The system can be asked directly. A pass asks for the time six times, and `_sum` makes six calls
+            # of it each time.
             self.now = partial(clock_gettime, BOOTTIME)
 
     def _sum(self) -> float:
