@@ -57,7 +57,10 @@ class LaneWriter:
 
     def write(self, frames: Sequence[bytes]) -> bool:
         """Write `frames` now. False: they cannot be written now, and belong into the outbox."""
-        if self._parked is None or self._outbox or self._secure or self._scope.cancel_called:
+        outbox = self._outbox
+        if self._parked is None or (outbox is not None and outbox.frame_bytes):
+            return False
+        if self._secure or self._failure is not None:
             return False
         if sum(map(len, frames)) > self._sending.room:
             return False

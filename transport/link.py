@@ -126,7 +126,7 @@ class Link:
         if outbox is None:
             self._dropped += 1
             return False
-        if outbox and self.lane is Lane.BULK and not outbox.has_room(entry_bytes(items)):
+        if outbox.frame_bytes and self.lane is Lane.BULK and not outbox.has_room(entry_bytes(items)):
             # Before it is encoded: a large value takes long, and whoever sends it tries again and again.
             self._dropped += 1
             return False

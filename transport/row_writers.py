@@ -110,6 +110,16 @@ WRITERS: Final = _writers()
 
 def host_message_row(group: int, generation: int, message: object) -> Row:
     """Anything between hosts but a `Message`. Raises: WireError for what is nothing of the kind."""
+    # The most frequent first.
+    if isinstance(message, Appends):
+        return (APPENDS, flat_appends(message.rows))
+    if isinstance(message, AppendAcks):
+        return (APPEND_ACKS, message.rows)
+    if isinstance(message, Question):
+        return (QUESTION, message.number, message.topic, message.body)
+    if isinstance(message, Pulse):
+        p = message
+        return (PULSE, p.half, p.other, p.number, p.beat, p.ack, p.urgent, p.rows)
     if isinstance(message, ProposalRefused):
         # No text in a reason may keep the frame around it from being sent.
         reason = message.reason[:MAX_REASON_CHARACTERS].encode(errors="replace").decode()
@@ -118,13 +128,6 @@ def host_message_row(group: int, generation: int, message: object) -> Row:
         return (BEATS, message.rows)
     if isinstance(message, BeatAcks):
         return (BEAT_ACKS, message.rows)
-    if isinstance(message, Pulse):
-        p = message
-        return (PULSE, p.half, p.other, p.number, p.beat, p.ack, p.urgent, p.rows)
-    if isinstance(message, Appends):
-        return (APPENDS, flat_appends(message.rows))
-    if isinstance(message, AppendAcks):
-        return (APPEND_ACKS, message.rows)
     if isinstance(message, Removal):
         return (REMOVAL, group, generation, message.to)
     if isinstance(message, JoinRequest):
@@ -138,8 +141,6 @@ def host_message_row(group: int, generation: int, message: object) -> Row:
         return (OTHER_GENERATION, group, generation, message.to, message.heard)
     if isinstance(message, Disowned):
         return (DISOWNED, group, generation, message.to, message.host_id)
-    if isinstance(message, Question):
-        return (QUESTION, message.number, message.topic, message.body)
     if isinstance(message, Answer):
         return (ANSWER, message.number, message.body)
     raise WireError(f"{type(message).__name__} is not a message between hosts")

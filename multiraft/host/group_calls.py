@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import cached_property
 from types import MappingProxyType
 from typing import cast
 
@@ -75,7 +76,7 @@ class GroupCalls:
         """`host:port` that other hosts dial, with the real port."""
         return self._transport.address
 
-    @property
+    @cached_property
     def groups(self) -> Mapping[GroupId, Group]:
         """The groups on this host, by id: a live view, so a loop that awaits needs a copy."""
         return MappingProxyType(self._scheduler.groups)

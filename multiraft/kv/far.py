@@ -132,7 +132,7 @@ class WideStore(LocalStore):
     # --- writes -----------------------------------------------------------------------------------
 
     def turn(self) -> AbstractContextManager[None]:
-        return self._writes.turn()
+        return self._writes
 
     def submit_to(self, group_id: GroupId, command: bytes, waiter: Waiter) -> None:
         if group_id not in self._writes:

@@ -10,8 +10,7 @@ that brought it, and its outcome reaches whoever waits within the turn that brin
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from typing import Any, Final
 
 import trio
@@ -104,17 +103,14 @@ class FarWrites:
             self._handed_back[group] += 1
         return count is not None
 
-    @contextmanager
-    def turn(self) -> Iterator[None]:
-        """See `Store.turn`."""
-        begun: list[GroupId] = []
-        self._turn = begun
-        try:
-            yield
-        finally:
-            self._turn = None
-            for group in begun:
-                self.go_on(group)
+    def __enter__(self) -> None:
+        """A turn begins: see `Store.turn`."""
+        self._turn = []
+
+    def __exit__(self, *_: object) -> None:
+        begun, self._turn = self._turn, None
+        for group in begun or ():
+            self.go_on(group)
 
     async def _follow(self, group: Group) -> None:
         """The member here is to leave, or lags. What was written to it has to take effect first: what goes to
@@ -139,7 +135,7 @@ class FarWrites:
         if not waiting:
             del self._waiting[group]
             return
-        count = _first_part(command for command, _ in waiting)
+        count = 1 if len(waiting) == 1 else _first_part(command for command, _ in waiting)
         part = _Part(self, group, waiting[:count])
         del waiting[:count]
         if len(waiting) < CROWDED:
@@ -166,8 +162,8 @@ class _Part:
     def __init__(self, writes: FarWrites, group: GroupId, part: list[Write]) -> None:
         self._writes = writes
         self._group = group
-        self._waiters = [waiter for _, waiter in part]
-        self.commands = [command for command, _ in part]
+        commands, self._waiters = zip(*part, strict=True)
+        self.commands = [*commands]
 
     async def look(self) -> None:
         """Send them wherever the group is."""

@@ -51,7 +51,7 @@ async def far_writes() -> AsyncIterator[tuple[FarWrites, Ways]]:
 
 async def test_what_a_removed_member_hands_back_goes_before_what_waits() -> None:
     async with far_writes() as (writes, ways):
-        with writes.turn():
+        with writes:
             writes.add(1, b"first", Outcome())
         writes.add(1, b"second", Outcome())
         ways.calls[0][1].resolve(dumps([(DONE, Moved(b"first", None))]))
