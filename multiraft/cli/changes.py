@@ -88,6 +88,8 @@ class Changes:
         with self._within(f"other hosts to lead the groups of {victim.name}"):
             gaps = await measure_failover(self.cluster, led, killed_at)
         with self._within(f"the groups of {victim.name} to have all their copies again"):
+            # Until the cluster misses it, nothing waits and all seems well.
+            await self.wait(lambda found: _row(found, victim)["state"] == "gone")
             await self.wait(self._is_shared)
             await self._remove(victim)
         return gaps
