@@ -89,26 +89,22 @@ class Later:
     def resolve(self, value: Any) -> None:
         """The outcome is `value`."""
         self._known, self._value = True, value
-        self._say()
+        if self._waiter is not None:
+            self._waiter.resolve(value)
 
     def fail(self, error: Exception) -> None:
         """There is none, but an error."""
         self._known, self._error = True, error
-        self._say()
+        if self._waiter is not None:
+            self._waiter.fail(error)
 
     def tell(self, waiter: Waiter) -> None:
         """Have `waiter` told: at once, if the outcome is known."""
         self._waiter = waiter
-        if self._known:
-            self._say()
-
-    def _say(self) -> None:
-        if self._waiter is None:
-            return
-        if self._error is None:
-            self._waiter.resolve(self._value)
-        else:
-            self._waiter.fail(self._error)
+        if self._error is not None:
+            waiter.fail(self._error)
+        elif self._known:
+            waiter.resolve(self._value)
 
     def __await__(self) -> Generator[Any, Any, Any]:
         return self._wait().__await__()
@@ -484,8 +480,8 @@ class _Answer:
         self._place = place
         self._name = name
 
-    def resolve(self, value: object) -> None:
-        self._calls.answered(self._peer, self._place, ANSWERED, cast("bytes", value), self._gathers)
+    def resolve(self, value: Any) -> None:
+        self._calls.answered(self._peer, self._place, ANSWERED, value, self._gathers)
 
     def fail(self, error: Exception) -> None:
         self._calls.answered(self._peer, self._place, *_failed(self._name, error), self._gathers)
