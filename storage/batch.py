@@ -6,7 +6,7 @@ machine, half entries and half hard states: 0.6 µs to build a record, 0.75 µs 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, cast
 from zlib import crc32
 
@@ -14,10 +14,12 @@ from multiraft.errors import GroupExists, GroupNotFound, LogUnavailable
 from multiraft.messages import HardState, Run, Snapshot
 from multiraft.storage.format import (
     COMPACT,
+    CREATE,
     ENTRIES,
     ENTRIES_HEAD_BYTES,
     HARD_STATE,
     HARD_STATE_BYTES,
+    META,
     RECORD_HEAD_BYTES,
     RELOCATED,
     REMOVE,
@@ -68,8 +70,8 @@ class Batch:
         self.bytes = 0
         """What the batch takes on disk so far, its own header left out."""
         self.count = 0
-        # (group, run, offset, length, head) for entries, (group, None, function) for all else; tuples,
-        # because one is made per record.
+        # (group, run, offset, length, head) for entries, (group, None, state) for a hard state, (group,
+        # None, function, kind of record) for all else; tuples, because one is made per record.
         self.changes: list[tuple[Any, ...]] = []
 
     def __bool__(self) -> bool:
@@ -137,7 +139,7 @@ class Batch:
             log.set_hard_state(state, segment)
             log.restart(point, base, base_term, segment)
 
-        self.changes.append((group, None, change))
+        self.changes.append((group, None, change, CREATE))
 
     def meta(self, group: int, meta: bytes) -> None:
         self._require(group)
@@ -145,14 +147,14 @@ class Batch:
         anew = group in self._pending or group in self.overlay
         damage = "" if anew else self._groups[group].damage
         self._add(pack_meta(group, meta, damage))
-        self._change(group, lambda log, segment: log.set_meta(meta, segment, damage))
+        self._change(group, META, lambda log, segment: log.set_meta(meta, segment, damage))
 
     def snapshot(self, group: int, snapshot: Snapshot) -> None:
         self._require(group)
         point = encode_snapshot(snapshot)
         base, base_term = snapshot.index, snapshot.term
         self._add(pack_point(SNAPSHOT, group, base, base_term, point))
-        self._change(group, lambda log, segment: log.restart(point, base, base_term, segment))
+        self._change(group, SNAPSHOT, lambda log, segment: log.restart(point, base, base_term, segment))
 
     def compact(self, group: int, snapshot: Snapshot, index: int) -> None:
         """Remember `snapshot` and drop entries up to `index`.
@@ -167,7 +169,7 @@ class Batch:
         base, base_term = self._base(group, snapshot, index)
         point = encode_snapshot(snapshot)
         self._add(pack_point(COMPACT, group, base, base_term, point))
-        self._change(group, lambda log, segment: log.set_point(point, base, base_term, segment))
+        self._change(group, COMPACT, lambda log, segment: log.set_point(point, base, base_term, segment))
 
     def remove(self, group: int) -> None:
         self._require(group)
@@ -177,9 +179,18 @@ class Batch:
         def change(groups: Groups, _: Shelf, __: Segment, ___: int) -> None:
             groups.pop(group).drop_all()
 
-        self.changes.append((group, None, change))
+        self.changes.append((group, None, change, REMOVE))
 
     # --- for the collector --------------------------------------------------------------------
+
+    def replacing(self) -> Iterator[tuple[int, int]]:
+        """Group and kind of each record, but for entries that only follow those that are durable."""
+        for change in self.changes:
+            group, run = change[0], change[1]
+            if run is None:
+                yield group, HARD_STATE if type(change[2]) is HardState else change[3]
+            elif group in self._groups and run.first <= self._groups[group].last_index():
+                yield group, ENTRIES
 
     def relocate(self, group: int, run: Run) -> None:
         """Write entries once more that are in the log already."""
@@ -196,13 +207,13 @@ class Batch:
                 if run.kind:
                     log.note_change(run.last)
 
-        self.changes.append((group, None, change))
+        self.changes.append((group, None, change, RELOCATED))
 
     def relocate_point(self, log: StoredGroup) -> None:
         base, base_term = log.base
         point = log.point
         self._add(pack_point(COMPACT, log.group, base, base_term, point))
-        self._change(log.group, lambda log, segment: log.set_point(point, base, base_term, segment))
+        self._change(log.group, COMPACT, lambda log, segment: log.set_point(point, base, base_term, segment))
 
     def log_start(self, sequence: int) -> None:
         self._add(pack_log_start(sequence))
@@ -244,11 +255,11 @@ class Batch:
         self.bytes += len(record)
         self.count += 1
 
-    def _change(self, group: int, change: Callable[[StoredGroup, Segment], None]) -> None:
+    def _change(self, group: int, kind: int, change: Callable[[StoredGroup, Segment], None]) -> None:
         def of_group(groups: Groups, _: Shelf, segment: Segment, __: int) -> None:
             change(groups[group], segment)
 
-        self.changes.append((group, None, of_group))
+        self.changes.append((group, None, of_group, kind))
 
     def _base(self, group: int, snapshot: Snapshot, index: int) -> tuple[int, int]:
         """Compaction point and term to write. Never lower than the one that is durable: the

@@ -5,19 +5,20 @@ to the end - and buys a simple argument: whatever is still on disk is a complete
 log, so a record of removal is never gone before the records it removes (raft-engine orders
 tombstones before entries for the same reason).
 
-Copying is safe at every step because a copy changes nothing: it is written right after the
-state it was made from, in the same order as every other batch; replayed, it says the same again.
+Copying is safe at every step because a copy changes nothing: no batch before it replaces what it
+was made from, and it is written in the same order as every other; replayed, it says the same again.
 The old segment goes when the copies are durable, because only then its live bytes drop to zero.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from typing import Final
 
 import attrs
 
 from multiraft.storage.batch import Batch
+from multiraft.storage.format import COMPACT, HARD_STATE
 from multiraft.storage.group import StoredGroup
 from multiraft.storage.index import STRIDE
 from multiraft.storage.segment import Segment
@@ -37,6 +38,9 @@ COPIES_MAX: Final = 256
 whatever its weight: a megabyte of small ones took longer than a tick."""
 ROWS_MAX: Final = 1 << 15
 """Rows of indexes looked through in one step, but always one group's: one or two milliseconds."""
+_STEADY: Final = frozenset({HARD_STATE, COMPACT})
+"""Under steady load a group may always have such records under way. What they leave alone is copied all the
+same: if its meta waited for a quiet moment, no segment would ever go."""
 
 
 @attrs.frozen
@@ -128,7 +132,7 @@ class Collector:
             self._front, self._round = front.sequence, 0
             self._begin_round()
         groups = self._wal.live_groups
-        busy = self._wal.busy_groups()
+        replacing = self._wal.replacing()
         batch = self._wal.batch()
         laggards: list[tuple[int, int]] = []
         ended = False
@@ -141,16 +145,16 @@ class Collector:
             if group is None:
                 ended = True
                 break
-            log = groups.get(group)
+            log, kinds = groups.get(group), replacing.get(group, frozenset[int]())
             # A batch under way may replace what would be copied; the next round looks again.
-            if log is None or group in busy:
+            if log is None or not kinds <= _STEADY:
                 continue
             looked += len(log.rows or ()) // STRIDE
             held = log.bytes_in(front.sequence)
             if held > self._laggard_bytes and self._round == 0:
                 laggards.append((group, held))
                 continue
-            if not self._copy_group(batch, log, front.sequence, max_bytes):
+            if not self._copy_group(batch, log, front.sequence, max_bytes, kinds):
                 self._current = group  # go on with it when this batch is done
                 break
         copied = bool(batch)
@@ -169,13 +173,18 @@ class Collector:
         self._current = None
 
     @staticmethod
-    def _copy_group(batch: Batch, log: StoredGroup, sequence: int, max_bytes: int) -> bool:
-        """Copy what the group has in segments up to `sequence`. False: the batch is full."""
+    def _copy_group(batch: Batch, log: StoredGroup, sequence: int, max_bytes: int, kinds: Set[int]) -> bool:
+        """Copy what the group has in segments up to `sequence`. False: the batch is full.
+
+        `kinds`: of its records under way. What these replace is not copied.
+        """
         meta, hard, point = log.parts_in(sequence)
         if meta:
             batch.meta(log.group, log.meta)
-        if hard:
+        if hard and HARD_STATE not in kinds:
             batch.hard_state(log.group, log.hard_state)
+        if COMPACT in kinds:
+            return True
         if point:
             batch.relocate_point(log)
         for number in log.rows_in(sequence):

@@ -136,9 +136,13 @@ class Wal:
         """Batches that were submitted and are not done."""
         return len(self._under_way)
 
-    def busy_groups(self) -> set[int]:
-        """Groups that batches under way write to."""
-        return {change[0] for waiting in self._under_way for change in waiting.batch.changes}
+    def replacing(self) -> dict[int, set[int]]:
+        """By group, the kinds of records under way that replace something that is durable."""
+        found: dict[int, set[int]] = {}
+        for waiting in self._under_way:
+            for group, kind in waiting.batch.replacing():
+                found.setdefault(group, set()).add(kind)
+        return found
 
     # --- Work: what the writer calls ----------------------------------------------------------
 

@@ -265,3 +265,46 @@ def test_a_host_that_crashes_again_and_again_does_not_fill_its_folder() -> None:
         assert len(segments(files)) <= 12
     files.crash(lambda _: 0)
     assert reopen(files).groups()[1].last_index() == 60
+
+
+@pytest.mark.parametrize("compacts_every", [1, 10])
+def test_a_group_that_always_has_a_batch_under_way_does_not_pin_the_log(compacts_every: int) -> None:
+    """So it is under steady load. Nothing but a copy ever moves its meta out of the first segment."""
+    files = MemoryFiles()
+    store, writer = held_store(files, total_bytes=4 * SEGMENT)
+    write(store, lambda b: b.create(1, b"meta", HardState(1, 1, 0), point(0)))
+    writer.release()
+    for index in range(1, 301):
+        batch = store.batch()
+        batch.append(1, [run_of(index, [b"x" * 300])])
+        batch.hard_state(1, HardState(1, 1, index))
+        if index > 5 and index % compacts_every == 0:
+            batch.compact(1, point(index - 5), index - 5)
+        store.submit(batch, ignore)
+        writer.release(len(writer.jobs) - 1)
+        store.collect()
+    assert len(segments(files)) <= 6
+    store.close()
+    found = observed(reopen(files).groups())[1]
+    assert (found.meta, found.state, found.base) == (b"meta", HardState(1, 1, 300), (295, 1))
+    assert found.last == 300
+
+
+def test_entries_are_copied_beside_appends_but_not_beside_what_overwrites_them() -> None:
+    files = MemoryFiles()
+    store, writer = held_store(files, total_bytes=4 * SEGMENT)
+    for group in (1, 2, 3):
+        write(store, lambda b, g=group: b.create(g, b"", HardState(), point(0)))  # type: ignore[misc]
+        write(store, lambda b, g=group: b.append(g, [run_of(1, [b"a"]), run_of(2, [b"b"])]))  # type: ignore[misc]
+    fill(store, 1, 3, 60)
+    write(store, lambda b: b.compact(1, point(62), 62))
+    writer.release()
+    write(store, lambda b: b.append(2, [run_of(3, [b"behind"])]))
+    write(store, lambda b: b.append(3, [run_of(1, [b"instead"], term=2)]))
+    store.collect()
+    writer.release()
+    assert store._wal.live_groups[2].rows_in(1) == []
+    store.close()
+    found = observed(reopen(files).groups())
+    assert found[2].entries == [(1, 1, b"a"), (2, 1, b"b"), (3, 1, b"behind")]
+    assert found[3].entries == [(1, 2, b"instead")]
