@@ -104,15 +104,19 @@ class Snapshots:
 
     def make_room(self, group: Group) -> None:
         """The disk is full: drop all of the group's log that its state, once durable, can do without."""
+        durable = group.machine.snapshot_on_demand
         if group.applied > group.snapshot_index:
             file = group.snapshot_file
             # A file that does not fit would take the last room for a while, and free none.
             fits = file is None or file.file_bytes < self._host.disk_free_bytes // 2
-            if group.bytes_since_snapshot >= WORTH_BYTES and (fits or group.machine.snapshot_on_demand):
+            weight = group.log.bytes_after(0) if durable else group.bytes_since_snapshot
+            if (fits or durable) and weight >= WORTH_BYTES:
                 self._enqueue(group)
-        elif group.raft.first_index <= group.snapshot_index and group not in self._writing:
+            if durable:
+                return  # only a sync says where it stands on disk, and so how much of the tail may go
+        if group.raft.first_index <= group.snapshot_index and group not in self._writing:
             point = group.log.snapshot_point
-            stands = group.machine.applied_index if group.machine.snapshot_on_demand else point.index
+            stands = group.machine.applied_index if durable else point.index
             if min(point.index, stands) >= group.raft.first_index:
                 self._cut(group, point, stands)
 

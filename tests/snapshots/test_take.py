@@ -9,6 +9,7 @@ import pytest
 from multiraft.errors import SnapshotInvalid, StorageFull
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.messages import EntryKind, MessageType, Run
+from multiraft.snapshots.take import WORTH_BYTES
 from multiraft.types import Role
 from tests.host.machines import Journal
 from tests.scheduler.bench_host import Answer, BenchHost
@@ -202,3 +203,24 @@ def test_the_log_is_cut_by_what_was_synced_and_not_by_what_was_applied_meanwhile
 
     host = BenchHost(before.power_cut(), machines=lambda _: journal)
     assert host.scheduler.groups[group.id].failed is None
+
+
+@pytest.mark.parametrize("machine", [Journal, KeptJournal])
+def test_a_full_disk_gets_back_the_tail_behind_a_snapshot_though_a_delete_followed(
+    machine: type[Journal],
+) -> None:
+    """Deletes weigh too little to be worth a snapshot of their own, however many keys they take away."""
+    host = BenchHost(machines=lambda _: machine(), snapshot_interval_entries=5)
+    group = host.create()
+    host.tick(25)
+    host.settle()
+    host.propose(group, *[bytes(WORTH_BYTES // 2)] * 4)
+    host.settle()
+    heavy = group.applied
+    host.propose(group, b"a delete")
+    host.settle()
+    assert (group.log.first_index(), group.snapshot_index) == (2, heavy)
+    host.scheduler.disk_full = "the disk is full"
+    host.tick(host.config.election_ticks)
+    host.settle()
+    assert group.log.first_index() > heavy
