@@ -22,6 +22,9 @@ from multiraft.storage.files import storage_error
 NAME: Final = "reserve"
 DISK_SHARE: Final = 8
 """On a small disk the reserve takes at most one part in this many."""
+LOW_BYTES_MIN: Final = 64 << 20
+"""Writes stop with this much free room, however small segments are. What is written between two looks at the
+disk, and what state machines have yet to write out, does not shrink with them."""
 
 
 class Reserve:
@@ -43,7 +46,7 @@ class Reserve:
         self._lock = threading.Lock()
         free, whole = files.room(folder)
         # Another segment, and as much again for what state machines have in memory and still write out.
-        self.low = min(2 * segment_bytes, whole // DISK_SHARE)
+        self.low = min(max(2 * segment_bytes, LOW_BYTES_MIN), whole // DISK_SHARE)
         # Smaller than a segment, so that the largest files of a data folder are still those of its log.
         part = min(segment_bytes, self.low)
         self.size = part - part // 16

@@ -8,6 +8,7 @@ import random
 import pytest
 
 from multiraft.errors import StorageFailed
+from multiraft.kv.rocks import BUFFERS_MAX
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.reserve import NAME, Reserve
 from multiraft.storage.store import Store
@@ -124,3 +125,16 @@ def test_a_start_on_a_full_disk_gives_the_reserve_away() -> None:
     assert not store.reserve.held
     assert NAME not in files.list(DATA)
     assert files.list(WAL)
+
+
+def test_writes_stop_early_enough_for_what_does_not_shrink_with_the_log() -> None:
+    """The store's tables in memory have to reach the disk before any of the log can go. Without room for them
+    nothing can be deleted, and no start helps."""
+    files, segment_bytes = MemoryFiles(), 4 << 20
+    files.make_folder(DATA)
+    files.capacity = 1 << 30
+    tables = BUFFERS_MAX * segment_bytes // 2
+    assert Reserve(files, DATA, segment_bytes).low > tables + 2 * segment_bytes
+    assert Reserve(files, DATA, 64 << 20).low == 128 << 20
+    files.capacity = 80 << 20
+    assert Reserve(files, DATA, segment_bytes).low == 10 << 20, "a small disk is still of use"
