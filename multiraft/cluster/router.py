@@ -176,7 +176,8 @@ class Router:
         """Whether requests are carried out by the group's member here. Else they go to another host.
 
         A member that lags answers only when it has caught up, and a snapshot may take minutes. Its leader
-        answers at once. So it is for reads where the log has no room for entries; a write is refused there.
+        answers at once. So it is for reads where the log has no room for entries. A write is refused there,
+        until the member hears that it lags: then a majority has gone on without it.
 
         Args:
             stale: Who asks takes the state as it is.

@@ -19,7 +19,7 @@ from multiraft.cluster.standing import leads
 from multiraft.kv.machine import KeyValueMachine
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import Served
-from multiraft.messages import Envelope, Hello, Lane, has_entries
+from multiraft.messages import Envelope, Hello, Lane, MessageType, has_entries
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.reserve import Reserve
 from multiraft.types import Member
@@ -86,10 +86,21 @@ async def test_a_host_whose_log_has_no_room_has_its_leader_answer(
     """It does not know yet that it lags, and a read would wait for entries that it leaves out."""
     async with AsyncExitStack() as stack:
         (first, client), _, (last, its_client) = await three(stack, tmp_path)
-        full = last.host.config.data_dir
-        monkeypatch.setattr(Reserve, "free", lambda own: 0 if str(own._folder) == full else 1 << 40)
+        full, group, receive = last.host.config.data_dir, last.host.group(1), Scheduler.receive
+        may_know = False
+
+        def unaware(scheduler: Scheduler, peer: Hello, lane: Lane, items: list[Envelope]) -> None:
+            """An append without entries would tell it that it lags, a heartbeat after the first write."""
+            if scheduler is group.host and not may_know:
+                items = [item for item in items if getattr(item[2], "type", None) is not MessageType.APP]
+            receive(scheduler, peer, lane, items)
+
         with trio.fail_after(20):
-            while not last.host.group(1).host.disk_spent:  # noqa: ASYNC110 - it looks with each tick
+            while not group.caught_up:  # noqa: ASYNC110 - it is ready before, as its leader answers for it
+                await trio.sleep(0.05)
+            monkeypatch.setattr(Scheduler, "receive", unaware)
+            monkeypatch.setattr(Reserve, "free", lambda own: 0 if str(own._folder) == full else 1 << 40)
+            while not (group.host.disk_spent and group.host.disk_full):  # noqa: ASYNC110 - with each tick
                 await trio.sleep(0.05)
             asked = cbor2.dumps([1, None, "kv-read", [["get", b"b"]]])
             with pytest.raises(Elsewhere):  # a host without a copy is sent on, too
@@ -98,3 +109,8 @@ async def test_a_host_whose_log_has_no_room_has_its_leader_answer(
             assert (await its_client.get("/kv/b")).text == "missed"
             refused = await its_client.put("/kv/b", content="here")
             assert refused.status_code == 507, "at a leader it might wait in vain for a majority with room"
+            may_know = True
+            while last.host.group(1).caught_up:  # noqa: ASYNC110 - until its leader tries again
+                await trio.sleep(0.05)
+            taken = await its_client.put("/kv/b", content="there")
+            assert taken.status_code == 204, "a majority has gone on without it, and so has room"
