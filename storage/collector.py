@@ -124,7 +124,8 @@ class Collector:
         if len(sealed) > _PIECES_MAX and 4 * size < len(sealed) * self._segment_bytes:
             return True
         if self.tight or size + self._wal.active.capacity > self._total_bytes:
-            return live < size * _COPY_RATIO
+            # Of what is written: room where the next batch did not fit may stay unused behind a copy, too.
+            return live < sum(segment.used for segment in sealed) * _COPY_RATIO
         return size >= self._kept_bytes and live < size * _IDLE_RATIO
 
     def _copy(self, front: Segment, max_bytes: int, max_groups: int) -> Collection:

@@ -172,6 +172,15 @@ def test_a_log_that_is_all_live_is_not_copied_round_and_round() -> None:
     assert store.statistics().live_bytes > 0.8 * (store.statistics().bytes - SEGMENT)
 
 
+def test_entries_of_which_only_one_fits_into_a_segment_are_not_copied_round_and_round() -> None:
+    """Their copies would leave the same room unused."""
+    store = reopen(MemoryFiles(), total_bytes=4 * SEGMENT)
+    created(store)
+    fill(store, 1, 1, 10, size=SEGMENT * 6 // 10)
+    settle(store)
+    assert store.statistics().bytes_copied == 0
+
+
 def test_a_group_with_a_batch_under_way_is_left_for_the_next_round() -> None:
     """Else an older state would be written behind a newer one and win at the next start."""
     files = MemoryFiles()
