@@ -21,6 +21,7 @@ import trio
 
 from multiraft.config import normalize_address
 from multiraft.errors import ConfigError, MultiraftError
+from multiraft.kv.stopping import stop_signals
 
 HOSTS_MAX: Final = 64
 PORT_MAX: Final = 65_535
@@ -122,7 +123,7 @@ async def serve_many(count: int, options: Mapping[str, Any], same: list[str]) ->
         return place in new or len(failed) == count
 
     commands = [[*command_of(place, options), *same] for place in range(count)]
-    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
+    with trio.open_signal_receiver(*stop_signals()) as signals:
         async with trio.open_nursery() as nursery:
             for place, command in enumerate(commands):
                 nursery.start_soon(keep, command, partial(ends_all, place))

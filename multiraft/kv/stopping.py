@@ -34,6 +34,12 @@ LAST_WORD_S: Final = 0.1
 log = structlog.get_logger("multiraft.kv")
 
 
+def stop_signals() -> list[signal.Signals]:
+    """SIGTERM, SIGINT and SIGHUP; under `nohup` not the last."""
+    hangup = [] if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else [signal.SIGHUP]
+    return [signal.SIGTERM, signal.SIGINT, *hangup]
+
+
 class Stopping:
     """What signals have asked for. Made in the main thread, within trio.
 
@@ -54,12 +60,9 @@ class Stopping:
 
     @contextmanager
     def listening(self) -> Iterator[None]:
-        """SIGTERM, SIGINT and SIGHUP are heard while the block runs; under `nohup` the last is not."""
-        numbers = [signal.SIGTERM, signal.SIGINT]
-        if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
-            numbers.append(signal.SIGHUP)
+        """`stop_signals` are heard while the block runs."""
         threading.Thread(target=self._end_in_time, name="multiraft-stopping", daemon=True).start()
-        before = {number: signal.signal(number, self._hear) for number in numbers}
+        before = {number: signal.signal(number, self._hear) for number in stop_signals()}
         try:
             yield
         finally:

@@ -8,7 +8,8 @@ import signal
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -148,6 +149,43 @@ async def test_a_host_that_cannot_start_again_ends_the_others_only_if_none_can(
             nursery.cancel_scope.cancel()
         assert ends == expected
         ends.clear()
+
+
+@asynccontextmanager
+async def stubborn(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[list[trio.Process]]:
+    """`serve_many` with two processes that SIGTERM does not end."""
+    started, start = list[trio.Process](), trio.lowlevel.open_process
+
+    async def instead(_: list[str], **more: Any) -> trio.Process:
+        process = await start(["sh", "-c", "trap '' TERM; echo; read _"], stdout=subprocess.PIPE, **more)
+        assert process.stdout is not None
+        async with process.stdout:
+            await process.stdout.receive_some()
+        started.append(process)
+        return process
+
+    monkeypatch.setattr(trio.lowlevel, "open_process", instead)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(many.serve_many, 2, OPTIONS | {"data_dir": str(folder / "data")}, [])
+        try:
+            while len(started) < 2:  # noqa: ASYNC110 - another task starts them
+                await trio.sleep(0.01)
+            yield started
+        finally:
+            nursery.cancel_scope.cancel()
+            for process in started:
+                process.kill()
+
+
+async def test_under_nohup_the_hosts_outlive_the_terminal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        async with stubborn(tmp_path, monkeypatch):
+            assert signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+    finally:
+        signal.signal(signal.SIGHUP, before)
 
 
 @pytest.mark.waits
