@@ -12,7 +12,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from typing import Any, Final, Literal
 
@@ -105,7 +105,7 @@ def _as_toml(value: object) -> str:
 
 
 async def serve_many(count: int, options: Mapping[str, Any], same: list[str]) -> None:
-    """Run all of them until SIGTERM, SIGINT or SIGHUP; then each stops in order.
+    """Run all of them until SIGTERM, SIGINT or SIGHUP; then each stops in order, or at once at a second one.
 
     Args:
         same: Further options of `multiraft serve`, which all of them get.
@@ -123,23 +123,32 @@ async def serve_many(count: int, options: Mapping[str, Any], same: list[str]) ->
         return place in new or len(failed) == count
 
     commands = [[*command_of(place, options), *same] for place in range(count)]
+    running: set[trio.Process] = set()
     with trio.open_signal_receiver(*stop_signals()) as signals:
-        async with trio.open_nursery() as nursery:
-            for place, command in enumerate(commands):
-                nursery.start_soon(keep, command, partial(ends_all, place))
-            async for number in signals:
-                log.info("stopping all hosts", signal=signal.Signals(number).name)
-                nursery.cancel_scope.cancel()
-                break
+        async with trio.open_nursery() as beside:
+            async with trio.open_nursery() as nursery:
+                beside.start_soon(_obey, signals, nursery.cancel_scope, running)
+                for place, command in enumerate(commands):
+                    nursery.start_soon(keep, command, partial(ends_all, place), running)
+            beside.cancel_scope.cancel()
 
 
-async def keep(command: list[str], ends_all: Callable[[], bool]) -> None:
+async def _obey(signals: AsyncIterator[int], keeping: trio.CancelScope, running: set[trio.Process]) -> None:
+    async for number in signals:
+        log.info("stopping all hosts", signal=signal.Signals(number).name)
+        for process in running if keeping.cancel_called else ():
+            process.kill()  # that loses nothing (stopping.py)
+        keeping.cancel()
+
+
+async def keep(command: list[str], ends_all: Callable[[], bool], running: set[trio.Process]) -> None:
     """Run a host, again and again.
 
     Once it has lasted, others go on without it, whatever befalls it: a full disk, or a port that is taken.
 
     Args:
         ends_all: Asked if its first start fails. False: it is tried again all the same.
+        running: Has its process while that runs.
     """
     pause_s = 0.0
     while True:
@@ -150,6 +159,7 @@ async def keep(command: list[str], ends_all: Callable[[], bool]) -> None:
             stdin=subprocess.PIPE,
             process_group=0,
         )
+        running.add(process)
         try:
             status = await process.wait()
         finally:
@@ -157,6 +167,7 @@ async def keep(command: list[str], ends_all: Callable[[], bool]) -> None:
                 process.terminate()
                 with trio.CancelScope(shield=True):
                     await process.wait()  # in bounded time: it sees to that itself
+            running.remove(process)
         if trio.current_time() - began >= SOON_S:
             pause_s = AGAIN_S
         elif pause_s or not ends_all():

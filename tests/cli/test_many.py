@@ -100,7 +100,7 @@ async def test_a_process_that_has_lasted_is_started_again_whatever_befalls_it(
     monkeypatch.setattr(many, "SOON_S", 0)
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(many.keep, command, lambda: True)
+            nursery.start_soon(many.keep, command, lambda: True, set())
             await kill(1)
             while len(started) < 2:  # noqa: ASYNC110 - as above
                 await trio.sleep(0.01)
@@ -110,7 +110,7 @@ async def test_a_process_that_has_lasted_is_started_again_whatever_befalls_it(
             nursery.cancel_scope.cancel()
         with pytest.raises(ExceptionGroup) as told:  # noqa: PT012 - one that ends at its first start
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(many.keep, command, lambda: True)
+                nursery.start_soon(many.keep, command, lambda: True, set())
                 await kill(len(started) + 1)
         assert told.group_contains(MultiraftError, match="ended with status")
 
@@ -134,7 +134,7 @@ async def test_a_host_that_cannot_start_again_ends_the_others_only_if_none_can(
     """It may have been drained and removed."""
     ends: list[bool] = []
 
-    async def keep(_: list[str], ends_all: Callable[[], bool]) -> None:
+    async def keep(_: list[str], ends_all: Callable[[], bool], __: object) -> None:
         ends.append(ends_all())
         await trio.lowlevel.checkpoint()
 
@@ -186,6 +186,16 @@ async def test_under_nohup_the_hosts_outlive_the_terminal(
             assert signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     finally:
         signal.signal(signal.SIGHUP, before)
+
+
+async def test_a_second_signal_ends_all_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with trio.fail_after(5), capture_logs() as logs:
+        async with stubborn(tmp_path, monkeypatch) as started:
+            signal.raise_signal(signal.SIGINT)
+            while not logs:  # noqa: ASYNC110 - another task hears it
+                await trio.sleep(0.01)
+            signal.raise_signal(signal.SIGINT)
+            assert [await each.wait() for each in started] == [-signal.SIGKILL] * 2
 
 
 @pytest.mark.waits
