@@ -106,7 +106,7 @@ async def serve_kv(
     Raises:
         As `open_kv`.
     """
-    stopping = Stopping(config.drain_s)
+    stopping = Stopping(config.drain_s, once=shared_http is not None)
     with stopping.listening(), stopping.scope:
         async with open_kv(
             config,

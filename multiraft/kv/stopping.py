@@ -43,17 +43,22 @@ def stop_signals() -> list[signal.Signals]:
 class Stopping:
     """What signals have asked for. Made in the main thread, within trio.
 
+    Args:
+        once: Further signals change nothing. For one of several hosts under a parent: systemd signals all
+            processes of a service, and the parent passes its own signal on.
+
     Attributes:
         up: The host serves: set it when it does.
         scope: Everything that is to end at once runs in it.
         asked: The host is to stop in order.
     """
 
-    def __init__(self, drain_s: float) -> None:
+    def __init__(self, drain_s: float, *, once: bool = False) -> None:
         self.up = False
         self.scope = trio.CancelScope()
         self.asked = trio.Event()
         self._drain_s = drain_s
+        self._once, self._heard = once, False
         self._token = trio.lowlevel.current_trio_token()
         # Its `put` may be called from a signal handler whatever the thread was doing.
         self._limits: queue.SimpleQueue[float | None] = queue.SimpleQueue()
@@ -71,6 +76,9 @@ class Stopping:
             self._limits.put(None)
 
     def _hear(self, number: int, _: FrameType | None) -> None:
+        if self._once and self._heard:
+            return
+        self._heard = True
         # Here and not in a task: the event loop may be busy with a start for seconds.
         in_order = self.up and not self.asked.is_set()
         self._limits.put(self._drain_s + CLOSING_S if in_order else AT_ONCE_S)

@@ -16,6 +16,7 @@ from typing import Any
 import httpx
 import pytest
 import trio
+import trio.testing
 from structlog.testing import capture_logs
 
 from multiraft.cli import many, serve
@@ -23,6 +24,7 @@ from multiraft.cli.many import command_of
 from multiraft.cli.ports import free_ports, reserve
 from multiraft.config import setting_of
 from multiraft.errors import ConfigError, MultiraftError
+from multiraft.kv.stopping import Stopping
 from tests.cli.helpers import command_line
 
 HERE = "127.0.0.1:0"
@@ -196,6 +198,17 @@ async def test_a_second_signal_ends_all_at_once(tmp_path: Path, monkeypatch: pyt
                 await trio.sleep(0.01)
             signal.raise_signal(signal.SIGINT)
             assert [await each.wait() for each in started] == [-signal.SIGKILL] * 2
+
+
+@pytest.mark.parametrize("has_parent", [False, True])
+async def test_a_host_that_systemd_and_its_parent_both_stop_does_so_in_order(has_parent: bool) -> None:
+    stopping = Stopping(drain_s=10, once=has_parent)
+    stopping.up = True
+    with stopping.listening():
+        for _ in range(2):
+            signal.raise_signal(signal.SIGTERM)
+            await trio.testing.wait_all_tasks_blocked()
+    assert (stopping.asked.is_set(), stopping.scope.cancel_called) == (True, not has_parent)
 
 
 @pytest.mark.waits
