@@ -19,8 +19,10 @@ from typing import Any, Final, Literal
 import structlog
 import trio
 
+from multiraft.admin.serve import listening
 from multiraft.config import normalize_address
 from multiraft.errors import ConfigError, MultiraftError
+from multiraft.kv.config import ServeConfig
 from multiraft.kv.stopping import stop_signals
 
 HOSTS_MAX: Final = 64
@@ -102,6 +104,22 @@ def _as_toml(value: object) -> str:
     if isinstance(value, dict):
         return "{" + ",".join(f"{name}={_as_toml(each)}" for name, each in value.items()) + "}"
     return json.dumps(value, ensure_ascii=False) if isinstance(value, bool | str) else str(value)
+
+
+async def check_free(wanted: ServeConfig) -> None:
+    """Refuse addresses that another store has, before any process starts.
+
+    The kernel would divide the clients of a shared port between both stores. And new hosts would join
+    whoever answers at the first one's address.
+
+    Raises:
+        AddressInUse: It names the field.
+    """
+    redis = wanted.redis and wanted.redis.address
+    for field, address in (("listen", wanted.host.listen), ("http", wanted.host.http), ("kv.redis", redis)):
+        if address:
+            async with listening(address, field):
+                pass
 
 
 async def serve_many(count: int, options: Mapping[str, Any], same: list[str]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 import subprocess
 import time
 from collections import Counter
@@ -23,7 +24,7 @@ from multiraft.cli import many, serve
 from multiraft.cli.many import command_of
 from multiraft.cli.ports import free_ports, reserve
 from multiraft.config import setting_of
-from multiraft.errors import ConfigError, MultiraftError
+from multiraft.errors import AddressInUse, ConfigError, MultiraftError
 from multiraft.kv.stopping import Stopping
 from tests.cli.helpers import command_line
 
@@ -209,6 +210,22 @@ async def test_a_host_that_systemd_and_its_parent_both_stop_does_so_in_order(has
             signal.raise_signal(signal.SIGTERM)
             await trio.testing.wait_all_tasks_blocked()
     assert (stopping.asked.is_set(), stopping.scope.cancel_called) == (True, not has_parent)
+
+
+@pytest.mark.parametrize("taken", ["listen", "http", "redis"])
+def test_no_process_starts_where_another_store_has_a_port(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, taken: str
+) -> None:
+    """They would join that store, or get a part of its clients."""
+    ports = dict(zip(("listen", "http", "redis"), free_ports(3), strict=True))
+    given = [f"--{name}=127.0.0.1:{port}" for name, port in ports.items()]
+    monkeypatch.setattr(many, "keep", None)
+    monkeypatch.setattr(serve, "log_to_stderr", lambda *_, **__: None)
+    with (
+        socket.create_server(("127.0.0.1", ports[taken]), reuse_port=True),
+        pytest.raises(AddressInUse, match=f"{taken}: cannot listen"),
+    ):
+        serve.command.main(["--hosts=2", f"--data-dir={tmp_path}/data", *given], standalone_mode=False)
 
 
 @pytest.mark.waits
