@@ -65,6 +65,19 @@ def count_for(asked: int | Literal["auto"], data_dir: str) -> int:
     return asked
 
 
+def check_folders(count: int, data_dir: str) -> None:
+    """Raises: ConfigError when `data_dir` is a volume, and further folders would be made beside it."""
+    for folder in (folder_of(data_dir, place) for place in range(1, count)):
+        if os.path.isdir(data_dir) and not os.path.isdir(folder):
+            above = os.path.dirname(os.path.abspath(folder))
+            if os.stat(above).st_dev != os.stat(data_dir).st_dev:
+                raise ConfigError(
+                    "data_dir",
+                    f"{folder} would be made outside of the volume {data_dir}: for a new host name a folder "
+                    f"in it, as {os.path.join(data_dir, 'host')}; else make or mount {folder} yourself",
+                )
+
+
 def command_of(place: int, options: Mapping[str, Any]) -> list[str]:
     """What the process with this place is started with, from 0 on; `options`: those of `multiraft serve`.
 

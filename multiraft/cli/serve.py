@@ -118,7 +118,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
     check_limits(wanted.host.data_dir)
     try:
         if options["hosts"] is not None:
-            from multiraft.cli.many import COUNTED, check_free, count_for, serve_many
+            from multiraft.cli.many import COUNTED, check_folders, check_free, count_for, serve_many
 
             if (count := count_for(options["hosts"], wanted.host.data_dir)) > 1:
                 same = [f"--log-level={log_level}", f"--log-format={log_format}"]
@@ -126,6 +126,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
                 options |= {name: getattr(wanted.host, name) for name in COUNTED}
                 if not isinstance(wanted.join, bool):
                     options["join"] = ",".join(wanted.join)
+                check_folders(count, wanted.host.data_dir)
                 trio.run(check_free, wanted)
                 trio.run(serve_many, count, options, same)
                 return

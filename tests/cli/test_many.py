@@ -228,6 +228,17 @@ def test_no_process_starts_where_another_store_has_a_port(
         serve.command.main(["--hosts=2", f"--data-dir={tmp_path}/data", *given], standalone_mode=False)
 
 
+def test_no_folder_is_made_beside_the_volume(tmp_path: Path) -> None:
+    """In a container it would be lost with that, and the majority of each group with it."""
+    (tmp_path / "data").symlink_to("/proc")  # another file system
+    with pytest.raises(ConfigError, match="data-2 would be made outside"):
+        many.check_folders(2, f"{tmp_path}/data/")
+    (tmp_path / "data-2").mkdir()
+    many.check_folders(2, f"{tmp_path}/data/")
+    many.check_folders(3, f"{tmp_path}/data-2")
+    many.check_folders(3, f"{tmp_path}/not/there")
+
+
 @pytest.mark.waits
 @pytest.mark.slow
 def test_two_processes_share_a_port_and_end_together(tmp_path: Path) -> None:
