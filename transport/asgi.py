@@ -101,26 +101,36 @@ class HttpServer:
         """Gets each cleartext connection first. Returns the stream that the app is to serve; None: there is
         nothing left to serve."""
         self._idle = trio.Event()
-        self._accepting = trio.CancelScope()
+        self._accepting = [trio.CancelScope()]
+        self._nursery: trio.Nursery | None = None
 
     async def serve(self) -> None:
         """Accept and serve. Cancelling it closes every connection at once."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._accept, nursery)
+            self._nursery = nursery
+            nursery.start_soon(self._accept, nursery, self._listeners, self._accepting[0])
             try:
                 await trio.sleep_forever()
             finally:
                 # hypercorn shields what it sends: a client that reads nothing would keep us here.
                 self._visits.close()
 
-    async def _accept(self, nursery: trio.Nursery) -> None:
+    def serve_also(self, listeners: list[trio.SocketListener]) -> None:
+        """Accept on further listeners, while `serve` runs."""
+        assert self._nursery is not None
+        self._accepting.append(trio.CancelScope())
+        self._nursery.start_soon(self._accept, self._nursery, listeners, self._accepting[-1])
+
+    async def _accept(
+        self, nursery: trio.Nursery, listeners: list[trio.SocketListener], scope: trio.CancelScope
+    ) -> None:
         with ExitStack() as stack:
             # What trio is given it closes, and the system then resets connections that it has let in already.
-            copies = [socket.socket(fileno=os.dup(each.socket.fileno())) for each in self._listeners]
+            copies = [socket.socket(fileno=os.dup(each.socket.fileno())) for each in listeners]
             for copy in copies:
                 stack.enter_context(copy)
-            with self._accepting:
-                await trio.serve_listeners(self._serve_one, self._listeners, handler_nursery=nursery)
+            with scope:
+                await trio.serve_listeners(self._serve_one, listeners, handler_nursery=nursery)
             for copy in copies:
                 with suppress(OSError):
                     for _ in range(BACKLOG):
@@ -130,7 +140,8 @@ class HttpServer:
     def stop_listening(self) -> None:
         """Have further connections refused, so that clients go elsewhere at once. Those that are there are
         served."""
-        self._accepting.cancel()
+        for scope in self._accepting:
+            scope.cancel()
 
     @property
     def connections(self) -> int:

@@ -48,6 +48,12 @@ class Door:
         """`host:port`, with the real port."""
         return address_of(self.listeners[0])
 
+    async def share(self, address: str) -> None:
+        """From now on serve there as well, together with other processes. Raises: AddressInUse."""
+        listeners = await listen_on(normalize_address(address, "http"), "http", shared=True)
+        self.listeners.extend(listeners)
+        self.server.serve_also(listeners)
+
 
 def address_of(listener: trio.SocketListener) -> str:
     """`host:port`, with the real port."""

@@ -184,9 +184,11 @@ async def keep(command: list[str], ends_all: Callable[[], bool], running: set[tr
     pause_s = 0.0
     while True:
         began = trio.current_time()
+        # Its part of the clients would wait for its start, and lose their connections if that fails.
+        late = ["--shares-late"] if pause_s else []
         process = await trio.lowlevel.open_process(
             # It ends with this process, even if that is killed: its standard input ends then.
-            [sys.executable, "-m", "multiraft", "serve", "--watch-stdin", *command],
+            [sys.executable, "-m", "multiraft", "serve", "--watch-stdin", *late, *command],
             stdin=subprocess.PIPE,
             process_group=0,
         )

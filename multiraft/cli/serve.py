@@ -76,6 +76,7 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     help="Processes on this machine, each a host of the cluster; auto: one a core.  [default: 1]",
 )
 @click.option("--shared-http", hidden=True, help="Served beside --http, together with other processes.")
+@click.option("--shares-late", is_flag=True, hidden=True, help="That only once this host serves.")
 @click.option("--zone", help="What fails together, as a data centre: copies are kept in different ones.")
 @click.option("--machine", help="The same on all hosts of a machine.  [default: the kernel's name for it]")
 @click.option("--capacity", type=float, help="What this host takes, compared with others.  [default: 1]")
@@ -131,7 +132,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
                 trio.run(serve_many, count, options, same)
                 return
         with _traces(wanted.host):
-            trio.run(_serve, wanted, options["shared_http"], clock=PollingClock())
+            trio.run(_serve, wanted, options["shared_http"], options["shares_late"], clock=PollingClock())
     except BaseExceptionGroup as group:
         error = bare(group)
         raise error from error.__cause__
@@ -146,7 +147,7 @@ def _traces(config: HostConfig) -> AbstractContextManager[None]:
     return nullcontext()
 
 
-async def _serve(wanted: ServeConfig, shared_http: str | None) -> None:
+async def _serve(wanted: ServeConfig, shared_http: str | None, shares_late: bool) -> None:
     from multiraft.kv.serve import serve_kv  # not for who only asks for help
 
     await serve_kv(
@@ -157,6 +158,7 @@ async def _serve(wanted: ServeConfig, shared_http: str | None) -> None:
         redis=wanted.redis,
         site=wanted.site,
         shared_http=shared_http,
+        shares_late=shares_late,
     )
 
 

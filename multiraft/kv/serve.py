@@ -81,6 +81,7 @@ async def serve_kv(
     redis: RedisPort | None = None,
     site: Site | None = None,
     shared_http: str | None = None,
+    shares_late: bool = False,
     task_status: trio.TaskStatus[Served] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until SIGTERM, SIGINT or SIGHUP, then stop cleanly, and in bounded time (stopping.py).
@@ -101,6 +102,7 @@ async def serve_kv(
         site: Where this host stands, for a cluster that others join. Default: no zone, this machine.
         shared_http: Where the store is served as well, together with other processes of this machine, which
             then share the port for Redis' clients, too. Default: nowhere.
+        shares_late: Not before this host serves: the others answer there meanwhile. Default: from its start.
         task_status: Started with `Served` when the HTTP API is up.
 
     Raises:
@@ -117,6 +119,7 @@ async def serve_kv(
             redis=redis,
             site=site,
             shared_http=shared_http,
+            shares_late=shares_late,
         ) as served:
             log.info("serving", http=served.http, hosts=served.host.address, redis=served.redis)
             stopping.up = True
@@ -135,6 +138,7 @@ async def open_kv(
     redis: RedisPort | None = None,
     site: Site | None = None,
     shared_http: str | None = None,
+    shares_late: bool = False,
 ) -> AsyncIterator[Served]:
     """A host of the store that serves as long as the block runs. Arguments as for `serve_kv`.
 
@@ -156,7 +160,7 @@ async def open_kv(
     try:
         # open_host lets exceptions out bare, those of the nurseries below included.
         async with (
-            open_door(config, shared_http) as door,
+            open_door(config, None if shares_late else shared_http) as door,
             open_host(config, machines_of(machines, _as_it_is)) as host,
         ):
             spans: dict[GroupId, KeyRange] = {}
@@ -196,6 +200,8 @@ async def open_kv(
                     _serving(store, claim, door, redis, shared=shared_http is not None) as served,
                 ):
                     cluster.overseer.starting = False
+                    if shares_late and shared_http is not None:
+                        await door.share(shared_http)
                     yield served
     finally:
         machines.close()

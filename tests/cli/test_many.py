@@ -25,8 +25,10 @@ from multiraft.cli.many import command_of
 from multiraft.cli.ports import free_ports, reserve
 from multiraft.config import setting_of
 from multiraft.errors import AddressInUse, ConfigError, MultiraftError
+from multiraft.kv import serve as kv_serve
 from multiraft.kv.stopping import Stopping
 from tests.cli.helpers import command_line
+from tests.kv.hosts import config, free_addresses
 
 HERE = "127.0.0.1:0"
 OPTIONS: dict[str, Any] = dict.fromkeys(
@@ -111,6 +113,7 @@ async def test_a_process_that_has_lasted_is_started_again_whatever_befalls_it(
             for count in range(2, 5):
                 await kill(count)
             nursery.cancel_scope.cancel()
+        assert ["--shares-late" in str(each.args) for each in started[:2]] == [False, True]
         with pytest.raises(ExceptionGroup) as told:  # noqa: PT012 - one that ends at its first start
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(many.keep, command, lambda: True, set())
@@ -237,6 +240,26 @@ def test_no_folder_is_made_beside_the_volume(tmp_path: Path) -> None:
     many.check_folders(2, f"{tmp_path}/data/")
     many.check_folders(3, f"{tmp_path}/data-2")
     many.check_folders(3, f"{tmp_path}/not/there")
+
+
+async def test_a_host_that_is_started_again_leaves_clients_to_the_others_until_it_serves(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (shared,) = free_addresses(1)
+    refused: list[bool] = []
+
+    def while_it_starts(_: object) -> None:
+        with socket.socket() as probe:
+            refused.append(probe.connect_ex(("127.0.0.1", int(shared.partition(":")[2]))) != 0)
+
+    monkeypatch.setattr(kv_serve, "check_kept", while_it_starts)
+    for again in (False, True):
+        async with (
+            kv_serve.open_kv(config(tmp_path), shared_http=shared, shares_late=again),
+            httpx.AsyncClient(verify=False, trust_env=False) as client,
+        ):
+            assert (await client.get(f"http://{shared}/health")).status_code == 200
+    assert refused == [False, True], "at the first start nobody else would answer probes"
 
 
 @pytest.mark.waits
