@@ -201,7 +201,7 @@ async def keep(command: list[str], ends_all: Callable[[], bool], running: set[tr
                 with trio.CancelScope(shield=True):
                     await process.wait()  # in bounded time: it sees to that itself
             running.remove(process)
-        if trio.current_time() - began >= SOON_S:
+        if status == 0 or trio.current_time() - began >= SOON_S:
             pause_s = AGAIN_S
         elif pause_s or not ends_all():
             pause_s = min(max(2 * pause_s, AGAIN_S), AGAIN_S_MAX)

@@ -21,7 +21,7 @@ import trio
 from multiraft.admin.front import Front
 from multiraft.admin.guard import OPEN_ADDRESS
 from multiraft.admin.serve import Door, address_of, listening, open_door, serving
-from multiraft.cluster.dismissal import check_kept
+from multiraft.cluster.dismissal import REMOVAL_S, check_kept
 from multiraft.cluster.machines import DIRECTORY, machines_of
 from multiraft.cluster.open import KNOWN_S, Cluster, running
 from multiraft.cluster.site import Site
@@ -101,7 +101,8 @@ async def serve_kv(
         redis: Where to serve clients of Redis, too. Default: nowhere.
         site: Where this host stands, for a cluster that others join. Default: no zone, this machine.
         shared_http: Where the store is served as well, together with other processes of this machine, which
-            then share the port for Redis' clients, too. Default: nowhere.
+            then share the port for Redis' clients, too. The host stops when it is removed from its cluster.
+            Default: nowhere.
         shares_late: Not before this host serves: the others answer there meanwhile. Default: from its start.
         task_status: Started with `Served` when the HTTP API is up.
 
@@ -124,7 +125,10 @@ async def serve_kv(
             log.info("serving", http=served.http, hosts=served.host.address, redis=served.redis)
             stopping.up = True
             task_status.started(served)
-            await stopping.asked.wait()
+            # One that was removed would keep its part of a shared port's clients, and send them astray.
+            while not stopping.asked.is_set() and not (shared_http and served.host.dismissed):
+                with trio.move_on_after(REMOVAL_S if shared_http else math.inf):
+                    await stopping.asked.wait()
 
 
 @asynccontextmanager

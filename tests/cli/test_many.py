@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -260,6 +261,17 @@ async def test_a_host_that_is_started_again_leaves_clients_to_the_others_until_i
         ):
             assert (await client.get(f"http://{shared}/health")).status_code == 200
     assert refused == [False, True], "at the first start nobody else would answer probes"
+
+
+async def test_a_host_that_was_removed_leaves_the_shared_port(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its table stays as it was, and it would tell probes that the machine is not ready."""
+    monkeypatch.setattr(kv_serve, "REMOVAL_S", 0.01)
+    with trio.fail_after(10):
+        async with trio.open_nursery() as nursery:
+            served = await nursery.start(partial(kv_serve.serve_kv, config(tmp_path), shared_http=HERE))
+            served.host.dismissed = "it was removed"
 
 
 @pytest.mark.waits
