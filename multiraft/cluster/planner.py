@@ -130,6 +130,8 @@ class _Planner:
         self.leaders = Counter([row.seat for row in rows])
         self.load: defaultdict[int, float] = defaultdict(float)
         self.arriving: Counter[int] = Counter()
+        self.stuck = Counter(host for row in rows if not row.leader for host in row.coming)
+        """On their way without a leader. They cost a host nothing, but the directory's limit counts them."""
         for row in rows:
             if row.load:
                 for host in row.hosts:
@@ -318,7 +320,9 @@ class _Planner:
     def open_to(self, host: int) -> bool:
         """Whether the host may be given one more copy now."""
         view = self.hosts[host]
-        return view.ready and self.arriving[host] < min(view.room, self.settings.arriving_max)
+        return view.ready and self.arriving[host] < min(
+            view.room, self.settings.arriving_max - self.stuck[host]
+        )
 
     def is_cut_off(self, host: int, row: GroupView) -> bool:
         """Whether the group's leader cannot reach the host, and nobody who can is to take over."""
@@ -380,7 +384,7 @@ class _Planner:
         """Copies that are missing, cannot arrive, are on draining hosts, or too close together; in this
         order. Returns how many there are, or were."""
         least = least_crowding(self.hosts, self.settings.copies)
-        ready = [h for h in self.up if self.hosts[h].ready]
+        ready = [h for h in self.up if self.hosts[h].ready and self.stuck[h] < self.settings.arriving_max]
         targets = [h for h in ready if self.open_to(h)]
         refused: set[object] = set()
         faults = self.faults(least)

@@ -145,3 +145,17 @@ def test_a_single_voter_on_its_way_counts_as_arrived() -> None:
         learners = tuple(host for host in target if host == 2)
         groups[group] = GroupView(target, 1, settled=False, coming=(3,), learners=learners)
     assert sum(row.seat == 3 for row in groups.values()) >= 10
+
+
+def test_no_repair_is_sent_to_a_host_for_which_the_directory_takes_no_more() -> None:
+    """It counts all that are on their way, also groups without a leader, which never arrive."""
+    hosts = machines(6)
+    for lost in (1, 2):
+        hosts[lost] = hosts[lost]._replace(state=GONE, ready=False)
+    groups = {group: GroupView((1, 2, 5), settled=False, coming=(5,)) for group in range(2)}
+    groups |= {group: GroupView((3, 4, 6), leader=6) for group in range(2, 5)}
+    groups[9] = GroupView((2, 3, 4), leader=3)
+    assert plan(hosts, groups, Settings(arriving_max=3)).hosts[9] == (3, 4, 5)
+    assert plan(hosts, groups, Settings(arriving_max=2)).hosts[9] == (3, 4, 6)
+    hosts[6] = hosts[6]._replace(zone=hosts[3].zone)
+    assert plan(hosts, groups, Settings(arriving_max=2)).hosts[9] == (3, 4, 6), "it waits for no better place"
