@@ -566,8 +566,8 @@ class _Planner:
             if not all(self.hosts[h].takes_part or h == full for h in row.hosts):
                 continue  # with a member silent, another one's move is a risk that mere balance is not worth
             stay = [h for h in row.hosts if h != source]
-            if not self.can_reach(row, stay, [target]):
-                continue
+            if not self.hosts[target].parted.isdisjoint(row.hosts if leads else (row.leader,)):
+                continue  # another would have to lead, which is not weighed here; or nobody could
             after = (target, *stay) if leads else (*stay, target)  # the first named gets the vote
             if crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):
                 best, found = gains[moved], (group, after)

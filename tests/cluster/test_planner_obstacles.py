@@ -159,3 +159,18 @@ def test_no_repair_is_sent_to_a_host_for_which_the_directory_takes_no_more() -> 
     assert plan(hosts, groups, Settings(arriving_max=2)).hosts[9] == (3, 4, 6)
     hosts[6] = hosts[6]._replace(zone=hosts[3].zone)
     assert plan(hosts, groups, Settings(arriving_max=2)).hosts[9] == (3, 4, 6), "it waits for no better place"
+
+
+def test_balance_brings_no_copy_where_its_leader_would_have_to_give_way() -> None:
+    """What that costs was not weighed: the next rounds took the copy back, then the leader, for ever."""
+    hosts = machines(4)
+    part(hosts, 4, 1)
+    groups = {group: GroupView((1, 2, 3), leader=1 + group % 3) for group in range(30)}
+    assert {groups[group].leader for group in plan(hosts, groups, Settings()).hosts} == {2, 3}
+
+
+def test_a_single_voter_does_not_move_out_of_reach_of_its_learner() -> None:
+    hosts = machines(3)
+    part(hosts, 2, 3)
+    groups = {group: GroupView((1, 2), leader=1, learners=(2,)) for group in range(30)}
+    assert {*plan(hosts, groups, Settings(copies=2)).hosts.values()} == {(1, 3)}
