@@ -1,0 +1,126 @@
+"""What a host's reconciler and overseer make of a table, with groups and hosts on paper."""
+
+from __future__ import annotations
+
+from collections import Counter
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from multiraft.cluster import overseer
+from multiraft.cluster.addresses import is_unsure
+from multiraft.cluster.moves import Step
+from multiraft.cluster.planner import Plan
+from multiraft.cluster.presence import Presence, Report
+from multiraft.cluster.reconciler import Reconciler
+from multiraft.cluster.settings import Settings
+from multiraft.cluster.table import GroupRow, HostState, Table
+from multiraft.types import KeyRange, Member, Role
+
+GROUP = 7
+
+
+def first_host(zones: str) -> Any:
+    """The router of host 1, which leads a group on four hosts. The last copy has no vote."""
+    table = Table(settings=Settings(copies=4))
+    for number, zone in enumerate(zones, 1):
+        table.register(number, f"h{number}:1", zone, f"machine{number}")
+    members = {n: Member(n, f"h{n}:1", Role.VOTER if n < 4 else Role.LEARNER) for n in table.hosts}
+    table.report(GroupRow(GROUP, KeyRange(b""), (0, 1), tuple(members.values())))
+    table.aim(GROUP, [*members])
+    group = SimpleNamespace(
+        id=GROUP,
+        member_id=1,
+        members=members,
+        leader=members[1],
+        membership=SimpleNamespace(members=members),
+        meta=SimpleNamespace(hosts={}),
+        removed=None,
+        failed=None,
+    )
+    host = SimpleNamespace(
+        id=1,
+        groups={GROUP: group},
+        answer=lambda *_: None,
+        events=lambda: SimpleNamespace(take=list),
+        timings=lambda: None,
+    )
+    directory = SimpleNamespace(table=table, changed=set(), moved=trio.lowlevel.ParkingLot())
+    return SimpleNamespace(host=host, table=table, directory=directory, leaving=set(), verbs={})
+
+
+async def look(router: Any, steps: list[object]) -> None:
+    """Have a reconciler look on. `steps` gets what it would change, with all members caught up."""
+
+    class Noting(Reconciler):
+        async def _lead(self, row: GroupRow, group: Any) -> str:
+            steps.append(self._next_step(row, row.members, {*group.members}))
+            return "nothing is changed on paper"
+
+    async with trio.open_nursery() as nursery:
+        await Noting(router, lambda _: None)._look(nursery)
+
+
+async def test_a_voter_that_is_gone_loses_its_vote_although_no_row_of_a_group_changes(
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    router, steps = first_host("AAAA"), list[object]()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(look, router, steps)
+        await trio.sleep(5)
+        assert steps == []
+        router.table.mark(2, HostState.GONE)
+        await trio.sleep(5)
+        nursery.cancel_scope.cancel()
+    assert {*steps} == {Step(promote=(4,), demote=(2,))}
+
+
+async def test_a_leader_looks_again_until_it_has_heard_a_member_at_an_address_that_was_left(
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    router = first_host("AAAA")
+    table, group = router.table, router.host.groups[GROUP]
+    assert not is_unsure(group, 1, table), "nobody has moved"
+    table.register(2, "elsewhere:1", "A", "machine2")
+    table.register(3, "h2:1", "A", "machine3")
+    table.register(2, "h3:1", "A", "machine2")
+    group.meta.hosts[2] = 2
+    assert is_unsure(group, 1, table)
+    follower: Any = SimpleNamespace(**vars(group) | {"leader": None})
+    assert not is_unsure(follower, 1, table)
+    group.meta.hosts.clear()
+    told: list[tuple[int, str]] = []
+
+    async def update_member(member: int, *, address: str, **_: int) -> None:
+        told.append((member, address))
+        await trio.sleep_forever()
+
+    group.update_member, group.meta.former, group.membership.version = update_member, (), 1
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(look, router, list[object]())
+        await trio.sleep(5)
+        assert told == [], "for all that it knows, they are where they are listed"
+        group.meta.hosts |= {2: 2, 3: 3}  # no event tells of that
+        await trio.sleep(5)
+        nursery.cancel_scope.cancel()
+    assert len(told) == 1
+    assert not is_unsure(group, 1, table)
+
+
+@pytest.mark.parametrize("is_led", [False, True])
+async def test_only_a_group_that_has_a_leader_is_handed_over(
+    is_led: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whatever a plan says. There is no group 99."""
+    router, presence, handed = first_host("AAAA"), Presence(0.0), list[tuple[int, int]]()
+    router.answered = lambda *_: None
+    presence.hear(Report(1, None, (), {99: 0.0} | ({GROUP: 0.0} if is_led else {})), trio.current_time())
+    monkeypatch.setattr(overseer, "_planned", lambda *_: (Plan({}, {GROUP: 2, 99: 2}, Counter()), 0.0))
+    monkeypatch.setattr(overseer, "Loads", lambda _: None)
+    nursery: Any = SimpleNamespace(start_soon=lambda _, group, member, __: handed.append((group, member)))
+    unused: Any = None
+    await overseer.Overseer(router, unused, unused)._plan(nursery, presence, router.table, Settings())
+    assert handed == ([(GROUP, 2)] if is_led else [])
