@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Final
 
 import attrs
@@ -35,6 +35,7 @@ def next_step(
     target: Sequence[int],
     ready: Set[MemberId],
     gone: Set[int] = frozenset(),
+    crowding: Callable[[Sequence[int]], int] = lambda _: 0,
 ) -> Step | str | None:
     """The change that brings the group to its target; a text: what that waits for; None: it is there.
 
@@ -47,6 +48,7 @@ def next_step(
         target: Numbers of hosts.
         ready: Members that answered just now, and have caught up. The leader is one of them.
         gone: Numbers of hosts that are given up. Not those that are only silent: votes would go to and fro.
+        crowding: How close together some hosts are. Where one copy has no vote, the others are far apart.
     """
     staying: dict[int, Member] = {}
     for member in sorted(members, key=lambda each: (each.role is not Role.VOTER, each.id not in ready)):
@@ -58,7 +60,9 @@ def next_step(
         return f"host {missing[0]} has no copy yet"
     # Present voters keep their votes, unless their hosts are gone. Of the others the first named get one.
     order = sorted(target, key=lambda number: (number in gone, staying[number].role is not Role.VOTER))
-    voters = {staying[number].id for number in order[: voters_for(len(target))]}
+    if voters_for(len(order)) < len(order):
+        order.remove(min(reversed(order), key=lambda out: (out not in gone, crowding([*{*target} - {out}]))))
+    voters = {staying[number].id for number in order}
     step = Step(
         promote=tuple(
             each.id for each in staying.values() if each.id in voters and each.role is not Role.VOTER

@@ -13,7 +13,7 @@ may be done twice. If a host stops in between, or the leader changes, the next l
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Set
+from collections.abc import Awaitable, Callable, Sequence, Set
 from typing import Any, Final
 
 import attrs
@@ -22,6 +22,7 @@ import structlog
 import trio
 
 from multiraft.cluster.addresses import is_unsure, moved, next_address, tell
+from multiraft.cluster.layout import HostView, crowding
 from multiraft.cluster.machines import DIRECTORY, FORMAT
 from multiraft.cluster.moves import Step, next_step
 from multiraft.cluster.news import News
@@ -384,7 +385,12 @@ class Reconciler:
     def _next_step(
         self, row: GroupRow, members: tuple[Member, ...], ready: Set[MemberId]
     ) -> Step | str | None:
-        return next_step(members, self._router.table.numbers(members), row.target, ready, self._gone)
+        table = self._router.table
+        return next_step(members, table.numbers(members), row.target, ready, self._gone, self._crowding)
+
+    def _crowding(self, numbers: Sequence[int]) -> int:
+        rows = self._router.table.hosts
+        return crowding({each: HostView(rows[each].zone, rows[each].machine) for each in numbers}, numbers)
 
     async def _step(self, row: GroupRow, group: Group, before: Mark) -> Step | str | None:
         """The change to be made, by what the members say now. Ready is who has all from `before`."""

@@ -124,3 +124,18 @@ async def test_only_a_group_that_has_a_leader_is_handed_over(
     unused: Any = None
     await overseer.Overseer(router, unused, unused)._plan(nursery, presence, router.table, Settings())
     assert handed == ([(GROUP, 2)] if is_led else [])
+
+
+@pytest.mark.parametrize(
+    ("zones", "expected"), [("ABCA", set()), ("ABAC", {Step(promote=(4,), demote=(3,))})]
+)
+async def test_of_four_copies_in_three_zones_one_in_each_votes(
+    zones: str,
+    expected: set[Step],
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    """Else the loss of one zone would stop the group, which it does not with three copies."""
+    steps: list[object] = []
+    with trio.move_on_after(5):
+        await look(first_host(zones), steps)
+    assert {*steps} == expected

@@ -99,9 +99,10 @@ def voters_go_while_others_are_silent() -> Iterator[None]:
         target: Sequence[int],
         ready: Set[MemberId],
         gone: Set[int],
+        crowding: Callable[[Sequence[int]], int],
     ) -> object:
         voting = {each.id for each in members if each.role.value == "voter"} if ready else set()
-        return moves.next_step(members, places, target, ready | voting, gone)
+        return moves.next_step(members, places, target, ready | voting, gone, crowding)
 
     with replaced(reconciler, "next_step", next_step):
         yield
