@@ -24,6 +24,7 @@ from multiraft.types import GroupId, KeyRange
 
 FIRST_GROUP: GroupId = 1
 GROUPS_MAX = 1 << 16
+"""That a store may begin with. Later they divide without a limit."""
 
 _BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 
@@ -43,8 +44,6 @@ def _checked_boundaries(
                 attribute.name,
                 f"{encode_key(upper)!r} comes after {encode_key(lower)!r} and does not sort after it",
             )
-    if len(value) >= GROUPS_MAX:
-        raise ConfigError(attribute.name, f"there can be at most {GROUPS_MAX} groups")
 
 
 @attrs.frozen

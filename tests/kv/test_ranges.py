@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from multiraft.errors import ConfigError
 from multiraft.kv.division import givers
-from multiraft.kv.ranges import Ranges, decode_key, encode_key
+from multiraft.kv.ranges import GROUPS_MAX, Ranges, decode_key, encode_key
 from multiraft.types import KeyRange
 
 boundary_lists = st.lists(st.binary(min_size=1, max_size=3), unique=True, max_size=8).map(sorted)
@@ -126,3 +126,11 @@ def test_only_groups_that_give_keys_away_are_waited_for() -> None:
     assert givers(two, three) == [9]
     assert givers(three, two) == [4]
     assert givers(two, whole) == [9]
+
+
+def test_groups_may_divide_into_more_than_a_store_may_begin_with() -> None:
+    """Every host makes this of the table, and would end if it were refused."""
+    starts = [b"", *(number.to_bytes(3, "big") for number in range(1, GROUPS_MAX + 1))]
+    ranges = Ranges.of(dict(enumerate(map(KeyRange, starts, [*starts[1:], None]), 1)))
+    assert ranges is not None
+    assert ranges.group_of(b"z") == GROUPS_MAX + 1
