@@ -20,6 +20,7 @@ from collections.abc import Callable, Collection, Mapping
 from copy import copy
 from functools import partial
 from math import inf
+from time import thread_time
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -38,6 +39,8 @@ LOOK_S: Final = 0.005
 """Between two looks for a new group that is about to open."""
 LOOK_ALL_S: Final = 0.04
 """The same at the keys of all groups, which takes a while where there are hundreds."""
+LOOK_ALL_TIMES: Final = 4
+"""Or so many times as long as that took: with ten thousand groups a host would do nothing else."""
 IDLE_TIMES: Final = 20
 """After a look for which nobody waited, so many times as long passes before the next."""
 IDLE_S_MAX: Final = 0.25
@@ -153,13 +156,14 @@ class Division:
     async def _look(self, nursery: trio.Nursery) -> None:
         """Learn of new groups until there is one for each write that came back."""
         until = trio.current_time() + self._store.host.config.leader_wait_s
-        groups, seen, looked_at = self._store.host.groups, 0, -inf
+        groups, seen, due = self._store.host.groups, 0, -inf
         while True:
             now = trio.current_time()
             # While writes wait, it is mostly for a new half to open here.
-            if len(groups) != seen or now - looked_at >= LOOK_ALL_S:
-                seen, looked_at = len(groups), now
+            if len(groups) != seen or now >= due:
+                seen, began = len(groups), thread_time()
                 self._learn()
+                due = now + max(LOOK_ALL_S, LOOK_ALL_TIMES * (thread_time() - began))
             unfenced = [group for group in self._late if not self._is_fenced(group)]
             if not unfenced and not self._astray:
                 return
