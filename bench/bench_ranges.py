@@ -77,7 +77,7 @@ class Setup:
         return self.keys * (FIELD_BYTES * self.fields or STRING_BYTES)
 
 
-SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24, 20_000, 0), Setup(6, 22, 48, 96, 1000, 50))}
+SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24, 20_000, 0), Setup(6, 25, 256, 96, 1000, 50))}
 
 
 @attrs.define
@@ -285,7 +285,7 @@ def run(setup: Setup, seconds: float, record: bool) -> Figures:
 def main() -> None:
     parser = arguments(__doc__, runs=1, seconds=10)
     parser.add_argument("--hosts", type=int, nargs="+", choices=SETUPS, default=list(SETUPS))
-    parser.add_argument("--ranges", type=int, help="instead of 256 on three hosts and 48 on six")
+    parser.add_argument("--ranges", type=int, help="instead of 256")
     parser.add_argument("--clients", type=int, help="instead of 24 and 96")
     options = parser.parse_args()
     rows = []
