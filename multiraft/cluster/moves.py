@@ -61,7 +61,8 @@ def next_step(
     # Present voters keep their votes, unless their hosts are gone. Of the others the first named get one.
     order = sorted(target, key=lambda number: (number in gone, staying[number].role is not Role.VOTER))
     if voters_for(len(order)) < len(order):
-        order.remove(min(reversed(order), key=lambda out: (out not in gone, crowding([*{*target} - {out}]))))
+        apart = min(reversed(order), key=lambda out: crowding([*{*target} - {out}]))
+        order.remove(order[-1] if order[-1] in gone else apart)
     voters = {staying[number].id for number in order}
     step = Step(
         promote=tuple(
@@ -78,6 +79,11 @@ def next_step(
         number for number in target if staying[number].id in step.promote and staying[number].id not in ready
     ]
     if late:
+        voting = {each.id for each in staying.values() if each.role is Role.VOTER}
+        if step.remove and len(voting) == len(voters) < 2 * len(voting & ready):
+            # Those that stay have enough votes. The planner takes such a group for complete, and would not
+            # replace a copy that never catches up: so nobody who is to go waits for a better choice of them.
+            return Step(remove=step.remove)
         return f"the copy on host {late[0]} has not caught up"
     if 2 * len(voters & ready) <= len(voters):
         return f"no majority of {count(len(voters), 'voter')} is heard"

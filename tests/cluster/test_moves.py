@@ -114,3 +114,21 @@ def test_the_voters_of_the_table_keep_a_majority_that_is_heard(
         after = (voters | {*step.promote}) - {*step.demote}
         assert len(after & ready - silent) > len(after) // 2
         assert len(after) % 2 == 1 or len(after) == len(voters)
+
+
+def test_a_learner_that_is_to_go_does_not_wait_for_better_voters() -> None:
+    five, target, zones = members(VOTER, VOTER, VOTER, LEARNER, LEARNER), [1, 2, 3, 5], " AABBC"
+
+    def step(ready: set[int]) -> Step | str | None:
+        return next_step(
+            five, places(five), target, ready, set(), lambda on: -len({zones[each] for each in on})
+        )
+
+    assert step({1, 2, 3, 5}) == Step(promote=(5,), demote=(2,), remove=(4,))
+    assert step({1, 2, 3}) == Step(remove=(4,))
+    assert step({1}) == "the copy on host 5 has not caught up"
+
+
+def test_a_learner_that_is_gone_gets_no_vote_wherever_it_stands() -> None:
+    four = members(VOTER, VOTER, VOTER, LEARNER)
+    assert next_step(four, places(four), [1, 2, 3, 4], {1, 2}, {3, 4}, lambda on: 4 not in on) is None
