@@ -165,10 +165,12 @@ async def serve_many(count: int, options: Mapping[str, Any], same: list[str]) ->
 
 
 async def _obey(signals: AsyncIterator[int], keeping: trio.CancelScope, running: set[trio.Process]) -> None:
+    is_second = False
     async for number in signals:
         log.info("stopping all hosts", signal=signal.Signals(number).name)
-        for process in running if keeping.cancel_called else ():
+        for process in running if is_second else ():
             process.kill()  # that loses nothing (stopping.py)
+        is_second = True
         keeping.cancel()
 
 
@@ -201,9 +203,9 @@ async def keep(command: list[str], ends_all: Callable[[], bool], running: set[tr
                 with trio.CancelScope(shield=True):
                     await process.wait()  # in bounded time: it sees to that itself
             running.remove(process)
-        if status == 0 or trio.current_time() - began >= SOON_S:
+        if trio.current_time() - began >= SOON_S:
             pause_s = AGAIN_S
-        elif pause_s or not ends_all():
+        elif pause_s or status == 0 or not ends_all():
             pause_s = min(max(2 * pause_s, AGAIN_S), AGAIN_S_MAX)
         else:
             raise MultiraftError(f"the host at {command[0].partition('=')[2]} ended with status {status}")
