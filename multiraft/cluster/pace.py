@@ -31,9 +31,9 @@ LEAST: Final = 0.25
 """Copies that begin to move in a second, for each host, however slow the cluster is."""
 FIRST: Final = 1.0
 """The same at the beginning, before anybody knows what clients notice of it."""
-SLOWER_MAX: Final = 1.25
-"""By how many times calls may take longer on the average. The slowest in a hundred then take less than twice
-as long, and clients that wait for each call keep four fifths of their throughput."""
+SLOWER_MAX: Final = 1.15
+"""By how many times calls may take longer on the average. The slowest in a hundred suffer far more: at 1.25
+they took 2.3 to 2.7 times as long, and are to take less than twice."""
 JUDGED_CALLS: Final = 30
 JUDGED_S: Final = 1.5
 """So many calls and so much time tell how long calls take."""
