@@ -38,9 +38,7 @@ AGAIN_S: Final = 30.0
 """Before a group is tried again of which no half would be better off. One that cannot divide now, mostly as a
 copy of it is on its way, is tried again after `LOOK_S`, then after twice as long each time, up to this."""
 AT_ONCE: Final = 4
-"""Groups that are divided in one look, one after the other."""
-TURN_S: Final = 0.1
-"""No further one is begun after so long. A split that takes that long met busy hosts: clients go first."""
+"""Groups that are divided in one look."""
 
 log = structlog.get_logger("multiraft.cluster")
 
@@ -75,7 +73,9 @@ class Splitter:
                 while True:
                     await trio.sleep(LOOK_S)
                     self._count()
-                    await self._divide_some()
+                    async with trio.open_nursery() as nursery:
+                        for group in self._due()[:AT_ONCE]:
+                            nursery.start_soon(self._divide, group)
         except* HostClosed:
             pass
 
@@ -136,13 +136,6 @@ class Splitter:
         return self.sizes.large if self.settings.split_bytes else {}
 
     # --- dividing -------------------------------------------------------------------------------------
-
-    async def _divide_some(self) -> None:
-        until = trio.current_time() + TURN_S
-        for group in self._due()[:AT_ONCE]:
-            await self._divide(group)
-            if trio.current_time() > until:
-                return
 
     async def _divide(self, group: Group) -> None:
         if self.sizes.is_outdated(group.id):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import cast
 from zlib import crc32
 
 import pytest
@@ -172,23 +171,3 @@ async def test_one_key_that_is_polled_keeps_no_written_group_from_dividing(tmp_p
             await group.propose_many([encode_put(key, b"1") for key in KEYS[number % 5000 :][:20]])
             for _ in range(3):
                 await group.query(Ask(["get", b"flag"]))
-
-
-@pytest.mark.usefixtures("autojump_clock")
-@pytest.mark.parametrize(("split_s", "divided"), [(0.01, 4), (0.06, 2), (0.5, 1)])
-async def test_fewer_groups_divide_in_a_look_where_that_takes_long(split_s: float, divided: int) -> None:
-    begun: list[Group] = []
-
-    class Slow(Splitter):
-        def __init__(self) -> None:
-            """It needs no host."""
-
-        def _due(self) -> list[Group]:
-            return [cast("Group", number) for number in range(9)]
-
-        async def _divide(self, group: Group) -> None:
-            begun.append(group)
-            await trio.sleep(split_s)
-
-    await Slow()._divide_some()
-    assert len(begun) == divided
