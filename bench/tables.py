@@ -262,7 +262,7 @@ def ranges(lines: Sequence[Line]) -> str:
                 [
                     f"{row['hosts']} hosts{each}: {name}",
                     cell(line, took, " s") if took else "",
-                    cell(line, f"{part}_per_s"),
+                    spread(line, f"{part}_per_s"),
                     cell(line, f"{part}_cpu_us"),
                     cell(line, f"{part}_ms_max", " ms"),
                 ]
