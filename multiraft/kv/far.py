@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from typing import Any, Final, cast
@@ -82,16 +81,13 @@ class WideStore(LocalStore):
         for row in table.groups.values():
             if row.id in self.host.groups or taken_into(self.host, row.id) is None:
                 found[row.id] = row.key_range
-        listed = sorted([(keys.start, id_) for id_, keys in found.items()]) if self._heard else []
         for row, _ in [*self._heard.values()]:
-            known, keys = table.groups.get(row.id), row.key_range
+            known = table.groups.get(row.id)
             if row.id in table.united or (known is not None and _is_later(known, row)):
                 del self._heard[row.id]
-                continue
-            end = None if keys.end is None else bisect_left(listed, (keys.end,))
-            for _, id_ in listed[bisect_left(listed, (keys.start,)) : end]:
-                found.pop(id_, None)  # what the table has within these keys was taken in by that group
-            found[row.id] = keys
+            else:  # what the table has within these keys was taken in by that group
+                found = {id_: keys for id_, keys in found.items() if keys.start not in row.key_range}
+                found[row.id] = row.key_range
         here = self._known_here()
         return found | {id_: keys for id_, keys in here.items() if id_ not in table.united}
 
