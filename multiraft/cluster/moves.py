@@ -80,7 +80,8 @@ def next_step(
     ]
     if late:
         voting = {each.id for each in staying.values() if each.role is Role.VOTER}
-        if step.remove and len(voting) == len(voters) < 2 * len(voting & ready):
+        is_whole = len(voting) == len(voters) and gone.isdisjoint(target)
+        if step.remove and is_whole and 2 * len(voting & ready) > len(voting):
             # Those that stay have enough votes. The planner takes such a group for complete, and would not
             # replace a copy that never catches up: so nobody who is to go waits for a better choice of them.
             return Step(remove=step.remove)
