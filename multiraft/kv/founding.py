@@ -95,7 +95,9 @@ class DirectoryFounding:
                 self._waits = f"the host at {earlier} runs an earlier version"
                 return None
             answers = await self._ask({each.address for each in present(group) if each.role is Role.VOTER})
-            known = next((said for _, said in answers.values() if said is not None), None)
+            # Another host's founders may have been applied meanwhile. `_proposed` would take them for those
+            # of another cluster and replace them, and there would be two directories.
+            known = self._founders(group) or next((said for _, said in answers.values() if said), None)
             told = known or await group.propose(encode_found(self._proposed(group, answers)))
             if isinstance(told, Refused):
                 self._waits = told.reason
