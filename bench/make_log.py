@@ -13,7 +13,8 @@ import random
 import sys
 
 from multiraft.errors import StorageFailed
-from multiraft.groups.members import GroupMeta, predefined
+from multiraft.groups.members import predefined
+from multiraft.groups.meta import GroupMeta
 from multiraft.messages import HardState, Run, Snapshot
 from multiraft.storage.files import OsFiles
 from multiraft.storage.store import Store, open_store

@@ -16,6 +16,9 @@ from multiraft.errors import LaterVersion
 FORMAT: Final = 4
 """The newest that this version reads."""
 
+SHARED_MAX: Final = 1024
+"""Decoded values that are kept, so that groups with equal ones share them."""
+
 
 def pack(*fields: object, since: int = 1) -> bytes:
     """`since`: the first format that has all that `fields` say. Who knows only earlier ones refuses it."""

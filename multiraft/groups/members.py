@@ -17,8 +17,8 @@ import attrs
 import cbor2
 
 from multiraft.config import dialable
-from multiraft.errors import ConfigError, LaterVersion, MemberForgotten, MembershipRejected
-from multiraft.groups.formats import filled, pack, unpack
+from multiraft.errors import ConfigError, LaterVersion, MembershipRejected
+from multiraft.groups.formats import SHARED_MAX, filled, pack, unpack
 from multiraft.groups.halves import HALVES_MAX, SPLITS_SINCE, Half, Split
 from multiraft.groups.unions import (
     FROZEN,
@@ -58,9 +58,6 @@ FORGETS_PROTOCOL: Final = 4
 
 UNDER_WAY: Final = "another change is under way"
 OTHER_VERSION: Final = "the membership is at version"
-
-_SHARED_MAX: Final = 1024
-"""Decoded values that are kept, so that groups with equal ones share them."""
 
 
 class Verb(enum.IntEnum):
@@ -382,7 +379,7 @@ class Membership:
         return _membership(data)
 
 
-@lru_cache(_SHARED_MAX)
+@lru_cache(SHARED_MAX)
 def _membership(data: bytes) -> Membership:
     try:
         version, rows, *rest = unpack(data, "a group's list of members")
@@ -508,93 +505,3 @@ def check_group_id(group_id: GroupId) -> GroupId:
 
 def is_member_id(value: object) -> bool:
     return isinstance(value, int) and not isinstance(value, bool) and 0 < value <= MEMBER_ID_MAX
-
-
-FORMER_MAX = 64
-"""Earlier generations of a group that its hosts remember."""
-
-
-class Origin(enum.IntEnum):
-    """How a member came to this host. The numbers are in logs."""
-
-    LISTED = 0
-    """In a list of members, which may be given again."""
-    JOINED = 1
-    """By joining, under an id picked for that. Nothing brings it back once it is deleted."""
-    SPLIT = 2
-    """With a group that was split off, which a restart may do once more."""
-
-
-@attrs.frozen
-class GroupMeta:
-    """What a host remembers of a group beside its log."""
-
-    member_id: MemberId
-    generation: int = 0
-    limits: Mapping[str, int] = attrs.field(factory=dict)
-    """Per-group limits that differ from the host's, by the names of `HostConfig`."""
-    removed: bool = False
-    """The member was removed from its group."""
-    former: Mapping[int, Index] = attrs.field(factory=dict)
-    """Earlier generations, oldest first, and the last entry that counts of each."""
-    hosts: Mapping[MemberId, int] = attrs.field(factory=dict)
-    """The host ids of other members, since the first word from each; see bindings.py."""
-    forgotten: str = ""
-    """How it is known that this member forgot what it promised, in an earlier data folder. It never runs."""
-    origin: Origin = Origin.LISTED
-
-    def counts(self, generation: int, index: Index) -> bool:
-        """Whether a snapshot of `generation` at `index` is of this group's history."""
-        return generation == self.generation or index <= self.former.get(generation, -1)
-
-    @property
-    def forced_at(self) -> Index:
-        """Where the present generation began by `force_new_group`; 0: it did not."""
-        return max(self.former.values(), default=-1) + 1
-
-    def forced(self, member_id: MemberId, generation: int, last: Index) -> GroupMeta:
-        """As a new generation begins behind entry `last`. Whoever was a member is a stranger now."""
-        former = dict([*self.former.items(), (self.generation, last)][-FORMER_MAX:])
-        return GroupMeta(member_id, generation, self.limits, former=former)
-
-    def encode(self) -> bytes:
-        former = list(self.former.items())
-        rest = former, dict(self.hosts), self.forgotten, *((int(self.origin),) if self.origin else ())
-        since = FORGETS_SINCE if self.origin else 1
-        return pack(self.member_id, self.generation, dict(self.limits), self.removed, *rest, since=since)
-
-    @staticmethod
-    def decode(data: bytes) -> GroupMeta:
-        """Groups with equal metas share what this returns.
-
-        Raises: ValueError when `data` is not what `encode` made; LaterVersion.
-        """
-        return _meta(data)
-
-
-def forgotten(group: GroupId, member: MemberId, proof: str) -> MemberForgotten:
-    """Why a group is stopped here whose member is not what it was."""
-    return MemberForgotten(
-        f"member {member} of group {group} forgot here what it promised the others "
-        f"({proof}): its data folder was lost, or this is an old copy. Bring the right folder back; if "
-        "it is lost, remove the member from the group, remove the group from this host, and join again"
-    )
-
-
-@lru_cache(_SHARED_MAX)
-def _meta(data: bytes) -> GroupMeta:
-    try:
-        fields = unpack(data, "what is noted of a group")
-        member_id, generation, limits, removed, former, hosts, forgotten, *origin = fields
-        return GroupMeta(
-            int(member_id),
-            int(generation),
-            {str(name): int(value) for name, value in limits.items()},
-            bool(removed),
-            {int(each): int(last) for each, last in former},
-            {int(member): int(host) for member, host in hosts.items()},
-            str(forgotten),
-            Origin(*origin or (0,)),
-        )
-    except (AttributeError, TypeError, ValueError) as error:
-        raise ValueError(f"not a group's metadata: {error}") from None

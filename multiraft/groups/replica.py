@@ -18,7 +18,8 @@ from multiraft.errors import (
     MultiraftError,
     fresh,
 )
-from multiraft.groups.members import GroupMeta, Membership
+from multiraft.groups.members import Membership
+from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import ProposalTable, Waiter, listens
 from multiraft.groups.reads import ReadTable
 from multiraft.messages import Run

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping
 import structlog
 
 from multiraft.errors import GroupFailed
-from multiraft.groups.members import GroupMeta
+from multiraft.groups.meta import GroupMeta
 from multiraft.host.identity import Identity
 from multiraft.interfaces import GroupLog, SnapshotStore
 from multiraft.types import GroupId

@@ -23,7 +23,8 @@ import structlog
 from multiraft.environment import Departed
 from multiraft.errors import ConfigError
 from multiraft.groups.group import Group
-from multiraft.groups.members import GroupMeta, Membership
+from multiraft.groups.members import Membership
+from multiraft.groups.meta import GroupMeta
 from multiraft.messages import Hello
 from multiraft.types import DIRECTORY, GroupId, KeyRange, MemberId, Role
 

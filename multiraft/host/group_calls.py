@@ -16,16 +16,8 @@ from multiraft.config import OWN_LIMITS, HostConfig, dialable
 from multiraft.errors import ClusterMismatch, ConfigError, GroupNotFound, MembershipRejected, NotMember
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import Keeper
-from multiraft.groups.members import (
-    GroupMeta,
-    Membership,
-    Origin,
-    check_group_id,
-    pick_id,
-    predefined,
-    random_id,
-    was_removed,
-)
+from multiraft.groups.members import Membership, check_group_id, pick_id, predefined, random_id, was_removed
+from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.folder import Leftovers
 from multiraft.host.founding import ALL_KEYS, Beginning, with_keys

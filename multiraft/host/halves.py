@@ -29,7 +29,8 @@ from multiraft.errors import (
 from multiraft.groups.contract import applied_of, captured, failure_in
 from multiraft.groups.group import Group
 from multiraft.groups.halves import HALF_INDEX, Half, Split
-from multiraft.groups.members import GroupMeta, Membership, Origin
+from multiraft.groups.members import Membership
+from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
 from multiraft.membership.merges import changes_above
 from multiraft.membership.splits import Births

@@ -19,7 +19,7 @@ from multiraft.errors import GroupFailed, GroupNotFound, MultiraftError, StateMa
 from multiraft.groups.contract import failure_in, restore
 from multiraft.groups.forced import Forced
 from multiraft.groups.group import Group
-from multiraft.groups.members import GroupMeta
+from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import Waiter
 from multiraft.host.registry import Registry
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine

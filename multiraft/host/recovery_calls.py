@@ -17,7 +17,8 @@ from multiraft.errors import ConfigError, GroupFailed, GroupNotFound, NotMember,
 from multiraft.groups.forced import point_of
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
-from multiraft.groups.members import GroupMeta, check_group_id, pick_id, predefined, random_id
+from multiraft.groups.members import check_group_id, pick_id, predefined, random_id
+from multiraft.groups.meta import GroupMeta
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.folder import Leftovers
 from multiraft.host.founder import Founder

@@ -22,7 +22,8 @@ from multiraft.events import GroupCreated, GroupRemoved
 from multiraft.groups.contract import PromiseBroken, applied_of, failure_in, inner, misgiving, objection
 from multiraft.groups.group import Group
 from multiraft.groups.log_reader import LogReader
-from multiraft.groups.members import MEMBER_ID_MAX, GroupMeta, Membership, forgotten
+from multiraft.groups.members import MEMBER_ID_MAX, Membership
+from multiraft.groups.meta import GroupMeta, forgotten
 from multiraft.groups.proposals import Waiter
 from multiraft.host.halves import Halves
 from multiraft.host.unions import Unions

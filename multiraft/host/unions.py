@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from multiraft.environment import Environment, Merged
 from multiraft.errors import GroupMerged, StorageFailed, StorageFull
 from multiraft.groups.group import Group
-from multiraft.groups.members import GroupMeta, Origin
+from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.groups.unions import Union
 from multiraft.membership.merges import Endings
 from multiraft.scheduler.scheduler import Scheduler

@@ -29,7 +29,7 @@ import structlog
 from multiraft.errors import MemberForgotten
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
-from multiraft.groups.members import GroupMeta, forgotten
+from multiraft.groups.meta import GroupMeta, forgotten
 from multiraft.messages import Disowned, Hello, Message, MessageType, OtherGeneration
 from multiraft.peers.peer import PASSED_ON
 from multiraft.peers.routes import Routes

@@ -29,7 +29,8 @@ from multiraft.groups.contract import applied_of, failure_in, restore
 from multiraft.groups.group import Group
 from multiraft.groups.halves import HALF_INDEX
 from multiraft.groups.host_state import HostState
-from multiraft.groups.members import Change, GroupMeta
+from multiraft.groups.members import Change
+from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import Waiter
 from multiraft.interfaces import GroupLog, SnapshotFile, SnapshotStore, StateMachine
 from multiraft.membership.splits import Splits

@@ -9,7 +9,8 @@ import pytest
 
 from multiraft.errors import ConfigError, LaterVersion, MembershipRejected
 from multiraft.groups.formats import FORMAT
-from multiraft.groups.members import Change, GroupMeta, Membership, Step, Verb, predefined
+from multiraft.groups.members import Change, Membership, Step, Verb, predefined
+from multiraft.groups.meta import GroupMeta
 from multiraft.messages import ConfChange, ConfChangeType, ConfState
 from multiraft.types import Member, Role
 

@@ -18,7 +18,7 @@ from multiraft.errors import (
 )
 from multiraft.groups.forced import point_of
 from multiraft.groups.group import Group
-from multiraft.groups.members import GroupMeta
+from multiraft.groups.meta import GroupMeta
 from multiraft.interfaces import SnapshotFile
 from multiraft.storage.importer import Importer
 from multiraft.storage.memory import MemoryFiles

@@ -24,7 +24,7 @@ from multiraft import (
     StateMachineFailed,
     open_host,
 )
-from multiraft.groups.members import GroupMeta
+from multiraft.groups.meta import GroupMeta
 from multiraft.groups.waiters import TaskWaiter
 from tests.host.helpers import cluster, config, create, journals, members, until
 from tests.host.machines import Journal

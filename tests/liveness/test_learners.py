@@ -7,7 +7,8 @@ from collections.abc import Sequence
 import pytest
 
 from multiraft.groups.group import Group
-from multiraft.groups.members import Change, GroupMeta, Step, Verb, predefined
+from multiraft.groups.members import Change, Step, Verb, predefined
+from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import QueuedChange
 from multiraft.liveness.elections import LEARNER_TIMEOUTS
 from multiraft.messages import Message, MessageType

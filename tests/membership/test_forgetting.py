@@ -8,7 +8,8 @@ import pytest
 import trio
 
 from multiraft import Host, MembershipRejected, Role
-from multiraft.groups.members import FORGETS_PROTOCOL, GroupMeta
+from multiraft.groups.members import FORGETS_PROTOCOL
+from multiraft.groups.meta import GroupMeta
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.halves import may_come_back
 from multiraft.types import Member

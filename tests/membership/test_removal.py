@@ -6,7 +6,8 @@ import attrs
 
 from multiraft.errors import MemberRemoved, MembershipRejected, NotLeader, OutcomeUnknown
 from multiraft.groups.group import Group
-from multiraft.groups.members import UNDER_WAY, Change, GroupMeta, Membership, Step, Verb
+from multiraft.groups.members import UNDER_WAY, Change, Membership, Step, Verb
+from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import QueuedChange
 from multiraft.membership.removal import LINGER_TIMEOUTS
 from multiraft.messages import (

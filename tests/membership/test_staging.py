@@ -10,7 +10,8 @@ import pytest
 import trio
 
 from multiraft import Group, Host, Member, Role, StagingStatus, TransferFailed, open_host
-from multiraft.groups.members import Change, GroupMeta, Step, Verb, predefined
+from multiraft.groups.members import Change, Step, Verb, predefined
+from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import QueuedChange
 from multiraft.messages import MessageType
 from tests.host.helpers import cluster, config, create, journals, leader_of, until

@@ -10,7 +10,8 @@ from multiraft.config import HostConfig
 from multiraft.environment import Environment
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
-from multiraft.groups.members import Change, GroupMeta, Membership, predefined
+from multiraft.groups.members import Change, Membership, predefined
+from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import QueuedChange
 from multiraft.host.recovery import Recovery
 from multiraft.host.registry import Registry

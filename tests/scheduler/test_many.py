@@ -9,7 +9,8 @@ from itertools import pairwise
 import pytest
 
 from multiraft.errors import NoLeader
-from multiraft.groups.members import GroupMeta, predefined
+from multiraft.groups.members import predefined
+from multiraft.groups.meta import GroupMeta
 from multiraft.liveness.elections import PLACES
 from multiraft.raft.core import RaftRole
 from multiraft.scheduler.requests import LOOKED_AT_MIN

@@ -22,7 +22,8 @@ from multiraft.config import HostConfig
 from multiraft.environment import Environment
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
-from multiraft.groups.members import GroupMeta, predefined
+from multiraft.groups.members import predefined
+from multiraft.groups.meta import GroupMeta
 from multiraft.host.registry import Registry
 from multiraft.interfaces import StateMachine
 from multiraft.messages import PLACED, Hello

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from multiraft.groups.members import GroupMeta, Step, Verb, predefined
+from multiraft.groups.members import Step, Verb, predefined
+from multiraft.groups.meta import GroupMeta
 from multiraft.types import Member, Role
 from tests.sim.agreement_scenes import SCENES
 from tests.sim.host import SimHost

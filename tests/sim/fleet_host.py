@@ -12,7 +12,8 @@ from multiraft.cluster import Cluster, ClusterConfig
 from multiraft.cluster.machines import guarded, machines_of
 from multiraft.cluster.open import on_host
 from multiraft.errors import HostClosed
-from multiraft.groups.members import GroupMeta, Membership, Origin
+from multiraft.groups.members import Membership
+from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.groups.proposals import Waiter
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.calls import Calls

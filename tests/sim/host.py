@@ -12,7 +12,7 @@ from multiraft.agreement import HostSettings
 from multiraft.environment import Environment, MemoryDeparted
 from multiraft.errors import HostClosed, MemberRemoved, MultiraftError, StorageFailed
 from multiraft.events import EventReader
-from multiraft.groups.members import GroupMeta
+from multiraft.groups.meta import GroupMeta
 from multiraft.host.identity import (
     NAME,
     Identity,

@@ -18,7 +18,8 @@ from multiraft.errors import (
     OutcomeUnknown,
 )
 from multiraft.groups.group import Group
-from multiraft.groups.members import Change, GroupMeta, Origin, Step, Verb
+from multiraft.groups.members import Change, Step, Verb
+from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.groups.proposals import QueuedChange
 from multiraft.messages import JoinRequest
 from multiraft.types import GroupId, Member, MemberId, Role

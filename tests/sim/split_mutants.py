@@ -12,7 +12,7 @@ from multiraft.environment import MemoryDeparted
 from multiraft.errors import GroupExists, SnapshotUnavailable
 from multiraft.groups.group import Group
 from multiraft.groups.log_reader import LogReader
-from multiraft.groups.members import GroupMeta
+from multiraft.groups.meta import GroupMeta
 from multiraft.host.halves import Halves, _Birth
 from multiraft.liveness import elections
 from multiraft.liveness.elections import Elections

@@ -12,7 +12,8 @@ from typing import Any
 import attrs
 
 from multiraft.groups.group import Group
-from multiraft.groups.members import GroupMeta, Step, Verb
+from multiraft.groups.members import Step, Verb
+from multiraft.groups.meta import GroupMeta
 from multiraft.messages import Lane, Message
 from multiraft.raft.core import RaftRole
 from multiraft.types import MemberId, Role
