@@ -228,8 +228,8 @@ def decode_event(body: bytes) -> Event:
         return Accepted(read_hello(row[1]), row[2], row[3])
     if shape == (int,) and row[0] == 2:
         return StreamOpen()
-    if shape == (int, str, bool, bool) and row[0] == 3 and len(row[1]) <= MAX_TEXT:
-        return Ended(row[1], row[2], row[3])
+    if shape in ((int, str, bool), (int, str, bool, bool)) and row[0] == 3 and len(row[1]) <= MAX_TEXT:
+        return Ended(*row[1:])  # the first version did not say whether a folder is stale
     raise WireError("an event that is not known")
 
 

@@ -292,6 +292,10 @@ async def test_a_bad_hello_is_refused_with_a_reason(body: bytes, status: int, re
         assert reason in event.reason
 
 
+def test_the_last_event_of_the_first_version_is_understood() -> None:
+    assert handshake.decode_event(cbor2.dumps([3, "closing", True])) == Ended("closing", True)
+
+
 async def test_what_a_later_version_adds_to_a_hello_is_passed_over() -> None:
     """Else nobody could ever say more, as a hello is what names the versions."""
     hello = handshake.read_hello(
