@@ -470,7 +470,7 @@ class Answer:
 
 
 PROTOCOL_OLDEST: Final = 1
-PROTOCOL_NEWEST: Final = 6
+PROTOCOL_NEWEST: Final = 7
 """The versions of docs/wire-format.md that this one speaks."""
 
 

@@ -61,6 +61,7 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
 @click.option("--data-dir", help="Folder for log, snapshots and data. Made if missing.")
 @click.option("--peers", metavar="HOST:PORT,...", help="The hosts that begin the cluster, the same on each.")
 @click.option("--groups", type=int, help=f"Groups that a new store begins with.  [default: {DEFAULT_GROUPS}]")
+@click.option("--sample", type=click.Path(dir_okay=False), hidden=True, help="See `KvTable.sample`.")
 @click.option(
     "--join",
     is_flag=False,
@@ -176,6 +177,8 @@ def _wanted(path: str | None, options: Mapping[str, Any]) -> ServeConfig:
     told = {name: given[name] for name in attrs.fields_dict(KvTable) if name in given}
     if "join" in given or "peers" in given:
         told |= {"peers": _with_own(config, options["peers"]), "join": _joined(options["join"])}
+    if "sample" in given:
+        told |= {"sample": os.path.abspath(given["sample"]), "boundaries": None}
     if given.get("redis_password_file"):
         told |= {"redis_password_file": os.path.abspath(given["redis_password_file"]), "redis_password": None}
     folder = os.getcwd() if path is None else os.path.dirname(os.path.abspath(path))

@@ -164,7 +164,7 @@ class Splitter:
         keys, machine = key_range(group), group.machine
         assert isinstance(machine, Divisible)
         if keys is None:
-            log.warning("a group is from before there were clusters, and cannot divide", group=group.id)
+            log.warning("a group does not know its keys, and cannot divide", group=group.id)
             return None
         middle = self._large.get(group.id)
         if middle is None:

@@ -56,6 +56,12 @@ FORGETS_SINCE: Final = 4
 FORGETS_PROTOCOL: Final = 4
 """The first version of the protocol whose hosts know that format."""
 
+KEYS_SINCE: Final = 5
+"""The format of changes that give a group its keys."""
+
+KEYS_PROTOCOL: Final = 7
+"""The first version of the protocol whose hosts know that format."""
+
 UNDER_WAY: Final = "another change is under way"
 OTHER_VERSION: Final = "the membership is at version"
 
@@ -110,6 +116,8 @@ class Change:
     """Set: a step of taking one group into another, and no member changes."""
     spent: MemberId = 0
     """Up to which id the members that earlier changes removed are forgotten; see `Membership`."""
+    keys: KeyRange | None = None
+    """Set: a group that was made for no keys is for these from now on, and no member changes."""
 
     def conf_change(self) -> ConfChange:
         """As raft wants it: several steps make it joint, and it leaves that by itself (thesis §4.3)."""
@@ -128,6 +136,8 @@ class Change:
         split = None if self.split is None else attrs.astuple(self.split)
         merging = row_of(self.merging)
         fields = self.expected, rows, split, self.settled, merging, self.spent
+        if self.keys is not None:
+            return pack(*fields, attrs.astuple(self.keys), since=KEYS_SINCE)
         if self.spent:
             return pack(*fields, since=FORGETS_SINCE)
         if merging is not None:
@@ -148,7 +158,7 @@ class Change:
         try:
             expected, rows, *more = unpack(proposed.context, "a change of members")
             steps = tuple(Step(Verb(v), int(i), str(address), Role(role)) for v, i, address, role in rows)
-            split, settled, merging, spent = filled(more, None, (), None, 0)
+            split, settled, merging, spent, keys = filled(more, None, (), None, 0, None)
             change = cls(
                 steps,
                 None if expected is None else int(expected),
@@ -156,6 +166,7 @@ class Change:
                 tuple(int(group) for group in settled),
                 merging_of(merging),
                 int(spent),
+                keys_of(keys),
             )
         except (TypeError, ValueError) as error:
             raise MembershipRejected(f"not a change of members: {error}") from None
@@ -184,7 +195,7 @@ class Membership:
     `version` is the index of the last configuration entry in it; 0: as the group was made. While
     a joint change is under way, the members are already listed as they will be.
 
-    `key_range` has the keys that the group is for, where it was made for some. They stand here so that every
+    `key_range` has the keys that the group is for, where it was given some. They stand here so that every
     member has them wherever it begins: with the group, a snapshot, or the state of a durable machine.
 
     `added` is the version that the last new member came with, or a later one: a snapshot from before it is
@@ -229,6 +240,10 @@ class Membership:
             raise MembershipRejected(FROZEN)
         if change.split is not None:
             return self._split(change.split, index)
+        if change.keys is not None:
+            if self.key_range is not None:
+                raise MembershipRejected("the group has its keys already: splits and merges change them")
+            return attrs.evolve(self, version=index, key_range=change.keys)
         if change.settled:
             left = tuple(half for half in self.halves if half.group not in change.settled)
             return attrs.evolve(self, halves=left)

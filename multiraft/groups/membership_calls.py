@@ -21,6 +21,7 @@ from multiraft.errors import (
 from multiraft.groups.halves import AWAITS_ITS_PART, NOT_AT_WORK, NOT_EVERYWHERE, Split
 from multiraft.groups.members import (
     FORGETS_PROTOCOL,
+    KEYS_PROTOCOL,
     OTHER_VERSION,
     UNDER_WAY,
     Change,
@@ -44,7 +45,7 @@ from multiraft.groups.unions import (
     Freeze,
 )
 from multiraft.groups.waiters import LastWords, TaskWaiter
-from multiraft.types import GroupId, Index, Member, MemberId, Role
+from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
 if TYPE_CHECKING:
     from multiraft.groups.group import Group
@@ -148,6 +149,36 @@ class MembershipCalls(Replica):
         forgets = forget_removed and self.older_host(FORGETS_PROTOCOL) is None
         await self._change(steps, expected, self.membership.forgettable if forgets else 0)
         return added
+
+    async def set_key_range(self, keys: KeyRange, expected: Index | None = None) -> None:
+        """Say, once, which keys a group is for that was made without a `key_range`.
+
+        Each member's machine has them as `StateMachine.key_range` from this place in the log on. Nobody
+        checks that its state is within them.
+
+        Raises:
+            MembershipRejected: The group has a range; or a member's host runs an older version, or has not
+                answered since the start.
+        """
+        if not isinstance(keys, KeyRange):
+            raise TypeError(f"a range of keys is a KeyRange, not {type(keys).__name__}")
+        _check_version(expected)
+        if (objection := self.objection_to_keys()) is not None:  # an older leader would not know what it is
+            raise MembershipRejected(objection)
+        await self._carry_out(Change(expected=expected, keys=keys), SPLIT_AGAIN)
+
+    def objection_to_keys(self) -> str | None:
+        """Why the group is not given its keys now. None: it may be.
+
+        That is done while hosts are upgraded: one that was not met yet is likely to be an old one, and would
+        stop the group at the entry.
+        """
+        for peer in self.routes.values():
+            if not peer.protocol:
+                return f"the host at {peer.address} has not said yet which version it runs"
+            if peer.protocol < KEYS_PROTOCOL:
+                return f"the host at {peer.address} runs a version that cannot give a group its keys"
+        return None
 
     async def split(
         self,

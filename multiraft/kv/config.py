@@ -32,11 +32,13 @@ from multiraft.config import (
     read_toml,
 )
 from multiraft.errors import ConfigError
-from multiraft.kv.ranges import Ranges
+from multiraft.kv.ranges import Ranges, decode_key
 from multiraft.types import Member
 
 DEFAULT_GROUPS = 1
 """Of a new store: they divide by themselves."""
+EARLIER_GROUPS: Final = 16
+"""The default of the versions that cut ranges by a sample."""
 LIKENESS: Final = 0.9
 """From which on a variable is taken for a misspelled one: MULTIRAFT_PEERS is, for MULTIRAFT_KV_PEERS."""
 
@@ -80,6 +82,11 @@ class KvTable:
     groups: int = attrs.field(default=DEFAULT_GROUPS, validator=_one(int, "not an integer"))
     """Groups that a new store begins with, the same on every host: they divide the space of bytes evenly, and
     then divide and unite by themselves. For who has much to load at once. Default: 1."""
+    sample: str | None = attrs.field(default=None, validator=_one(str, "not a path"))
+    """Only for the first start of a store that an earlier version began with it: the same file of keys. A
+    relative path counts from the folder of this file. Default: none."""
+    boundaries: list[str] | None = attrs.field(default=None, validator=_strings)
+    """The same, for one that began with these first keys of its groups, percent-encoded. Default: none."""
     peers: list[str] | None = attrs.field(default=None, validator=_strings)
     """Addresses (`advertise` or `listen`) of all hosts, this one among them; the same list on every host.
     Default: this host alone."""
@@ -132,10 +139,22 @@ class KvTable:
         split = bool(self.redis_split_transactions)
         return RedisPort(address=self.redis, password=password, split_transactions=split)
 
-    @property
-    def ranges(self) -> Ranges:
-        """Raises: ConfigError."""
-        return Ranges.even(self.groups)
+    def ranges(self, folder: str) -> Ranges:
+        """Blocks on the disk. Raises: ConfigError."""
+        if self.boundaries is not None:
+            try:
+                return Ranges(map(decode_key, self.boundaries))
+            except (ConfigError, ValueError) as error:
+                raise ConfigError("kv.boundaries", getattr(error, "reason", str(error))) from None
+        if self.sample is None:
+            return Ranges.even(self.groups)
+        path = os.path.join(folder, self.sample)
+        groups = EARLIER_GROUPS if self.groups == DEFAULT_GROUPS else self.groups
+        try:
+            with open(path, "rb") as file:
+                return Ranges.sampled((line.rstrip(b"\r\n") for line in file), groups)
+        except OSError as error:
+            raise ConfigError("kv.sample", f"cannot read {path}: {error.strerror}") from None
 
 
 def _redis_address(value: str) -> str:
@@ -206,7 +225,7 @@ def serve_config(host: HostConfig, kv: KvTable, folder: str) -> ServeConfig:
     return ServeConfig(
         host=host,
         peers=tuple(kv.peers or ()),
-        ranges=kv.ranges,
+        ranges=kv.ranges(folder),
         join=kv.join,
         redis=kv.redis_port(folder),
         site=kv.site,

@@ -29,6 +29,7 @@ from multiraft.cluster.site import Site
 from multiraft.cluster.standing import is_blank, is_member, present
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
+from multiraft.host.host import Host
 from multiraft.kv.claims import FOUNDED, MEMBERS, SAID_IN, number_in
 from multiraft.kv.commands import FOUND_PROTOCOL, GetFounders, Refused, encode_found
 from multiraft.kv.ranges import FIRST_GROUP
@@ -38,6 +39,8 @@ CALL: Final = "kv-founders"
 LOOK_S: Final = 1.0
 """Between two looks whether the founders are known. Then each host has the directory soon."""
 ANSWER_S: Final = 2.0
+TOLD_AT_ONCE: Final = 64
+"""Groups that are told where their host has moved."""
 
 log = structlog.get_logger("multiraft.kv")
 
@@ -210,3 +213,25 @@ class DirectoryFounding:
         else:
             strange = said_in not in (group.generation, *group.meta.former)
         return None if strange else founders
+
+
+async def say_address(host: Host) -> None:
+    """Have the groups that this host has for itself list it where it is now.
+
+    A host that joins goes by those lists, and a store that began on a loopback address has to move before
+    another machine can join it. Once there is a directory, that tells them.
+    """
+    alone = (group for group in host.groups.values() if is_member(group) and len(present(group)) == 1)
+    moved = [group for group in alone if group.members[group.member_id].address != host.address]
+
+    async def tell() -> None:
+        while moved:
+            group = moved.pop()
+            try:
+                await group.update_member(group.member_id, address=host.address)
+            except MultiraftError as error:
+                log.warning("a group still lists this host where it was", group=group.id, reason=str(error))
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(len(moved), TOLD_AT_ONCE)):
+            nursery.start_soon(tell)

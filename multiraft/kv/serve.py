@@ -11,7 +11,6 @@ import math
 import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import cast
 
 import attrs
 import cbor2
@@ -35,8 +34,9 @@ from multiraft.host.open import open_host
 from multiraft.interfaces import StateMachine
 from multiraft.kv.commands import GetClaim, List, encode_claim
 from multiraft.kv.config import DEFAULT_GROUPS, RedisPort
+from multiraft.kv.earlier import begun_with, claimed, keyless, tell_keys
 from multiraft.kv.far import open_store
-from multiraft.kv.founding import DirectoryFounding
+from multiraft.kv.founding import DirectoryFounding, say_address
 from multiraft.kv.http import REQUEST_TIMEOUT_S, make_app
 from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.ranges import FIRST_GROUP, Ranges
@@ -172,10 +172,10 @@ async def open_kv(
             cluster = Cluster(host, lambda group: key_range(group) or spans.get(group.id), RUNS)
             site = site or Site()
             check_kept(host)
+            division = told = await begun_with(host, division)
             cluster.home.joins = join is not False
             cluster.overseer.starting = True
             async with running(cluster, site, () if isinstance(join, bool) else join):
-                begun, learned = _claimed(host) or division.fingerprint(), not isinstance(join, bool)
                 if not isinstance(join, bool):
                     division = await _join(cluster, join, site, door.front)
                 first = division.groups
@@ -191,12 +191,12 @@ async def open_kv(
                     cluster,
                     site,
                     division,
-                    begun,
+                    told,
                     members,
                     spans,
                     first=first,
                     join=join is not False,
-                    confirmed=learned,
+                    confirmed=not isinstance(join, bool),
                 )
                 await claim.begin_alone(door.front)
                 async with (
@@ -286,25 +286,18 @@ def _can_ask(cluster: Cluster) -> bool:
     """Whether all keys are found although the table is not whole: the directory may have lost its quorum.
 
     A group that is asked for a key of another says so, and hosts ask around. But groups of earlier versions
-    take any key for theirs. The table is whole before it has settings, and those groups never divide.
+    take any key for theirs. The table is whole before it has settings, and those groups do not divide.
     """
-    groups = cluster.host.groups.values()
-    return cluster.router.has_table and (
-        cluster.router.table.settings is not None or any(key_range(group) is not None for group in groups)
+    host, router = cluster.host, cluster.router
+    return router.has_table and (
+        router.table.settings is not None
+        or (any(key_range(group) is not None for group in host.groups.values()) and not keyless(host))
     )
-
-
-def _claimed(host: Host) -> bytes | None:
-    """What the store was begun with, if the first group is here and was told."""
-    try:
-        return cast("bytes | None", host.group(FIRST_GROUP).stale_query(GetClaim()))
-    except MultiraftError:
-        return None  # it is not here, or its member here was removed
 
 
 def _check_division(host: Host, ranges: Ranges) -> None:
     """Before anything is made: a division that is known to be wrong must not make groups."""
-    if _claimed(host) not in {None, ranges.fingerprint()}:
+    if claimed(host) not in {None, ranges.fingerprint()}:
         raise _other_division()
 
 
@@ -316,7 +309,7 @@ class _Claim:
         cluster: Cluster,
         site: Site,
         ranges: Ranges,
-        begun: bytes,
+        told: Ranges,
         members: Sequence[Member],
         spans: dict[GroupId, KeyRange],
         *,
@@ -324,7 +317,11 @@ class _Claim:
         join: bool,
         confirmed: bool,
     ) -> None:
-        """`first`: the groups to begin. Once all were, some may have been taken into others."""
+        """`first`: the groups to begin. Once all were, some may have been taken into others.
+
+        `told`: what the settings, or the folder, say that the store began with.
+        """
+        self._told = told
         self.ranges = ranges
         self._first = first
         self._spans = spans
@@ -334,7 +331,7 @@ class _Claim:
         # Where there is a directory all groups were begun, and those that are not here have moved: begun
         # again, they would be others of the same name.
         self._begins = not join and DIRECTORY not in host.groups
-        self._mine = begun
+        self._mine = claimed(host) or told.fingerprint()
         self._notes = {RANGES: self._mine.hex()}
         self._directory = None if confirmed else DirectoryFounding(cluster, site)
         self._waits = ""
@@ -385,6 +382,7 @@ class _Claim:
                 await self._cluster.home.listen(front.tell)
                 self._cluster.home.take_back = self._take_back
             await self._begin()
+            await say_address(self._host)
             first = self._host.groups.get(FIRST_GROUP)
             if first is not None and len(first.members) == 1:
                 with trio.move_on_after(CONFIRM_S):  # nobody else has a say, so the first request is served
@@ -422,6 +420,8 @@ class _Claim:
                     await self._learn(store)
             else:
                 await self._claim()
+            for ranges in (self._told, self.ranges):
+                await tell_keys(self._host, ranges)
 
     async def _learn(self, store: LocalStore) -> None:
         """Take the division of the hosts that this one shares groups with."""
@@ -529,6 +529,7 @@ class _Claim:
 def _other_division() -> ConfigError:
     return ConfigError(
         "ranges",
-        "this cluster divides its keys over groups in another way; give this host the groups and "
-        "boundaries that the others have, and that it was first started with",
+        "this store divides its keys over groups in another way. Give this host the --groups that the store "
+        "began with, and its --sample or `boundaries` if it had any; a host with an empty folder needs only "
+        "--join ADDRESS",
     )

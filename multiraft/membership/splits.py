@@ -142,6 +142,8 @@ class Splits:
             self._settling[group] = group.raft.last_index + 1
         if change.spent and (older := group.older_host(FORGETS_PROTOCOL)) is not None:
             return f"the host at {older} runs a version that does not forget removed members"
+        if change.keys is not None:
+            return group.objection_to_keys()
         for step in change.steps:
             if step.verb is Verb.REMOVE and self._is_founding(group, step.id):
                 return AWAITS_ITS_PART

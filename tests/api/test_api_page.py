@@ -34,6 +34,7 @@ NOT_FOR_PROGRAMS = {
         "leader_changed",
         "limit",
         "members_changed",
+        "objection_to_keys",
         "older_host",
         "set_removed",
         "stop",

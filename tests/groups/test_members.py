@@ -69,7 +69,7 @@ def test_group_meta_survives_encoding() -> None:
 
 @pytest.mark.parametrize("decode", [Membership.decode, GroupMeta.decode])
 def test_what_a_later_version_wrote_is_no_damage(decode: Callable[[bytes], object]) -> None:
-    with pytest.raises(LaterVersion, match=r"has format 5, .* start this host with the version"):
+    with pytest.raises(LaterVersion, match=rf"has format {FORMAT + 1}, .* start this host with the version"):
         decode(cbor2.dumps([FORMAT + 1, "anything"]))
 
 

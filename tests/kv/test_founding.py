@@ -42,6 +42,19 @@ async def test_hosts_that_the_table_lacks_are_named_at_the_next_start(tmp_path: 
                 await trio.sleep(0.05)
 
 
+async def test_a_host_that_was_alone_elsewhere_is_joined(tmp_path: Path) -> None:
+    """As a store that began on a loopback address, and gets a second machine."""
+    before, now, second = free_addresses(3)
+    async with open_one(config(tmp_path / "old", listen=before)) as (_, client):
+        (await client.put("/kv/a", content="1")).raise_for_status()
+    async with (
+        open_one(config(tmp_path / "old", listen=now)),
+        open_kv(config(tmp_path / "new", listen=second), join=[now]) as other,
+        httpx.AsyncClient(base_url=f"http://{other.http}", trust_env=False, timeout=30) as client,
+    ):
+        assert (await client.get("/kv/a")).text == "1"
+
+
 def say_as_before(monkeypatch: pytest.MonkeyPatch) -> None:
     """Earlier versions said only the first part of it, as all backups of such a cluster do."""
     name = DirectoryFounding._proposed

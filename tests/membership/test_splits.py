@@ -11,12 +11,12 @@ import pytest
 from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.groups.halves import NOT_AT_WORK, NOT_EVERYWHERE, Split
-from multiraft.groups.members import Change
+from multiraft.groups.members import KEYS_PROTOCOL, Change
 from multiraft.interfaces import StateMachine
 from multiraft.membership import splits
 from multiraft.membership.splits import Splits
 from multiraft.raft.progress import SNAPSHOT
-from multiraft.types import Entry
+from multiraft.types import Entry, KeyRange
 from tests.host.machines import Journal
 from tests.scheduler.bench_host import BenchHost
 from tests.sim.mutants import replaced
@@ -73,6 +73,20 @@ def test_hosts_of_an_earlier_version_prevent_splits() -> None:
     assert refusal(host, group, 8) == "the host at h3:1 runs a version that does not know splits"
     group.routes[3].protocol = 2
     assert refusal(host, group, 8) is None
+
+
+def test_a_group_gets_its_keys_once_and_only_when_all_hosts_are_known_to_understand() -> None:
+    host, group = led()
+    change = Change(keys=KeyRange(b"a", b"m"))
+    group.routes[2].protocol = KEYS_PROTOCOL
+    for protocol, why in ((0, "has not said yet"), (KEYS_PROTOCOL - 1, "runs a version")):
+        group.routes[3].protocol = protocol
+        assert f"the host at h3:1 {why}" in str(host.change(group, change).error)
+    group.routes[3].protocol = KEYS_PROTOCOL
+    assert host.change(group, change).error is None
+    host.acknowledge(group, 2)
+    assert group.machine.key_range == group.membership.key_range == change.keys
+    assert "has its keys already" in str(host.change(group, Change(keys=KeyRange())).error)
 
 
 def test_a_member_that_needs_a_snapshot_prevents_splits_while_it_answers() -> None:

@@ -1,0 +1,102 @@
+"""How a store from before there were clusters goes over: its groups are told their keys.
+
+Such groups take any key for theirs. Their hosts had the division of the keys in their settings, and the first
+group has a fingerprint of it (claims.py). A wrong range would hide keys for good. So only a division with
+that fingerprint is ever given to the groups. From then on they are like all others.
+"""
+
+from __future__ import annotations
+
+from typing import Final, cast
+
+import structlog
+import trio
+
+from multiraft.cluster.standing import committed, is_member, key_range
+from multiraft.errors import HostClosed, MultiraftError
+from multiraft.groups.group import Group
+from multiraft.host.host import Host
+from multiraft.kv.commands import GetClaim
+from multiraft.kv.ranges import FIRST_GROUP, GROUPS_MAX, Ranges
+from multiraft.types import KeyRange
+
+POLL_S: Final = 0.01
+AGAIN_S: Final = 1.0
+"""Between two rounds in which groups are told their keys."""
+AT_ONCE: Final = 64
+"""Groups that are told."""
+
+log = structlog.get_logger("multiraft.kv")
+
+
+def claimed(host: Host) -> bytes | None:
+    """What the store was begun with, if the first group is here and was told."""
+    try:
+        return cast("bytes | None", host.group(FIRST_GROUP).stale_query(GetClaim()))
+    except MultiraftError:
+        return None  # it is not here, or its member here was removed
+
+
+def keyless(host: Host) -> list[Group]:
+    """The groups here that a store may have begun with, and that do not know their keys."""
+    groups = (group for group in host.groups.values() if group.id <= GROUPS_MAX)
+    return [group for group in groups if key_range(group) is None and is_member(group)]
+
+
+async def _replayed(host: Host) -> None:
+    """Return when the groups that were told their keys before this start know them again.
+
+    That takes no quorum: the entry is in their logs, and is known there to be committed.
+    """
+    for group, index in [(group, committed(group)) for group in keyless(host)]:
+        while group.applied < index and is_member(group):  # noqa: ASYNC110 - nothing tells of a replay
+            await trio.sleep(POLL_S)
+
+
+async def begun_with(host: Host, told: Ranges) -> Ranges:
+    """How the groups here divide the keys, where they do not know it; `told`, if the folder says no other.
+
+    The settings may be silent: the number of groups had another default.
+    """
+    await _replayed(host)
+    ids = {group.id for group in keyless(host)}
+    if not ids or (claim := claimed(host)) == told.fingerprint():
+        return told
+    ids.update(id_ for id_ in host.groups if id_ <= GROUPS_MAX)
+    even = (Ranges.even(last) for last in sorted(ids) if last + 1 not in ids)  # more may be made by hand
+    if claim is None:  # it is not in this member's log yet. It is compared when it comes
+        return told if told.boundaries else next(even)
+    return next((each for each in even if each.fingerprint() == claim), told)
+
+
+async def tell_keys(host: Host, ranges: Ranges) -> None:
+    """Return when the groups here know their keys. That waits until all of their hosts are of this version.
+
+    Every host tells all of its groups, and the first word counts: any of them may be the only one that knows.
+    """
+    if not keyless(host) or claimed(host) != ranges.fingerprint():
+        return
+    spans, reasons, logged = ranges.spans(), list[str](), ""
+    turns = trio.Semaphore(AT_ONCE)
+
+    async def tell(group: Group, keys: KeyRange) -> None:
+        try:
+            await group.set_key_range(keys)
+        except HostClosed:
+            pass  # the next round finds no group that runs
+        except MultiraftError as error:
+            reasons.append(str(error))
+        finally:
+            turns.release()
+
+    while waiting := [group for group in keyless(host) if group.id in spans]:
+        if reasons and reasons[-1] != logged:
+            logged = reasons[-1]
+            log.info("groups of an earlier version cannot divide yet", groups=len(waiting), reason=logged)
+        reasons.clear()
+        async with trio.open_nursery() as nursery:
+            for group in waiting:
+                await turns.acquire()
+                nursery.start_soon(tell, group, spans[group.id])
+        await trio.sleep(AGAIN_S if reasons else POLL_S)
+    log.info("the groups of an earlier version know their keys now, and divide and merge like all others")
