@@ -252,8 +252,9 @@ class _Planner:
         return fit or [h for h in going if self.reaches_all(h, row)]
 
     def may_lead(self, host: int) -> bool:
-        """Whether leaders may be on the host."""
-        return self.hosts[host].state is UP and not self.hosts[host].slow
+        """Whether leaders may be on the host. One with a full disk would hand them back."""
+        view = self.hosts[host]
+        return view.state is UP and not view.slow and view.burden is not Burden.FULL
 
     def successors(self, row: GroupView) -> list[int]:
         """Who may lead the group instead of its leader's host, which has to reach them to hand it over."""

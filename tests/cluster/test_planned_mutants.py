@@ -73,7 +73,7 @@ BUGS: list[Bug] = [
     (
         "leaders are handed to hosts that are drained",
         planner,
-        "return self.hosts[host].state is UP and not",
+        "return view.state is UP and not",
         "return not",
         test_planner.test_every_plan_lowers_the_score,
     ),

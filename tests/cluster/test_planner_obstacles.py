@@ -53,6 +53,19 @@ def test_a_draining_host_hands_over_only_to_hosts_that_it_reaches() -> None:
     assert (made.leaders, made.hosts) == ({}, {7: (2, 3, 4)}), "where there is none, its copy moves at once"
 
 
+def test_a_drain_waits_for_no_successor_whose_disk_is_full() -> None:
+    """That host hands back what it is given, so the leader's copy would never have its turn."""
+    hosts = machines(4)
+    hosts[1] = hosts[1]._replace(state=DRAINING)
+    hosts[2] = hosts[2]._replace(ready=False, burden=Burden.FULL)
+    hosts[3] = hosts[3]._replace(ready=False, burden=Burden.STRAINED)
+    groups = {7: GroupView((1, 2, 3), leader=1)}
+    assert plan(hosts, groups, Settings()).leaders == {7: 3}, "little room is enough to lead"
+    hosts[3] = hosts[3]._replace(slow=True)
+    made = plan(hosts, groups, Settings())
+    assert (made.leaders, made.hosts) == ({}, {7: (2, 3, 4)})
+
+
 ON_ITS_WAY = GroupView((2, 3, 4), leader=2, settled=False, coming=(4,), leaving=(1,))
 
 
