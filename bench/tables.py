@@ -147,6 +147,19 @@ def startup(lines: Sequence[Line]) -> str:
     return table([*head, "one of three killed, all led again"], rows)
 
 
+def planner(lines: Sequence[Line]) -> str:
+    rows = [
+        [
+            "{hosts:,} x {groups:,}: {case}".format_map(line["row"]),
+            spread(line, "plan_ms"),
+            *(cell(line, each) for each in ("views_ms", "first_views_ms", "copies_moved", "leaders_moved")),
+        ]
+        for line in lines
+    ]
+    head = ["hosts x groups", "a plan, ms", "reading the table, ms", "the first time"]
+    return table([*head, "copies it moves", "leaders"], rows)
+
+
 def many(lines: Sequence[Line]) -> str:
     rows = [
         [
@@ -356,6 +369,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "wakeup": wakeup,
     "work": work,
     "spread": hosts_come_and_go,
+    "planner": planner,
     "routes": routes,
     "ranges": ranges,
     "ycsb": ycsb,
