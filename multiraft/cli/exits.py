@@ -2,6 +2,7 @@
 
 `multiraft status` has two more: 3 where groups answer but lack members, 4 where some answer nothing.
 `multiraft backup` has 3 where the folder lacks groups that only other hosts have.
+A process of `multiraft serve --hosts` tells its parent by 3 that it was removed from its cluster.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ FAILED: Final = 1
 WRONG_USAGE: Final = 2
 DEGRADED: Final = 3
 INCOMPLETE: Final = 3
+REMOVED: Final = 3
 FAILING: Final = 4
 
 

@@ -20,6 +20,7 @@ import structlog
 import trio
 
 from multiraft.admin.serve import listening
+from multiraft.cli.exits import REMOVED
 from multiraft.config import normalize_address
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.kv.config import ServeConfig
@@ -142,7 +143,8 @@ async def serve_many(count: int, options: Mapping[str, Any], same: list[str]) ->
         same: Further options of `multiraft serve`, which all of them get.
 
     Raises:
-        MultiraftError: A new one ended right after its start, or all did. The log has the reason.
+        MultiraftError: A new one ended right after its start, or all did, or all were removed from their
+            cluster. The log has the reason.
     """
     # One that was removed from the cluster, or whose disk is bad, must not keep the others from starting.
     folders = [folder_of(options["data_dir"], place) for place in range(count)]
@@ -155,13 +157,25 @@ async def serve_many(count: int, options: Mapping[str, Any], same: list[str]) ->
 
     commands = [[*command_of(place, options), *same] for place in range(count)]
     running: set[trio.Process] = set()
+
+    async def keep_one(place: int) -> None:
+        await keep(commands[place], partial(ends_all, place), running)
+        failed.add(place)
+        log.warning(
+            "a host was removed from its cluster, and stays stopped: for a new one in its place, delete its "
+            "folder and start again with --join",
+            folder=folders[place],
+        )
+
     with trio.open_signal_receiver(*stop_signals()) as signals:
         async with trio.open_nursery() as beside:
             async with trio.open_nursery() as nursery:
                 beside.start_soon(_obey, signals, nursery.cancel_scope, running)
-                for place, command in enumerate(commands):
-                    nursery.start_soon(keep, command, partial(ends_all, place), running)
+                for place in range(count):
+                    nursery.start_soon(keep_one, place)
             beside.cancel_scope.cancel()
+    if not nursery.cancel_scope.cancel_called:
+        raise MultiraftError(f"all {count} hosts here were removed from their cluster")
 
 
 async def _obey(signals: AsyncIterator[int], keeping: trio.CancelScope, running: set[trio.Process]) -> None:
@@ -175,7 +189,7 @@ async def _obey(signals: AsyncIterator[int], keeping: trio.CancelScope, running:
 
 
 async def keep(command: list[str], ends_all: Callable[[], bool], running: set[trio.Process]) -> None:
-    """Run a host, again and again.
+    """Run a host, again and again. Returns once it was removed from its cluster.
 
     Once it has lasted, others go on without it, whatever befalls it: a full disk, or a port that is taken.
 
@@ -203,6 +217,8 @@ async def keep(command: list[str], ends_all: Callable[[], bool], running: set[tr
                 with trio.CancelScope(shield=True):
                     await process.wait()  # in bounded time: it sees to that itself
             running.remove(process)
+        if status == REMOVED:
+            return
         if trio.current_time() - began >= SOON_S:
             pause_s = AGAIN_S
         elif pause_s or status == 0 or not ends_all():

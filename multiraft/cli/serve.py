@@ -13,6 +13,7 @@ import attrs
 import click
 import trio
 
+from multiraft.cli.exits import DONE, REMOVED
 from multiraft.cli.interrupt import bare
 from multiraft.cli.settings import settings_option
 from multiraft.config import HostConfig, config_from, dialable, normalize_address
@@ -95,7 +96,7 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     help="A line a fact, or a JSON object.",
 )
 @click.option("--watch-stdin", is_flag=True, hidden=True, help="Stop when standard input ends.")
-def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool, **options: Any) -> None:
+def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool, **options: Any) -> int:
     """Run a host of the sharded key-value store, until SIGTERM or Ctrl-C; a second one ends it at once.
 
     Hosts that begin a cluster are given the same --peers, and begin when all of them are there. One that
@@ -131,9 +132,10 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
                 check_folders(count, wanted.host.data_dir)
                 trio.run(check_free, wanted)
                 trio.run(serve_many, count, options, same)
-                return
+                return DONE
         with _traces(wanted.host):
-            trio.run(_serve, wanted, options["shared_http"], options["shares_late"], clock=PollingClock())
+            shares = options["shared_http"], options["shares_late"]
+            return trio.run(_serve, wanted, *shares, clock=PollingClock())
     except BaseExceptionGroup as group:
         error = bare(group)
         raise error from error.__cause__
@@ -148,19 +150,27 @@ def _traces(config: HostConfig) -> AbstractContextManager[None]:
     return nullcontext()
 
 
-async def _serve(wanted: ServeConfig, shared_http: str | None, shares_late: bool) -> None:
-    from multiraft.kv.serve import serve_kv  # not for who only asks for help
+async def _serve(wanted: ServeConfig, shared_http: str | None, shares_late: bool) -> int:
+    """Returns the exit status."""
+    from multiraft.cluster.dismissal import Dismissed  # not for who only asks for help
+    from multiraft.kv.serve import serve_kv
 
-    await serve_kv(
-        wanted.host,
-        members=members_of(wanted.peers),
-        ranges=wanted.ranges,
-        join=wanted.join,
-        redis=wanted.redis,
-        site=wanted.site,
-        shared_http=shared_http,
-        shares_late=shares_late,
-    )
+    try:
+        await serve_kv(
+            wanted.host,
+            members=members_of(wanted.peers),
+            ranges=wanted.ranges,
+            join=wanted.join,
+            redis=wanted.redis,
+            site=wanted.site,
+            shared_http=shared_http,
+            shares_late=shares_late,
+        )
+    except Dismissed:
+        if shared_http is None:
+            raise
+        return REMOVED  # its parent says what to do (many.py)
+    return DONE
 
 
 def _wanted(path: str | None, options: Mapping[str, Any]) -> ServeConfig:

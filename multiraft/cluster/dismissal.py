@@ -16,10 +16,14 @@ REMOVAL_S: Final = 1.0
 log = structlog.get_logger("multiraft.cluster")
 
 
+class Dismissed(ConfigError):
+    """The data folder is of a host that was removed. No further start would change that."""
+
+
 def check_kept(host: Host) -> None:
-    """Raises: ConfigError when the host was removed from its cluster, as far as it knows."""
+    """Raises: Dismissed when the host was removed from its cluster, as far as it knows."""
     if (removal := _removal(host)) is not None:
-        raise ConfigError("data_dir", removal)
+        raise Dismissed("data_dir", removal)
 
 
 def _removal(host: Host) -> str | None:

@@ -20,7 +20,7 @@ import trio
 from multiraft.admin.front import Front
 from multiraft.admin.guard import OPEN_ADDRESS
 from multiraft.admin.serve import Door, address_of, listening, open_door, serving
-from multiraft.cluster.dismissal import REMOVAL_S, check_kept
+from multiraft.cluster.dismissal import REMOVAL_S, Dismissed, check_kept
 from multiraft.cluster.machines import DIRECTORY, machines_of
 from multiraft.cluster.open import KNOWN_S, Cluster, running
 from multiraft.cluster.site import Site
@@ -107,7 +107,8 @@ async def serve_kv(
         task_status: Started with `Served` when the HTTP API is up.
 
     Raises:
-        As `open_kv`.
+        ConfigError: It shares a port, and was removed from its cluster meanwhile.
+        MultiraftError: As `open_kv`.
     """
     stopping = Stopping(config.drain_s, once=shared_http is not None)
     with stopping.listening(), stopping.scope:
@@ -129,6 +130,8 @@ async def serve_kv(
             while not stopping.asked.is_set() and not (shared_http and served.host.dismissed):
                 with trio.move_on_after(REMOVAL_S if shared_http else math.inf):
                     await stopping.asked.wait()
+        if served.host.dismissed and not stopping.asked.is_set():
+            raise Dismissed("data_dir", served.host.dismissed)
 
 
 @asynccontextmanager

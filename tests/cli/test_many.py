@@ -22,8 +22,11 @@ import trio.testing
 from structlog.testing import capture_logs
 
 from multiraft.cli import many, serve
+from multiraft.cli.exits import REMOVED
 from multiraft.cli.many import command_of
 from multiraft.cli.ports import free_ports, reserve
+from multiraft.cluster import dismissal
+from multiraft.cluster.dismissal import Dismissed
 from multiraft.config import setting_of
 from multiraft.errors import AddressInUse, ConfigError, MultiraftError
 from multiraft.kv import serve as kv_serve
@@ -138,12 +141,12 @@ def test_hosts_that_ran_here_before_are_not_left_out_without_a_word(
 async def test_a_host_that_cannot_start_again_ends_the_others_only_if_none_can(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may have been drained and removed."""
+    """Its disk may be bad."""
     ends: list[bool] = []
 
     async def keep(_: list[str], ends_all: Callable[[], bool], __: object) -> None:
         ends.append(ends_all())
-        await trio.lowlevel.checkpoint()
+        await trio.sleep_forever()
 
     monkeypatch.setattr(many, "keep", keep)
     for folders, expected in (((), [True, True]), (("data", "data-2"), [False, True])):
@@ -268,10 +271,32 @@ async def test_a_host_that_was_removed_leaves_the_shared_port(
 ) -> None:
     """Its table stays as it was, and it would tell probes that the machine is not ready."""
     monkeypatch.setattr(kv_serve, "REMOVAL_S", 0.01)
-    with trio.fail_after(10):
+    with trio.fail_after(10), pytest.RaisesGroup(Dismissed):
         async with trio.open_nursery() as nursery:
             served = await nursery.start(partial(kv_serve.serve_kv, config(tmp_path), shared_http=HERE))
             served.host.dismissed = "it was removed"
+
+
+def test_a_process_tells_its_parent_that_it_was_removed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dismissal, "_removal", lambda _: "it was removed")
+    monkeypatch.setattr(serve, "log_to_stderr", lambda *_, **__: None)
+    given = [f"--listen={HERE}", f"--http={HERE}", f"--data-dir={tmp_path}"]
+    assert serve.command.main([*given, f"--shared-http={HERE}"], standalone_mode=False) == REMOVED
+    with pytest.raises(ConfigError, match="it was removed"):
+        serve.command.main(given, standalone_mode=False)
+
+
+async def test_hosts_that_were_removed_stay_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    start = trio.lowlevel.open_process
+    monkeypatch.setattr(
+        trio.lowlevel, "open_process", lambda _, **more: start(["sh", "-c", f"exit {REMOVED}"], **more)
+    )
+    with trio.fail_after(5), capture_logs() as logs, pytest.raises(MultiraftError, match="all 2 hosts here"):
+        await many.serve_many(2, OPTIONS | {"data_dir": str(tmp_path / "data")}, [])
+    assert sorted(each["folder"] for each in logs) == [f"{tmp_path}/data", f"{tmp_path}/data-2"]
+    assert "stays stopped" in logs[0]["event"]
 
 
 @pytest.mark.waits
