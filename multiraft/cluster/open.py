@@ -24,7 +24,7 @@ from multiraft.cluster.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, pro
 from multiraft.cluster.registration import answer_hosts, meet_moved, put_host, register
 from multiraft.cluster.restore import restore_groups
 from multiraft.cluster.router import Router
-from multiraft.cluster.settings import Settings
+from multiraft.cluster.settings import SHARES, SHARES_PROTOCOL, Settings
 from multiraft.cluster.site import Site
 from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.standing import is_blank, key_range, own_groups, present, stamp
@@ -86,7 +86,7 @@ class Cluster:
         self.reconciler = Reconciler(self.router, key_ranges)
         self.splitter = Splitter(self.router)
         self.uniter = Uniter(self.router, self.splitter)
-        self.overseer = Overseer(self.router, self.reconciler, self.uniter)
+        self.overseer = Overseer(self.router, self.reconciler, self.uniter, self.splitter)
         self.router.verbs.update(VERBS | {"forget": self.reconciler.forget})
         self.router.verbs.update(PROGRAM_VERBS if runs == PROGRAM else {})
         self.router.reading.add("query")
@@ -241,12 +241,17 @@ class Cluster:
 
         Raises:
             ConfigError: There is no such setting, or its value makes no sense.
+            MembershipRejected: A host runs a version that does not know it.
             NoLeader: The directory has no quorum; nothing was changed.
         """
         Settings().changed(settings)
         while self.router.table.settings is None:  # the directory's leader says the first word
             await self.host.group(DIRECTORY).read_barrier()  # or there is none, and never will be
             await trio.sleep(PAUSE_S)
+        later = ", ".join(sorted(SHARES.intersection(settings)))
+        if later and (older := self.host.group(DIRECTORY).older_host(SHARES_PROTOCOL)) is not None:
+            # It would refuse the whole entry, and its table would differ from then on.
+            raise MembershipRejected(f"the host at {older} runs a version that does not know {later}")
         await self._tell("settings", settings)
         return self.router.table.settings
 

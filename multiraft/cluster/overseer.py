@@ -40,6 +40,7 @@ from multiraft.cluster.presence import (
 from multiraft.cluster.reconciler import Reconciler, propose
 from multiraft.cluster.router import Router
 from multiraft.cluster.settings import Settings
+from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.standing import leads
 from multiraft.cluster.status import ClusterStatus, Judged, status_of
 from multiraft.cluster.table import GroupRow, HostState, Table
@@ -113,11 +114,11 @@ class Overview:
 class Overseer:
     """The tasks of one host."""
 
-    def __init__(self, router: Router, reconciler: Reconciler, uniter: Uniter) -> None:
+    def __init__(self, router: Router, reconciler: Reconciler, uniter: Uniter, splitter: Splitter) -> None:
         self._host = router.host
         self._router = router
         self._reconciler = reconciler
-        self._uniter = uniter
+        self._uniter, self._splitter = uniter, splitter
         self._presence: Presence | None = None
         """None: others lead the directory."""
         self._views = Views()
@@ -209,16 +210,22 @@ class Overseer:
             return False
         report = await self._made(own.number, group)
         if leader.id == group.member_id:
-            return self._hear(report)
+            return self._take(self._hear(report))
         with trio.move_on_after(CALL_S):
             try:
                 answer = await self._host.call(leader.address, REPORT, cbor2.dumps(report.encoded()))
-                return bool(cbor2.loads(answer))
+                return self._take(cbor2.loads(answer))
             except HostClosed:
                 raise
             except MultiraftError:
                 return False
         return False
+
+    def _take(self, answer: bool | list[int]) -> bool:
+        """What `_hear` answered. Returns whether the report was heard."""
+        if isinstance(answer, list):
+            self._splitter.hear(answer[0])
+        return bool(answer)
 
     async def _made(self, number: int, directory: Group) -> Report:
         places = self._router.table.places()
@@ -250,6 +257,7 @@ class Overseer:
             self._misses(),
             (0, 0.0) if is_old else calls,
             reads,
+            None if is_old else self._splitter.sizes.total(),
         )
 
     def _steps_ms(self, before: Durations, syncs: Durations) -> tuple[float, float]:
@@ -264,7 +272,8 @@ class Overseer:
         await trio.lowlevel.checkpoint()
         return cbor2.dumps(self._hear(Report.decoded(cbor2.loads(body))))
 
-    def _hear(self, report: Report) -> bool:
+    def _hear(self, report: Report) -> bool | list[int]:
+        """False: others lead. Else the bytes of an average host, in a list; True where nobody knows them."""
         if self._presence is None:
             return False
         now = trio.current_time()
@@ -273,7 +282,8 @@ class Overseer:
         for group in report.leads:
             if self._handed.get(group, (0, 0.0))[0] == report.number:
                 del self._handed[group]
-        return True
+        host_bytes = self._presence.host_bytes(self._router.table)
+        return True if host_bytes is None else [host_bytes]
 
     # --- the directory's leader -----------------------------------------------------------------------
 

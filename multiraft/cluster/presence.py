@@ -99,9 +99,16 @@ class Report:
     """How many writes and reads were measured there since the last report, and their milliseconds in all."""
     reads: Mapping[GroupId, float] = attrs.field(factory=dict)
     """Reads a second there, of any group. `leads` is without them: they stay when the leader goes."""
+    led_bytes: int | None = None
+    """Of the groups that are led there, about. None: not known."""
 
     def encoded(self) -> list[Any]:
         loads = [round(load, 1) for load in self.leads.values()]
+        reads = {group: round(rate, 1) for group, rate in self.reads.items()}
+        later = [[*self.misses], [*self.calls], reads, self.led_bytes]
+        said = [self.misses, self.calls[0], reads, self.led_bytes is not None]
+        while said and not said.pop():  # earlier versions refuse a row that has more
+            later.pop()
         return [
             self.number,
             self.not_ready,
@@ -113,10 +120,7 @@ class Report:
             self.step_ms,
             [*self.small],
             self.late_ms,
-            # Earlier versions refuse a row that has more.
-            *([[*self.misses]] if self.misses or self.calls[0] or self.reads else []),
-            *([[*self.calls]] if self.calls[0] or self.reads else []),
-            *([{group: round(rate, 1) for group, rate in self.reads.items()}] if self.reads else []),
+            *later,
         ]
 
     @classmethod
@@ -132,7 +136,8 @@ class Report:
         misses = later[0] if later else ()
         calls, total_ms = later[1] if later[1:] else (0, 0.0)
         reads = later[2] if later[2:] else {}
-        return cls(number, not_ready, tuple(hears), leads, *load, tuple(misses), (calls, total_ms), reads)
+        added = tuple(misses), (calls, total_ms), reads, later[3] if later[3:] else None
+        return cls(number, not_ready, tuple(hears), leads, *load, *added)
 
 
 class Presence:
@@ -343,6 +348,17 @@ class Presence:
             if group in found:
                 found[group] = found[group][0], found[group][1] + rate
         return found
+
+    def host_bytes(self, table: Table) -> int | None:
+        """The data of an average host. 0: each has all, so nothing is to be spread. None: not known."""
+        up = [number for number, host in table.hosts.items() if host.state is HostState.UP]
+        copies = (table.settings or Settings()).copies
+        if len(up) <= copies:
+            return 0
+        led = [each.led_bytes for each in self.reports.values() if each.number not in self.silent]
+        if None in led or not self.reports.keys() >= {*up} - self.silent:
+            return None
+        return sum(filter(None, led)) * copies // len(up)
 
     def small(self, settings: Settings, now: float) -> set[GroupId]:
         """Groups that may unite with small neighbours, where these are on the same hosts.

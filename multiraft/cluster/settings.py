@@ -11,6 +11,9 @@ from multiraft.errors import ConfigError
 
 COPIES_MAX: Final = 15
 SPLIT_BYTES: Final = 64 << 20
+SHARES: Final = frozenset({"split_share", "split_load_share"})
+SHARES_PROTOCOL: Final = 7
+"""From which version of the protocol on hosts know these settings."""
 
 
 def _number(lowest: float, highest: float) -> Any:
@@ -48,9 +51,13 @@ class Settings:
     there are. With less time clients wait longer. Default: 45."""
     split_bytes: int = attrs.field(default=SPLIT_BYTES, validator=_number(0, 1 << 40))
     """A larger group divides. 0: none does for its size; see `size_limit`. Default: 64 MiB."""
+    split_share: float = attrs.field(default=1 / 16, validator=_number(0, 1))
+    """Where there are more hosts than copies, so does one with more than this part of an average host's
+    data, and 1 MiB at least. 0: `split_bytes` alone counts. Default: 1/16."""
     split_operations: float = attrs.field(default=500.0, validator=_number(0, 1e9))
-    """A group that is asked for more each second divides, if that is an eighth of what its host leads. 0:
-    none does for its load. Default: 500."""
+    """A group that is asked for more each second divides. 0: none does for its load. Default: 500."""
+    split_load_share: float = attrs.field(default=1 / 8, validator=_number(0, 1))
+    """But only if that is more than this part of all requests to groups that its host leads. Default: 1/8."""
     split_after_s: float = attrs.field(default=15.0, validator=_number(0, 86_400))
     """Once it has been so for so long. Default: 15."""
     merge_after_s: float = attrs.field(default=600.0, validator=_number(0, 86_400))
@@ -63,6 +70,12 @@ class Settings:
     def size_limit(self) -> int:
         """What sizes are compared with. Where none divides a group, groups still do not unite without end."""
         return self.split_bytes or SPLIT_BYTES
+
+    def encoded(self) -> dict[str, Any]:
+        """Without shares that are as by default: earlier versions refuse a table with names they lack."""
+        fields = attrs.fields_dict(Settings)
+        values = attrs.asdict(self).items()
+        return {name: value for name, value in values if name not in SHARES or value != fields[name].default}
 
     def changed(self, changes: Mapping[str, object]) -> Settings:
         """Raises: ConfigError, naming the setting."""

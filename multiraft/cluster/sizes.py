@@ -17,6 +17,7 @@ import attrs
 import trio
 
 from multiraft.cluster.machines import Divisible
+from multiraft.cluster.settings import Settings
 from multiraft.cluster.standing import key_range, written
 from multiraft.groups.group import Group
 from multiraft.threads import run_in_thread
@@ -36,8 +37,25 @@ MARKS: Final = 32
 """Places at which a group may be divided, for as many bytes as divide it."""
 LONG_KEY_BYTES: Final = 1024
 """From so many bytes on, no group is divided at a key that is longer than one of its own."""
+SHARE_BYTES_MIN: Final = 1 << 20
+"""No smaller group divides for its share."""
+SHARE_NEAR: Final = 1.25
+"""Limits of two hosts differ by its square at most. From twice on one would divide what the other unites."""
 PAUSE_TIMES: Final = 4
 """A pause between two pieces takes so many times as long as a piece: one thread runs Python at a time."""
+
+
+def share_limit(settings: Settings, host_bytes: int, before: int) -> int:
+    """Above how many bytes a group has too large a part of an average host's. 0: `split_bytes` alone counts.
+
+    Args:
+        host_bytes: 0: there is nothing to spread.
+        before: What this returned last. It stays while it is near: with another limit all is measured anew.
+    """
+    limit = max(SHARE_BYTES_MIN, int(settings.split_share * host_bytes))
+    if not settings.split_share or not host_bytes or limit >= settings.split_bytes:
+        return 0
+    return before if limit / SHARE_NEAR <= before <= limit * SHARE_NEAR else limit
 
 
 @attrs.define
@@ -75,6 +93,7 @@ class Sizes:
         self._new: dict[GroupId, _Known] = {}
         """Those that never were."""
         self._limit = 0
+        self._total: int | None = None
         self.large: dict[GroupId, bytes] = {}
         """Where to divide those that are above the limit."""
 
@@ -93,6 +112,13 @@ class Sizes:
         """About how many bytes it has; 0: nobody knows; None: not known yet."""
         known = self._known.get(group)
         return None if known is None else known.size
+
+    def total(self) -> int | None:
+        """Of all groups, when none was waiting to be measured last. None: that never was so."""
+        if not self._new:
+            sizes = [each.size for each in self._known.values()]
+            self._total = self._total if None in sizes else sum(filter(None, sizes))
+        return self._total
 
     def is_outdated(self, group: GroupId) -> bool:
         """Whether somebody has split or merged it since it was measured. Then that is done anew."""

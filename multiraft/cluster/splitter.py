@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
+import attrs
 import structlog
 import trio
 
@@ -22,7 +23,7 @@ from multiraft.cluster.loads import Loads
 from multiraft.cluster.machines import Divisible
 from multiraft.cluster.router import Router
 from multiraft.cluster.settings import Settings
-from multiraft.cluster.sizes import Sizes
+from multiraft.cluster.sizes import Sizes, share_limit
 from multiraft.cluster.standing import key_range, present
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
@@ -32,8 +33,6 @@ from multiraft.types import GroupId
 LOOK_S: Final = 1.0
 JUDGED_KEYS: Final = 32
 """Keys of requests that it takes to judge where a load is."""
-SHARE: Final = 8
-"""A group is not busy below one part in so many of all that its host leads."""
 AGAIN_S: Final = 30.0
 """Before a group is tried again of which no half would be better off. One that cannot divide now, mostly as a
 copy of it is on its way, is tried again after `LOOK_S`, then after twice as long each time, up to this."""
@@ -60,10 +59,21 @@ class Splitter:
         self._not_before: dict[GroupId, float] = {}
         self._patience_s: dict[GroupId, float] = {}
         """How long a group waits that was refused again."""
+        self._share_bytes = 0
+        """What `share_limit` said last."""
 
     @property
     def settings(self) -> Settings:
-        return self._router.table.settings or Settings()
+        """The cluster's, with a lower `split_bytes` where `split_share` comes to less."""
+        settings = self._router.table.settings or Settings()
+        if settings.split_share and 0 < self._share_bytes < settings.split_bytes:
+            return attrs.evolve(settings, split_bytes=self._share_bytes)
+        return settings
+
+    def hear(self, host_bytes: int) -> None:
+        """The directory's leader says how much an average host has."""
+        settings = self._router.table.settings or Settings()
+        self._share_bytes = share_limit(settings, host_bytes, self._share_bytes)
 
     async def run(self) -> None:
         """For as long as the host is open."""
@@ -109,7 +119,7 @@ class Splitter:
         if settings.paused:
             return []
         load = {group: rate for group, rate in self.loads.rates.items() if group in self.led}
-        least = max(settings.split_operations, sum(load.values()) / SHARE)
+        least = max(settings.split_operations, settings.split_load_share * sum(load.values()))
         found = {group for group, rate in load.items() if settings.split_operations and rate > least}
         self._since = {group: self._since.get(group, now) for group in found | self._large.keys()}
         due = [

@@ -17,7 +17,7 @@ import attrs
 import cbor2
 
 from multiraft.cluster.moves import voters_for
-from multiraft.cluster.settings import COPIES_MAX, Settings
+from multiraft.cluster.settings import COPIES_MAX, SHARES, Settings
 from multiraft.counts import count
 from multiraft.errors import ConfigError
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
@@ -25,6 +25,8 @@ from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 FORMAT: Final = 1
 FORMAT_UNITED: Final = 2
 """With groups that were taken into others."""
+FORMAT_SHARES: Final = 3
+"""With one of the settings in `SHARES`."""
 LIST: Final = 4
 """CBOR's major type. A list of less than 24 has its length in the same byte."""
 UNITED_MAX: Final = 10_000
@@ -476,13 +478,15 @@ class Table:
     # --- as bytes -----------------------------------------------------------------------------------
 
     def encode(self) -> bytes:
+        settings = None if self.settings is None else self.settings.encoded()
+        format_ = FORMAT_UNITED if self.united else FORMAT
         return cbor2.dumps(
             [
-                FORMAT_UNITED if self.united else FORMAT,
+                format_ if SHARES.isdisjoint(settings or ()) else FORMAT_SHARES,
                 self.last_number,
                 [each.encoded() for each in self.hosts.values()],
                 self.groups.values(),
-                None if self.settings is None else attrs.asdict(self.settings),
+                settings,
                 *([self.united] if self.united else []),
             ],
             default=_write_rows,
@@ -493,8 +497,8 @@ class Table:
         """Raises: ValueError."""
         try:
             format_, *rest = cast("list[Any]", cbor2.loads(data))
-            if format_ not in (FORMAT, FORMAT_UNITED):
-                raise ValueError(f"it has format {format_}, and this version knows {FORMAT_UNITED}")  # noqa: TRY301
+            if format_ not in (FORMAT, FORMAT_UNITED, FORMAT_SHARES):
+                raise ValueError(f"it has format {format_}, and this version knows {FORMAT_SHARES}")  # noqa: TRY301
             last_number, hosts, groups, settings, *united = rest
             return cls(
                 map(HostRow.decoded, hosts),

@@ -122,7 +122,8 @@ async def test_only_a_group_that_has_a_leader_is_handed_over(
     monkeypatch.setattr(overseer, "Loads", lambda _: None)
     nursery: Any = SimpleNamespace(start_soon=lambda _, group, member, __: handed.append((group, member)))
     unused: Any = None
-    await overseer.Overseer(router, unused, unused)._plan(nursery, presence, router.table, Settings())
+    planning = overseer.Overseer(router, unused, unused, unused)
+    await planning._plan(nursery, presence, router.table, Settings())
     assert handed == ([(GROUP, 2)] if is_led else [])
 
 

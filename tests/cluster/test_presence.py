@@ -288,7 +288,9 @@ def test_a_report_is_the_same_at_the_other_end() -> None:
     for calls in (attrs.evolve(report, calls=(80, 412.5)), attrs.evolve(report, misses=(), calls=(1, 2.0))):
         assert Report.decoded(calls.encoded()) == calls
     reads = attrs.evolve(report, misses=(), reads={6: 2.5})
-    assert Report.decoded([*reads.encoded(), "of a later version"]) == reads
+    assert Report.decoded(reads.encoded()) == reads
+    sized = attrs.evolve(report, led_bytes=0)
+    assert Report.decoded([*sized.encoded(), "of a later version"]) == sized
     heard = attrs.evolve(report, misses=())
     assert Report.decoded(report.encoded()[:-1]) == Report.decoded(heard.encoded()) == heard
     assert len(heard.encoded()) == 10, "earlier versions refuse more, and hosts of both may be together"

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
+from typing import cast
 from zlib import crc32
 
 import pytest
@@ -13,9 +15,11 @@ from structlog.testing import capture_logs
 
 from multiraft.cluster import splitter
 from multiraft.cluster.machines import Divisible
+from multiraft.cluster.router import Router
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.sizes import GROWN_ENTRIES, Sizes, halving
 from multiraft.cluster.splitter import Splitter
+from multiraft.cluster.table import Table
 from multiraft.cluster.uniter import Small
 from multiraft.groups.group import Group
 from multiraft.kv.commands import KEY_BYTES_MAX, Ask, encode_multi, encode_operations, encode_put
@@ -143,6 +147,19 @@ async def test_one_hot_hash_is_reported_and_divides_nothing(tmp_path: Path, read
                 else:
                     await group.propose(encode_operations(1, [["set_fields", b"k03000x", b"f", b"1"]]))
                 assert len(group.host.groups) == 1
+
+
+@pytest.mark.parametrize(("share", "busy"), [(1 / 8, [1, 2]), (1 / 2, [1]), (0, [1, 2, 3])])
+async def test_a_group_is_busy_from_its_share_of_the_load_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, share: float, busy: list[int]
+) -> None:
+    async with open_one(tmp_path, ranges=Ranges.even(3)) as (served, client):
+        await wait_ready(client)
+        monkeypatch.setattr(Splitter, "settings", Settings(split_load_share=share, split_after_s=0))
+        judge = Splitter(cast("Router", SimpleNamespace(host=served.host, table=Table())))
+        judge._count()
+        judge.loads.rates = {1: 6000.0, 2: 3000.0, 3: 1000.0}
+        assert [group.id for group in judge._due()] == busy
 
 
 @pytest.mark.usefixtures("eager")
