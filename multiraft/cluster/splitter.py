@@ -188,7 +188,9 @@ class Splitter:
                 ((hot, times),) = Counter(last).most_common(1)
                 if 2 * times > len(last):
                     log.warning(
-                        "most requests to a group are for one key: dividing it would not help", key=hot
+                        "most requests to a group are for one key: dividing it would not help",
+                        group=group.id,
+                        key=hot,
                     )
                     return None
                 middle = last[len(last) // 2]

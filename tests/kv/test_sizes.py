@@ -147,6 +147,7 @@ async def test_one_hot_hash_is_reported_and_divides_nothing(tmp_path: Path, read
                 else:
                     await group.propose(encode_operations(1, [["set_fields", b"k03000x", b"f", b"1"]]))
                 assert len(group.host.groups) == 1
+        assert {each["group"] for each in logs if "key" in each} == {group.id}
 
 
 @pytest.mark.parametrize(("share", "busy"), [(1 / 8, [1, 2]), (1 / 2, [1]), (0, [1, 2, 3])])
