@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import closing
+from cProfile import Profile
 from pathlib import Path
 
 import pytest
@@ -270,6 +272,23 @@ def test_halves_divide_again(machines: KeyValueMachines) -> None:
     split(machines, right, third, b"m020")
     assert (scanned(left), scanned(right), scanned(third)) == (KEYS[:40], KEYS[40:60], KEYS[60:])
     assert {machine.keys.parts.spaces[0] for machine in (left, right, third)} == {Space.of(1)}
+
+
+def test_a_large_group_divides_with_the_work_of_a_small_one(tmp_path: Path) -> None:
+    """Calls of functions are counted, those into RocksDB too. No snapshot has to copy the new half."""
+
+    def calls(rows: int) -> int:
+        with closing(KeyValueMachines(str(tmp_path / str(rows)))) as machines:
+            left, right, profile = machines(1), machines(2), Profile()
+            left.key_range = KeyRange()
+            apply(left, encode_multi([(b"%05d" % number, b"v") for number in range(rows)]))
+            profile.runcall(split, machines, left, right, b"%05d" % (rows // 2))
+            right.sync()
+            assert right.applied_index == 2
+            return sum(each.callcount for each in profile.getstats())
+
+    calls(2)  # what is done once in a process
+    assert calls(900) == calls(10)
 
 
 def test_an_empty_group_divides(machines: KeyValueMachines) -> None:
