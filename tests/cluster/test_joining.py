@@ -84,6 +84,7 @@ async def test_a_further_host_needs_an_address_and_answers_for_every_key(tmp_pat
             assert (await client.get(f"http://{host.http}/kv/{KEYS[5]}")).text == "while it moves"
 
         # A host that began the cluster starts again, and does not make anew what has moved away.
+        await until(lambda: is_deleted(hosts[0], 2))
         hosts[0].kill()
         hosts[0].start("--peers", peers, "--groups", "4")
         await write(client, hosts[0], KEYS[5], "after all")
@@ -201,6 +202,12 @@ def speak_redis(port: int, keys: int) -> None:
 
 async def has(client: httpx.AsyncClient, host: Process, key: str, value: str) -> bool:
     return (await client.get(f"http://{host.http}/kv/{key}")).text == value
+
+
+async def is_deleted(host: Process, group: int) -> bool:
+    """For good. A host that is killed in the middle of that has the copy again, and deletes it once more."""
+    said = await trio.Path(host.log).read_text(encoding="utf-8")
+    return said.rfind(f"group removed group={group}\n") >= said.rfind(f"from the group group={group} ")
 
 
 async def gone(client: httpx.AsyncClient, host: Process, group: int) -> bool:
