@@ -32,6 +32,7 @@ from multiraft.cluster.layout import (
     circles,
     crowding,
     least_crowding,
+    shared_by,
 )
 from multiraft.cluster.presence import Burden
 from multiraft.cluster.settings import Settings
@@ -415,7 +416,7 @@ class _Planner:
         """What is wrong with which group, the worst first."""
         leaving = {number for number, host in self.hosts.items() if host.state is not UP}
         gone = {number for number, host in self.hosts.items() if host.state is GONE}
-        close: dict[tuple[int, ...], int] = {}
+        close, shares = dict[tuple[int, ...], int](), shared_by(self.hosts)
         found: list[tuple[int, int, GroupId]] = []
         for group, row in self.groups.items():
             on = row.hosts
@@ -435,7 +436,7 @@ class _Planner:
                 continue
             elif len(on) < self.settings.copies:
                 found.append((MISSING, len(on), group))
-            else:
+            elif shares(on):
                 crowd = close.get(on)
                 if crowd is None:
                     crowd = close[on] = crowding(self.hosts, on)
@@ -460,16 +461,19 @@ class _Planner:
         self, row: GroupView, sources: list[int], targets: list[int]
     ) -> tuple[int, float, int, int] | None:
         """(crowding, fullness, source, target) of the best exchange."""
-        best = None
+        best, emptiest = None, sorted([(self.fullness(target), target) for target in targets])
         for source in sources:
             stay = [h for h in row.hosts if h != source]
-            for target in targets:
+            least = crowding(self.hosts, stay)
+            for fullness, target in emptiest:
                 if target not in row.hosts and (
                     not self.hosts[target].parted or self.can_reach(row, stay, [target])
                 ):
-                    place = crowding(self.hosts, [*stay, target]), self.fullness(target), source, target
-                    if best is None or place[0] < best[0] or (source == best[2] and place < best):
-                        best = place
+                    crowd = crowding(self.hosts, [*stay, target])
+                    if best is None or crowd < best[0]:
+                        best = crowd, fullness, source, target
+                    if crowd == least:
+                        break  # none is further away, and those that follow are fuller
         return best
 
     def gather(self) -> None:
