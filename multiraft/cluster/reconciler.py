@@ -253,6 +253,8 @@ class Reconciler:
                 self._news.united(group_id, known)
                 self._due[group_id] = trio.current_time() + AGAIN_S
             return None
+        if group is not None and group.meta.forgotten:
+            return lambda: self._give_up(group)
         if group is not None and group_id in self._router.table.united:
             if is_blank(group) or self._is_left_over(group):
                 return lambda: self._clear_away(group)
@@ -465,8 +467,9 @@ class Reconciler:
         return None
 
     async def _give_up(self, group: Group) -> str | None:
-        """A copy that never got to join, and is not wanted any more. It has promised nothing to anybody."""
-        if is_blank(group):
+        """A copy that has promised nothing to anybody. It never got to join, and is not wanted any more; or
+        it was begun in the place of a lost one, and never ran."""
+        if is_blank(group) or group.meta.forgotten:
             await self._host.remove_group(group.id)
         return None
 

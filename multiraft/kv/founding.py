@@ -3,7 +3,7 @@
 A cluster that nobody joins needs none. Who founds it is said once, in the first group's log: so a host that
 is dead meanwhile keeps nobody waiting, and no two are ever founded. The founders are the members of that
 group that answer then. A founder is known by its data folder: one that has lost it has forgotten what it
-promised, and joins like any other host, as do those that did not answer.
+promised, and waits for its folder or for `--join`. Those that did not answer join like any other host.
 
 A group that was restored from a backup has them in its state as well: those of the cluster that it was taken
 of. To join that cluster would be to put the old state in the place of its groups. So founders count only in
@@ -191,6 +191,9 @@ class DirectoryFounding:
             await self._host.create_groups({DIRECTORY: members}, generation=generation)
             log.info("the cluster has a directory now")
             return
+        if any(group.meta.forgotten for group in self._host.groups.values()):
+            # Its volume may not be mounted. To join would remove the host that is on it.
+            raise MultiraftError("this one has lost its data folder")
         others = [address for _, address, _ in rows]
         if await was_given_up(self._host, others):
             dismiss(self._host)

@@ -347,7 +347,7 @@ class _Claim:
 
     def not_ready(self) -> str | None:
         taken = self._cluster.home.taken
-        if taken and (len(self._members) == 1 or FIRST_GROUP not in self._host.groups):
+        if taken and (len(self._members) == 1 or self._has_nothing()):
             return taken  # a host that begins with others counts on what these say
         if self._confirmed:
             return None
@@ -358,6 +358,10 @@ class _Claim:
                 return "the table of the cluster's groups is not here yet"
             return f"group {FIRST_GROUP} is not on this host, which has to join it first (multiraft join)"
         return "the cluster has not confirmed yet how keys are divided; it needs a quorum for that"
+
+    def _has_nothing(self) -> bool:
+        first = self._host.groups.get(FIRST_GROUP)
+        return first is None or bool(first.meta.forgotten)
 
     def lacking(self) -> str | None:
         """As `not_ready`, for load balancers."""

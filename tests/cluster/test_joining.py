@@ -113,6 +113,46 @@ async def test_a_wiped_host_that_joins_at_its_old_address_gets_its_copies_back(t
 
 
 @pytest.mark.waits
+async def test_a_host_that_began_the_cluster_and_lacks_its_volume_is_told_what_helps(tmp_path: Path) -> None:
+    """It is started as ever. Both ways out that it names have to work: the right folder, and --join."""
+    async with processes(tmp_path, 3) as (hosts, client):
+        first, _, last = hosts
+        as_ever = ("--peers", ",".join(host.address for host in hosts), "--groups", "2")
+        for host in hosts:
+            host.start(*as_ever)
+        await write(client, first, "a", "before")
+        await command("cluster", "init", "--host", first.http)
+
+        async def well() -> bool:
+            found = (await client.get(f"http://{last.http}/admin/health")).json()
+            known = (await client.get(f"http://{first.http}/admin/cluster")).json().get("hosts", ())
+            return (found.get("verdict"), found.get("groups"), len(known)) == ("healthy", 3, 3)
+
+        async def waits() -> bool:
+            answer = await client.get(f"http://{last.http}/kv/a")
+            stopped = "2 groups stopped" in (await client.get(f"http://{last.http}/ready")).text
+            return stopped and answer.status_code == 503 and "Bring the right folder back" in answer.text
+
+        async def start_without_volume() -> None:
+            await until(well)
+            last.kill()
+            (tmp_path / "host2").rename(tmp_path / "unmounted")
+            last.start(*as_ever)
+            await until(waits, 30)
+            await trio.sleep(2)  # time to take its own old place
+            last.kill()
+
+        await start_without_volume()
+        shutil.rmtree(tmp_path / "host2")
+        (tmp_path / "unmounted").rename(tmp_path / "host2")
+        last.start(*as_ever)
+        await start_without_volume()
+        last.start("--join", first.address)
+        await until(well)
+        assert await has(client, last, "a", "before")
+
+
+@pytest.mark.waits
 async def test_a_dead_host_keeps_no_new_one_out_and_its_copies_are_made_anew(tmp_path: Path) -> None:
     """Nobody had joined before, so there is no directory yet when the first host dies."""
     async with processes(tmp_path, 5) as (hosts, client):
