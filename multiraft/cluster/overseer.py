@@ -228,8 +228,7 @@ class Overseer:
         return bool(answer)
 
     async def _made(self, number: int, directory: Group) -> Report:
-        places = self._router.table.places()
-        heard = {places.get(address, 0) for address in await self._host.heard()}
+        heard = {self._number_at(address) for address in await self._host.heard()}
         not_ready = self._host.disk_full or (None if directory.caught_up else BEHIND)
         if self.starting or self._host.is_closing:
             not_ready = STARTING if self.starting else CLOSING
@@ -259,6 +258,11 @@ class Overseer:
             reads,
             None if is_old else self._splitter.sizes.total(),
         )
+
+    def _number_at(self, address: str) -> int:
+        """Of the host that answers there. 0: it is none of the table's, or has another data folder."""
+        row = self._router.table.host_at(address)
+        return row.number if row is not None and row.id in {0, self._host.met(address)} else 0
 
     def _steps_ms(self, before: Durations, syncs: Durations) -> tuple[float, float]:
         """How long a write to the log takes, and how late tasks are woken, since the last report."""

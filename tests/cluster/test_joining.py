@@ -153,6 +153,33 @@ async def test_a_host_that_began_the_cluster_and_lacks_its_volume_is_told_what_h
 
 
 @pytest.mark.waits
+async def test_a_host_is_gone_although_another_folder_answers_at_its_address(tmp_path: Path) -> None:
+    """That one waits for the right folder. The groups lack their copies meanwhile."""
+    async with processes(tmp_path, 3) as (hosts, client):
+        first, *others = hosts
+        first.start()
+        await write(client, first, "a", "before")
+        for host in others:
+            host.start("--join", first.address)
+
+        async def states_are(*states: str) -> bool:
+            found = (await client.get(f"http://{others[0].http}/admin/cluster")).json()
+            return tuple(each["state"] for each in found.get("hosts", ())) == states
+
+        async def all_vote(group: int) -> bool:
+            found = (await client.get(f"http://{others[0].http}/admin/groups/{group}/members")).json()
+            return [each["role"] for each in found.get("members", ())] == ["voter"] * 3
+
+        for group in (DIRECTORY, 1):
+            await until(partial(all_vote, group))
+        await command("cluster", "set", "gone_after_s=8", "--host", first.http)
+        first.kill()
+        shutil.rmtree(tmp_path / "host0")
+        first.start()
+        await until(partial(states_are, "gone", "up", "up"), 40)
+
+
+@pytest.mark.waits
 async def test_a_dead_host_keeps_no_new_one_out_and_its_copies_are_made_anew(tmp_path: Path) -> None:
     """Nobody had joined before, so there is no directory yet when the first host dies."""
     async with processes(tmp_path, 5) as (hosts, client):
