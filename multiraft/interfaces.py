@@ -116,11 +116,11 @@ class StateMachine:
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
         """Apply committed proposals in order and return one result for each."""
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} has no apply method")
 
     def query(self, request: object) -> object:
         """Answer a read from local state; the engine has ordered it after a barrier."""
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} has no query method")
 
     def snapshot(self) -> Iterable[bytes]:
         """Return the state as of this call, in chunks.
@@ -128,11 +128,11 @@ class StateMachine:
         The state must be captured before this returns: the chunks are read later, in a worker
         thread, while `apply` goes on. So this cannot be a generator function.
         """
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} has no snapshot method")
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state by one that `snapshot` produced, from all chunks. In a worker thread."""
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} has no restore method")
 
     def check_split(self, request: bytes) -> None:
         """Raise to refuse a split that `request` asks for: the text goes to whoever called `Group.split`.
@@ -150,7 +150,7 @@ class StateMachine:
         exception stops the group. Durable machines write `entry.index` as the `applied_index` of both, in one
         transaction; `right` goes on from there. 2 will do for `right`, too.
         """
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} has no split method")
 
     def check_merge(self, right: StateMachine) -> None:
         """Raise to refuse that this machine takes over what `right`, of another group, has.
@@ -170,7 +170,7 @@ class StateMachine:
         over, and leave that of `right` as it is. `right.discard` is called later, and must not touch what was
         taken over. Until then a power cut may bring both machines back, as they are on disk.
         """
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} has no merge method")
 
     def makes_room(self, data: bytes) -> bool:  # noqa: ARG002 - for those who override it
         """Whether the proposal `data` deletes more than it adds: only then it is taken on a full disk.

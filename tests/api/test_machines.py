@@ -477,3 +477,12 @@ async def test_what_a_group_stopped_of_is_asked_anew(tmp_path: Path) -> None:
         await until(lambda: last.host.ticks > heard + host.config.election_ticks)
         with pytest.raises(NoLeader):
             await last.propose(change(ann=1))
+
+
+async def test_a_machine_that_lacks_a_method_is_named(tmp_path: Path) -> None:
+    async with open_host(host_config(tmp_path, "a"), lambda _: StateMachine()) as host:
+        group = await host.create_group(1)
+        with pytest.raises(NotImplementedError, match="StateMachine has no query method"):
+            await group.query(None)
+        with pytest.raises(StateMachineFailed, match="StateMachine has no apply method"):
+            await group.propose(b"1")
