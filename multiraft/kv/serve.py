@@ -346,6 +346,8 @@ class _Claim:
         host.answer(RANGES_CALL, self._tell_ranges)
 
     def not_ready(self) -> str | None:
+        if self._host.dismissed:
+            return self._host.dismissed
         taken = self._cluster.home.taken
         if taken and (len(self._members) == 1 or self._has_nothing()):
             return taken  # a host that begins with others counts on what these say

@@ -19,7 +19,7 @@ from multiraft.config import HostConfig
 from multiraft.kv.config import members_of
 from multiraft.kv.ranges import FIRST_GROUP
 from multiraft.kv.serve import Served, open_kv
-from tests.cluster.joined import until
+from tests.cluster.joined import command, until
 from tests.cluster.test_joining import reads
 from tests.kv.hosts import config, free_addresses
 
@@ -71,6 +71,21 @@ async def test_what_somebody_wrote_to_stays(tmp_path: Path) -> None:
                     await trio.sleep(0.05)
                 assert await reads(alone, "own", "1")
                 assert (await ask(alone, "PUT", "kv/own")).status_code == 204
+
+
+async def test_a_host_that_was_removed_serves_no_key(tmp_path: Path) -> None:
+    """Its table stays as it was. It would find the keys for a while, and then fail without a reason."""
+    one, two = (config(tmp_path / str(n)) for n in range(2))
+    with trio.fail_after(60):
+        async with open_kv(one) as first, open_kv(two, join=[first.host.address]) as second:
+            assert (await ask(second, "PUT", "kv/key")).status_code == 204
+            for verb in ("set copies=1", f"drain {second.host.address}", f"remove {second.host.address}"):
+                await command("cluster", *verb.split(), "--host", first.http)
+            await until(partial(says, second, "ready", 503, "was removed"))
+            for method, path in (("GET", "kv/key"), ("PUT", "kv/key"), ("GET", "kv")):
+                answer = await ask(second, method, path)
+                assert (answer.status_code, answer.json()["applied"]) == (503, "no")
+                assert "is of a host that was removed" in answer.text
 
 
 async def test_hosts_that_begin_together_are_not_kept_back(tmp_path: Path) -> None:
