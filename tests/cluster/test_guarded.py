@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import inspect
 
-from multiraft import StateMachine
-from multiraft.cluster.machines import Guarded, pack
+import cbor2
+import pytest
+
+from multiraft import Entry, StateMachine
+from multiraft.cluster.machines import FORMAT, Directory, Guarded, pack
+from multiraft.errors import LaterVersion
 from multiraft.types import KeyRange
 
 
@@ -38,3 +42,14 @@ def test_every_method_is_passed_on() -> None:
     methods = {name for name, each in vars(StateMachine).items() if inspect.isfunction(each)}
     known = {*vars(Guarded), *vars(Guarded(Deleting()))}
     assert {name for name in methods if not name.startswith("_")} - known == set()
+
+
+def test_what_a_later_version_proposed_is_never_passed_over() -> None:
+    """Hosts that know it apply it, and their copies would differ from this one."""
+    for machine, command in (
+        (Guarded(Deleting()), [FORMAT + 1, b"key", b"data"]),
+        (Directory(), [FORMAT + 1, "forget", 1]),
+        (Directory(), [FORMAT, "unheard of"]),
+    ):
+        with pytest.raises(LaterVersion):
+            machine.apply([Entry(1, 1, cbor2.dumps(command))])
