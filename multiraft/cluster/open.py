@@ -90,7 +90,8 @@ class Cluster:
         self.router.verbs.update(VERBS | {"forget": self.reconciler.forget})
         self.router.verbs.update(PROGRAM_VERBS if runs == PROGRAM else {})
         self.router.reading.add("query")
-        self.wanted: Callable[[], str] = lambda: "this host is not in a cluster itself yet"
+        begun = "a new one begins with " + ("`multiraft cluster init`" if runs == PROGRAM else "--peers")
+        self.wanted: Callable[[], str] = lambda: f"this host is not in a cluster itself yet; {begun}"
         """Called when another host wants to join, and there is no directory here yet; it says why not."""
         host.answer(JOIN, self._let_in)
         answer_hosts(self.router)

@@ -179,6 +179,17 @@ async def test_a_host_is_gone_although_another_folder_answers_at_its_address(tmp
         await until(partial(states_are, "gone", "up", "up"), 40)
 
 
+async def test_hosts_that_all_join_each_other_say_how_a_store_begins(tmp_path: Path) -> None:
+    async with processes(tmp_path, 2) as (hosts, client):
+        for host, other in (hosts, hosts[::-1]):
+            host.start("--join", other.address)
+
+        async def says_so() -> bool:
+            return "--peers" in (await client.get(f"http://{hosts[0].http}/ready")).text
+
+        await until(says_so, 30)
+
+
 @pytest.mark.waits
 async def test_a_dead_host_keeps_no_new_one_out_and_its_copies_are_made_anew(tmp_path: Path) -> None:
     """Nobody had joined before, so there is no directory yet when the first host dies."""
