@@ -38,6 +38,7 @@ from multiraft.cluster.standing import (
     is_outdated,
     is_settled,
     leads,
+    never_ran,
     present,
     stamp,
     stand,
@@ -253,7 +254,7 @@ class Reconciler:
                 self._news.united(group_id, known)
                 self._due[group_id] = trio.current_time() + AGAIN_S
             return None
-        if group is not None and group.meta.forgotten:
+        if group is not None and never_ran(group):
             return lambda: self._give_up(group)
         if group is not None and group_id in self._router.table.united:
             if is_blank(group) or self._is_left_over(group):
@@ -469,7 +470,7 @@ class Reconciler:
     async def _give_up(self, group: Group) -> str | None:
         """A copy that has promised nothing to anybody. It never got to join, and is not wanted any more; or
         it was begun in the place of a lost one, and never ran."""
-        if is_blank(group) or group.meta.forgotten:
+        if is_blank(group) or never_ran(group):
             await self._host.remove_group(group.id)
         return None
 

@@ -48,6 +48,11 @@ def is_blank(group: Group) -> bool:
     return not group.membership.members
 
 
+def never_ran(group: Group) -> bool:
+    """It was begun in the place of a member whose data is lost, and stopped before it got any entry."""
+    return bool(group.meta.forgotten) and group.raft.last_index <= 1
+
+
 def own_groups(host: Host) -> list[tuple[GroupId, int]]:
     """Ids and generations of the first groups that run here, for hosts that have to know whose they are."""
     groups = (each for each in host.groups.values() if each.removed is None and not is_blank(each))
