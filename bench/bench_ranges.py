@@ -1,6 +1,6 @@
 """What do clients notice when one range becomes many by itself, and one again?
 
-    python bench/bench_ranges.py [--hosts 3 6] [--ranges 256] [--clients 24] [--seconds 10] [--record]
+    python bench/bench_ranges.py [--hosts 3 6] [--ranges 256] [--clients 24] [--seconds 30] [--record]
 
 Hosts of the key-value store begin with a single range. Clients write and read keys from all over it, one
 command at a time, through all hosts. After a while ranges may no longer be larger than one part in
@@ -52,6 +52,8 @@ COPIES = 3
 STRING_BYTES = 200
 FIELD_BYTES = 20
 LOAD_BATCH = 200
+SPLIT_AFTER_S = 5
+"""A third of the default. With less, hundreds of ranges are there before one has got to another host."""
 WORST_S = 5
 SHARE_LEAST = 0.85
 """A host has its share with so many of the copies that the average host has."""
@@ -77,7 +79,7 @@ class Setup:
         return self.keys * (FIELD_BYTES * self.fields or STRING_BYTES)
 
 
-SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24, 20_000, 0), Setup(6, 25, 256, 96, 1000, 50))}
+SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24, 20_000, 0), Setup(6, 25, 256, 24, 1000, 50))}
 
 
 @attrs.define
@@ -179,7 +181,8 @@ async def once(setup: Setup, seconds: float, record: bool) -> Figures:
         async with open_cluster(folder, setup.hosts, begin=1) as cluster:
             await gather(cluster)
             load = Load(cluster, [b"f%02d" % number for number in range(setup.fields)])
-            await configure(cluster, split_bytes=0, split_operations=0, split_after_s=1, merge_after_s=0)
+            await configure(cluster, split_bytes=0, split_operations=0, merge_after_s=0)
+            await configure(cluster, split_after_s=SPLIT_AFTER_S)
             await load.fill(setup.keys)
             async with limited(pids(cluster), setup.percent), trio.open_nursery() as nursery:
                 nursery.start_soon(load.watch)
@@ -283,10 +286,10 @@ def run(setup: Setup, seconds: float, record: bool) -> Figures:
 
 
 def main() -> None:
-    parser = arguments(__doc__, runs=1, seconds=10)
+    parser = arguments(__doc__, runs=1, seconds=30)
     parser.add_argument("--hosts", type=int, nargs="+", choices=SETUPS, default=list(SETUPS))
     parser.add_argument("--ranges", type=int, help="instead of 256")
-    parser.add_argument("--clients", type=int, help="instead of 24 and 96")
+    parser.add_argument("--clients", type=int, help="instead of 24")
     options = parser.parse_args()
     rows = []
     for hosts in options.hosts:

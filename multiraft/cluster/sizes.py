@@ -146,19 +146,26 @@ class Sizes:
             self.begin(known.group, known.machine)
             self._known[group].size = size
 
-    async def look(self, limit: int) -> None:
-        """Measure a few of those that may have changed. `limit`: the bytes above which a group is large."""
+    async def look(self, limit: int, *, anew: bool = True) -> bool:
+        """Measure a few of those that may have changed. Returns whether any of them was measured before.
+
+        Args:
+            limit: The bytes above which a group is large.
+            anew: False: only those that never were.
+        """
         if limit != self._limit:
             self._limit = limit
             for known in [*self._known.values()]:
                 self.begin(known.group, known.machine)
         now = trio.current_time()
         due = (each for each in self._changed.values() if self._may_differ(each, now))
-        some = {each.group.id: each for each in islice(due, AT_ONCE)}
+        some = {each.group.id: each for each in islice(due, AT_ONCE if anew else 0)}
+        again = bool(some)
         some |= dict(islice(self._new.items(), max(1, AT_ONCE - len(some))))
         for known in some.values():
             if self._is_current(known):
                 await self._measure(known)
+        return again
 
     def _is_current(self, known: _Known) -> bool:
         return self._known.get(known.group.id) is known

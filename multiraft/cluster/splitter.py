@@ -38,8 +38,17 @@ AGAIN_S: Final = 30.0
 copy of it is on its way, is tried again after `LOOK_S`, then after twice as long each time, up to this."""
 AT_ONCE: Final = 4
 """Groups that are divided in one look."""
+PAUSE_TIMES: Final = 16
+"""After them a host pauses so many times as long as they took; likewise after it has measured groups anew."""
+PAUSE_S_MAX: Final = 10.0
 
 log = structlog.get_logger("multiraft.cluster")
+
+
+def _after_pause(began: float) -> float:
+    """When work that began then, and is done now, may go on."""
+    now = trio.current_time()
+    return now + min(PAUSE_S_MAX, PAUSE_TIMES * (now - began))
 
 
 class Splitter:
@@ -59,6 +68,7 @@ class Splitter:
         self._not_before: dict[GroupId, float] = {}
         self._patience_s: dict[GroupId, float] = {}
         """How long a group waits that was refused again."""
+        self._paused_until = 0.0
         self._share_bytes = 0
         """What `share_limit` said last."""
 
@@ -83,11 +93,21 @@ class Splitter:
                 while True:
                     await trio.sleep(LOOK_S)
                     self._count()
-                    async with trio.open_nursery() as nursery:
-                        for group in self._due()[:AT_ONCE]:
-                            nursery.start_soon(self._divide, group)
+                    await self._divide_some()
         except* HostClosed:
             pass
+
+    async def _divide_some(self) -> None:
+        """A few together, as they share much of the work. Then this host pauses.
+
+        Splits take longer where clients keep the hosts busy. So there fewer are made, and clients go first.
+        """
+        due, began = self._due(), trio.current_time()
+        if due and began >= self._paused_until:
+            async with trio.open_nursery() as nursery:
+                for group in due[:AT_ONCE]:
+                    nursery.start_soon(self._divide, group)
+            self._paused_until = _after_pause(began)
 
     # --- who is busy, and who is large ----------------------------------------------------------------
 
@@ -108,10 +128,14 @@ class Splitter:
         self._counted.unpark_all()
 
     async def _measure(self) -> None:
+        """With a low limit every few writes make a group's size doubtful. That must not take all the time."""
+        anew_at = 0.0
         while True:
             await self._counted.park()
-            if self.settings.split_bytes or self.settings.merge_after_s:
-                await self.sizes.look(self.settings.size_limit)
+            settings, began = self.settings, trio.current_time()
+            is_needed = settings.split_bytes or settings.merge_after_s
+            if is_needed and await self.sizes.look(settings.size_limit, anew=began >= anew_at):
+                anew_at = _after_pause(began)
 
     def _due(self) -> list[Group]:
         """Those that have been large or busy for long enough, the busiest first."""

@@ -11,6 +11,7 @@ from zlib import crc32
 
 import pytest
 import trio
+import trio.testing
 from structlog.testing import capture_logs
 
 from multiraft.cluster import splitter
@@ -161,6 +162,35 @@ async def test_a_group_is_busy_from_its_share_of_the_load_on(
         judge._count()
         judge.loads.rates = {1: 6000.0, 2: 3000.0, 3: 1000.0}
         assert [group.id for group in judge._due()] == busy
+
+
+async def test_a_group_that_was_measured_may_wait_and_one_that_never_was_does_not(tmp_path: Path) -> None:
+    async with light_keys(tmp_path) as (group, sizes):
+        assert not await sizes.look(LIMIT, anew=False)
+        assert sizes.of(1)
+        await add_hashes(group, b"z1", b"z2", b"z3")
+        sizes.wrote(1, 3)
+        assert not await sizes.look(LIMIT, anew=False)
+        assert not sizes.large
+        assert await sizes.look(LIMIT)
+        assert sizes.large
+
+
+@pytest.mark.parametrize(("takes_s", "apart_s"), [(0.01, 1), (0.25, 4), (3, 10)])
+async def test_a_host_whose_splits_take_long_makes_fewer(
+    takes_s: float, apart_s: float, autojump_clock: trio.testing.MockClock
+) -> None:
+    began: list[float] = []
+
+    async def divide(_: object) -> None:
+        began.append(autojump_clock.current_time())
+        await trio.sleep(takes_s)
+
+    state = SimpleNamespace(_due=lambda: range(9), _divide=divide, _paused_until=0.0)
+    while len(began) <= splitter.AT_ONCE:
+        await trio.sleep(splitter.LOOK_S)
+        await Splitter._divide_some(cast("Splitter", state))
+    assert began[splitter.AT_ONCE] - began[0] - takes_s == pytest.approx(apart_s)
 
 
 @pytest.mark.usefixtures("eager")
