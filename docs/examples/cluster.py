@@ -1,7 +1,4 @@
-"""A cluster for a state machine of your own: hosts join by naming any other, and each finds every key.
-
-python docs/examples/cluster.py
-"""
+"""A cluster for a state machine of your own: hosts join by naming any other, and each finds every key."""
 
 import json
 import tempfile
@@ -14,10 +11,8 @@ from multiraft.cluster import ClusterConfig, open_cluster
 
 
 class Notes(StateMachine):
-    """The last note under each name."""
-
     def __init__(self) -> None:
-        self.notes: dict[str, str] = {}
+        self.notes: dict[str, str] = {}  # the last one under each name
 
     def apply(self, entries: Sequence[Entry]) -> list[int]:
         self.notes.update(json.loads(entry.data) for entry in entries)
