@@ -4,7 +4,7 @@
 
 Processes of the key-value store on loopback, three copies of each group, a lowered time (a host is gone after
 five seconds). Three hosts begin; others join; nothing happens for a while; the busiest is killed for good;
-one is drained, and stopped.
+a new one is added in its place; one is drained, and stopped. So the kill and the drain each meet `--hosts`.
 Meanwhile `--rate` writes a second of 16 bytes start at even distances, each to a key of its own, through the
 host that stays from the first to the last. A row for each part:
 
@@ -13,8 +13,8 @@ copies    how many were sent to other hosts, and how many had to be at least
 uneven    by how much the host that is furthest from an even share is off, of copies and of leaders
 p50, p99  of the writes, from the moment at which each was due; failed: those without an answer of success
 
-What the killed host led has no leader until the election timeout is over. Writes to these groups that are due
-meanwhile have a row of their own: they cannot but wait. The other rows are of all other traffic.
+What the killed host led has no leader until others are elected. Writes to these groups that are due in the
+first second have a row of their own: they cannot but wait. The other rows are of all other traffic.
 
 `--record` also keeps what each host carried and led, second by second, in results/spread.json: the plot.
 """
@@ -35,7 +35,7 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import RESULTS, Bench, Figure, Figures, Others, Row, arguments, percentile
-from multiraft.cli.changes import Changes
+from multiraft.cli.changes import SETTINGS, Changes
 from multiraft.cli.checks import busiest_leader
 from multiraft.cli.cluster import Cluster, ClusterHost, divide, open_cluster
 from multiraft.cli.scratch import scratch_folder
@@ -53,6 +53,10 @@ QUIET_S = 10.0
 SETTLE_S = 3.0
 """Before that, as the hosts have just made all the groups."""
 SAMPLE_S = 1.0
+LOWERED = {**SETTINGS, "spread_s": Settings().spread_s, "merge_after_s": 0}
+"""The groups are small: after ten minutes they would unite."""
+ELECTED_S = 1.0
+"""After a kill. Nobody asks the hosts whom they have elected: to list all groups would hold the writes up."""
 
 
 class Write(NamedTuple):
@@ -139,6 +143,7 @@ async def run(
     await cluster.wait_leaders(groups)
     changes = Changes(cluster, TIMEOUT_S)
     watch = Watch(changes, rate, samples)
+    *hosts, spare = cluster.hosts
 
     async def part(name: str, work: Callable[[], Awaitable[object]], least: int) -> None:
         before = planned(cluster)
@@ -154,7 +159,7 @@ async def run(
             "leaders_uneven": await uneven(changes, "leading"),
             **seen(watch.parts[name]),
         }
-        rows.append(({"part": name, "hosts": len(cluster.hosts), "groups": groups}, figures))
+        rows.append(({"part": name, "hosts": len(hosts), "groups": groups}, figures))
         print(f"{name}: {seconds:.0f} s", file=sys.stderr, flush=True)
 
     await trio.sleep(SETTLE_S)
@@ -163,29 +168,31 @@ async def run(
         nursery.start_soon(watch.write)
         nursery.start_soon(watch.sample)
         await part("quiet", partial(trio.sleep, QUIET_S), 0)
-        joining = cluster.hosts[BEGIN:]
-        least = COPIES * groups * len(joining) // len(cluster.hosts)
-        await part("hosts start", partial(changes.start, joining), 0)
-        await changes.tell("settings", {"spread_s": Settings().spread_s})
+        joining = hosts[BEGIN:]
+        least = COPIES * groups * len(joining) // len(hosts)
+        await part("hosts start", partial(changes.start, joining, LOWERED), 0)
         await part("they get their share", changes.share, least)
         await part("nothing happens", partial(trio.sleep, still_s), 0)
-        ranges, gaps = await divided(changes), list[float]()
+        ranges = await divided(changes)
         victim, led = await busiest_leader(cluster, besides=changes.steady)
-        share, killed_at = await carried(changes, victim), trio.current_time()
-
-        async def lose() -> None:
-            gaps.extend(await changes.lose(victim, led))
-
-        await part("one is killed", lose, share)
+        share = await carried(changes, victim)
+        await trio.sleep(SAMPLE_S)  # what it took to find that one is over
+        until = trio.current_time() + ELECTED_S
+        await part("one is killed", partial(changes.lose, victim, ()), share)
         row, figures = rows.pop()
         writes = watch.parts["one is killed"]
-        waited = [
-            each for each in writes if each.due < killed_at + max(gaps) and ranges.group_of(each.key) in led
-        ]
+        waited = [each for each in writes if each.due < until and ranges.group_of(each.key) in led]
         others = [each for each in writes if each not in waited]
         rows.append((row, {**figures, **seen(others)}))
-        rows.append(({**row, "part": "what it led, until led again"}, {"seconds": max(gaps), **seen(waited)}))
-        leaving = cluster.up[-1]
+        rows.append(({**row, "part": "what it led, in the first second"}, seen(waited)))
+
+        async def add() -> None:
+            await changes.start([spare], LOWERED)
+            await changes.share()
+
+        await part("one is added", add, COPIES * groups // len(hosts))
+        await part("nothing happens again", partial(trio.sleep, still_s), 0)
+        leaving = cluster.up[-2]
         share = await carried(changes, leaving)
         await part("one is drained", partial(changes.drain, leaving), share)
         nursery.cancel_scope.cancel()
@@ -226,7 +233,7 @@ async def main(options: argparse.Namespace, bench: Bench) -> None:
     groups: int = options.groups
     others = Others()
     with scratch_folder("spread", None) as folder:
-        async with open_cluster(folder, options.hosts, begin=BEGIN) as cluster:
+        async with open_cluster(folder, options.hosts + 1, begin=BEGIN) as cluster:
             await cluster.wait_leaders(1)
             await divide(cluster.hosts[0].client, (name for name, _ in unicode_names()), groups)
             samples: list[Row] = []

@@ -30,7 +30,7 @@ from matplotlib.ticker import FixedLocator, FuncFormatter, LogLocator, NullLocat
 
 PLOTS = ROOT / "bench" / "plots"
 OURS, BARE, THIRD, FOURTH = "#1f5fa8", "#9a9a9a", "#c2571a", "#3b8b4b"
-HOST_COLORS = (OURS, THIRD, FOURTH, "#8a5ab5", "#b58a1a", "#4a4a4a")
+HOST_COLORS = (OURS, THIRD, FOURTH, "#8a5ab5", "#b58a1a", "#4a4a4a", "#c2569b")
 
 Axes = Any
 Point = tuple[float, dict[str, float]]

@@ -47,13 +47,14 @@ class Changes:
         await self.start(joining)
         await self.share()
 
-    async def start(self, joining: Sequence[ClusterHost]) -> None:
-        """Start further hosts; return when the cluster has them. They get their share a second later."""
+    async def start(self, joining: Sequence[ClusterHost], settings: Mapping[str, object] = SETTINGS) -> None:
+        """Start further hosts; return when the cluster has them, and these settings. They get their share a
+        second later."""
         for host in joining:
             await self.cluster.start(host)
         with self._within("the hosts that joined to be known"):
             await self.wait(lambda found: len(found["hosts"]) == len(self.cluster.up))
-            await self.tell("settings", SETTINGS)
+            await self.tell("settings", settings)
 
     async def share(self) -> None:
         """Return when each host has its share."""
