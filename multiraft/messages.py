@@ -434,6 +434,13 @@ class JoinRequest:
     staging: bool = False
     """Not a voter yet, but to become one."""
 
+    def claiming(self) -> JoinRequest:
+        """The question whether `member`, an id that somebody chose, is free for this host.
+
+        It is told by both `voter` and `staging`, which no other request has. Earlier versions say yes.
+        """
+        return attrs.evolve(self, voter=True, staging=True, add=False)
+
 
 @attrs.define
 class JoinAnswer:

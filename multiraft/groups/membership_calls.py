@@ -135,7 +135,7 @@ class MembershipCalls(Replica):
         Args:
             forget_removed: Also forget the members that earlier changes have removed. Else they stay listed
                 for ever, which adds up where members come and go all the time. Only for groups whose later
-                members all get their ids from multiraft (`Host.join_group`, or no id given): other ids may
+                members all get their ids from multiraft (no id is given when they join): other ids may
                 count as removed though nobody ever had them. Nothing is forgotten while a member's host runs
                 a version that cannot.
 

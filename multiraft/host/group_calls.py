@@ -16,7 +16,15 @@ from multiraft.config import OWN_LIMITS, HostConfig, dialable
 from multiraft.errors import ClusterMismatch, ConfigError, GroupNotFound, MembershipRejected, NotMember
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import Keeper
-from multiraft.groups.members import Membership, check_group_id, pick_id, predefined, random_id, was_removed
+from multiraft.groups.members import (
+    Membership,
+    check_group_id,
+    is_member_id,
+    pick_id,
+    predefined,
+    random_id,
+    was_removed,
+)
 from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.folder import Leftovers
@@ -201,7 +209,9 @@ class GroupCalls:
                 self._scheduler.check_call()
                 await trio.sleep(self.config.tick_interval_s)
 
-    async def join_group(self, group_id: GroupId, via: str, *, role: Role = Role.VOTER) -> Group:
+    async def join_group(
+        self, group_id: GroupId, via: str, *, role: Role = Role.VOTER, member_id: MemberId | None = None
+    ) -> Group:
         """Make this host a member of a group that other hosts carry.
 
         Asks again until it is answered: the caller's timeout ends it. If that, or a crash, leaves
@@ -214,6 +224,8 @@ class GroupCalls:
             group_id: The group.
             via: The address of any host with a member of it.
             role: `Role.VOTER`, `Role.LEARNER` or `Role.STAGING`.
+            member_id: For this host's member: one that the group never had, or that was just added for this
+                host, by `Group.add_member`. Default: a random one, which is always safe.
 
         Returns:
             The group, with this member in `members`: it has caught up to where it was added.
@@ -221,7 +233,7 @@ class GroupCalls:
         Raises:
             MembershipRejected: `via` does not carry the group, or has another one of that id than this host;
                 another change was under way; or a member has this host's address: one whose data was lost has
-                to be removed first.
+                to be removed first. `member_id` is another host's, or was used before.
             MemberRemoved: The member of the group that is here was removed: `remove_group` first.
             GroupMerged: It was taken into another group here.
             ClusterMismatch: `via` is a host of another cluster, refuses this host's certificate, or is
@@ -232,14 +244,14 @@ class GroupCalls:
         lock = self._joins.setdefault(check_group_id(group_id), trio.Lock())
         try:
             async with lock:
-                return await self._join(group_id, via, role)
+                return await self._join(group_id, via, role, member_id)
         except _RefusedAgain as refused:
             raise MembershipRejected(refused.reason) from None
         finally:
             if not lock.statistics().tasks_waiting:
                 self._joins.pop(group_id, None)
 
-    async def _join(self, group_id: GroupId, via: str, role: Role) -> Group:
+    async def _join(self, group_id: GroupId, via: str, role: Role, given: MemberId | None) -> Group:
         via = dialable(via, "via")
         if role not in (Role.VOTER, Role.LEARNER, Role.STAGING):
             raise ConfigError("role", f"a host joins as voter, learner or staging member, not as {role!r}")
@@ -249,15 +261,17 @@ class GroupCalls:
         self._scheduler.check_kept(group_id)
         group = self.groups.get(group_id)
         fresh = group is None
-        own = pick_id() if group is None else group.member_id
+        if given is not None:
+            self._check_given(group_id, given)
+        own = (given or pick_id()) if group is None else group.member_id
         request = JoinRequest(
             0, own, self.address, role is Role.VOTER, add=False, staging=role is Role.STAGING
         )
         if group is None:
-            generation, spent = await self._ask(via, group_id, request)
-            own = request.member = pick_id(spent)
+            generation, spent = await self._ask(via, group_id, request.claiming() if given else request)
+            own = request.member = given or pick_id(spent)
             waiter = TaskWaiter()
-            meta = GroupMeta(own, generation, origin=Origin.JOINED)
+            meta = GroupMeta(own, generation, origin=Origin.LISTED if given else Origin.JOINED)
             self._registry.create_groups({group_id: (None, meta)}, waiter)
             (group,) = cast("list[Group]", await waiter.wait())
         else:
@@ -288,6 +302,17 @@ class GroupCalls:
             await group.watch_leader()
         await trio.lowlevel.checkpoint()
         return group
+
+    def _check_given(self, group_id: GroupId, member: MemberId) -> None:
+        """A member that this host had before would come back without what it has promised."""
+        if not is_member_id(member):
+            raise ConfigError("member_id", f"{member!r} is not an integer in [1, 2**63)")
+        group = self.groups.get(group_id)
+        if group is not None and group.member_id != member:
+            raise MembershipRejected(f"this host has member {group.member_id} of group {group_id} already")
+        if group is None and (group_id, member) in self._tombstones:
+            raise MembershipRejected(was_removed(member))
+        self._registry.check_may_be_new([group_id])
 
     def _agree(self, group: Group, generation: int, via: str) -> None:
         """See to it that our member is of the group's generation, before the group counts on it.

@@ -107,9 +107,12 @@ class Joining:
         if group is None or group.failed is not None or group.removed is not None:
             self._answer(peer.address, (group_id, 0), request, f"{self._address} carries no group {group_id}")
             return
-        self._greetings.answer(group, request.member, peer)
         place = (group_id, group.generation)
         known = group.membership.members.get(request.member)
+        if request == request.claiming() and (taken := _taken(group, request, peer)):
+            self._answer(peer.address, place, request, taken)
+            return
+        self._greetings.answer(group, request.member, peer)
         if not request.add:
             spent = group.membership.spent if peer.newest >= FORGETS_PROTOCOL else 0
             self._answer(peer.address, place, request, "", spent)
@@ -203,3 +206,15 @@ class _Adding:
 
     def fail(self, error: Exception) -> None:
         self._joining.added(self._asker, self._group, self._request, error)
+
+
+def _taken(group: Group, request: JoinRequest, peer: Hello) -> str:
+    """Why the host that asks cannot have the id that it was given. Empty: it can."""
+    member, known = request.member, group.membership.members.get(request.member)
+    if group.membership.has_removed(member):
+        return was_removed(member)
+    if known is not None and known.address != request.address:
+        return f"member {member} is at {known.address}"
+    if group.meta.hosts.get(member, peer.host_id) != peer.host_id:
+        return f"member {member} has another data folder: remove it, and join under another id"
+    return ""

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from multiraft import Group, HostConfig, Member, NotLeader, Role, open_host
+from multiraft import Group, HostConfig, Member, MembershipRejected, NotLeader, Role, open_host
 from multiraft.cli.ports import free_ports
 from tests.api.programs import (
     PATIENCE_S,
@@ -37,6 +37,26 @@ async def test_nested_hosts_agree_and_any_of_them_answers(tmp_path: Path) -> Non
         for group in groups:
             assert sorted(group.members) == [1, 2, 3]
         assert len({group.leader for group in groups}) == 1
+
+
+async def test_a_host_joins_under_an_id_that_it_is_given_unless_that_was_used(tmp_path: Path) -> None:
+    async with open_hosts(tmp_path) as (a, b, c):
+        with trio.fail_after(PATIENCE_S):
+            first = await a.create_group(7)
+            await first.propose(change(ann=1))
+            joined = await b.join_group(7, a.address, role=Role.LEARNER, member_id=20)
+            assert (joined.member_id, await joined.query("ann")) == (20, 1)
+            with pytest.raises(MembershipRejected, match="has member 20"):
+                await b.join_group(7, a.address, member_id=21)
+            with pytest.raises(MembershipRejected, match=f"member 20 is at {b.address}"):
+                await c.join_group(7, a.address, member_id=20)
+            assert (7 in c.groups, first.members[20].address) == (False, b.address)
+
+            await first.add_member(Member(30, c.address, Role.LEARNER))
+            assert await (await c.join_group(7, a.address, member_id=30)).query("ann") == 1
+            await c.remove_group(7)  # the group still counts on what that member has acknowledged
+            with pytest.raises(MembershipRejected, match="never used twice"):
+                await c.join_group(7, a.address, member_id=30)
 
 
 async def test_hosts_in_tasks_of_their_own_with_fixed_ports(tmp_path: Path) -> None:
