@@ -37,7 +37,7 @@ def first_host(zones: str) -> Any:
         members=members,
         leader=members[1],
         membership=SimpleNamespace(members=members),
-        meta=SimpleNamespace(hosts={}),
+        meta=SimpleNamespace(forgotten="", hosts={}),
         removed=None,
         failed=None,
     )
