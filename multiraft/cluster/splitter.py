@@ -98,15 +98,17 @@ class Splitter:
             pass
 
     async def _divide_some(self) -> None:
-        """A few together, as they share much of the work. Then this host pauses.
+        """A few in a row, as all hosts learn of them together. Then this host pauses.
+
+        Not at the same moment: the keys of each would wait for all of them.
 
         Splits take longer where clients keep the hosts busy. So there fewer are made, and clients go first.
         """
         due, began = self._due(), trio.current_time()
         if due and began >= self._paused_until:
-            async with trio.open_nursery() as nursery:
-                for group in due[:AT_ONCE]:
-                    nursery.start_soon(self._divide, group)
+            for group in due[:AT_ONCE]:
+                if trio.current_time() - began < LOOK_S:
+                    await self._divide(group)
             self._paused_until = _after_pause(began)
 
     # --- who is busy, and who is large ----------------------------------------------------------------
