@@ -120,6 +120,9 @@ class Joining:
             self._answer(peer.address, place, request, was_removed(request.member))
         elif known is not None and known.address == request.address:
             self._answer(peer.address, place, request, "")
+        elif group.meta.hosts.get(request.member, peer.host_id) != peer.host_id:
+            # Two hosts were given the same id, and both asked before either was added.
+            self._answer(peer.address, place, request, _taken(group, request, peer))
         elif (group, request.member) not in self._adding:
             # It may have been added under an address that its host has left since, where nobody finds it.
             self._add(peer.address, group, request, Verb.ADD if known is None else Verb.UPDATE)
