@@ -18,7 +18,7 @@ from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.kv.commands import GetClaim
 from multiraft.kv.ranges import FIRST_GROUP, GROUPS_MAX, Ranges
-from multiraft.types import KeyRange
+from multiraft.types import GroupId, KeyRange
 
 POLL_S: Final = 0.01
 AGAIN_S: Final = 1.0
@@ -69,6 +69,14 @@ async def begun_with(host: Host, told: Ranges) -> Ranges:
     return next((each for each in even if each.fingerprint() == claim), told)
 
 
+def _free(host: Host, spans: dict[GroupId, KeyRange]) -> dict[GroupId, KeyRange]:
+    """Without those of which other groups here have keys by now: such a one came back from an old backup."""
+    own = ((key_range(group), spans.get(group.id)) for group in host.groups.values())
+    changed = [keys for keys, first in own if keys is not None and keys != first]
+    taken = {group.id for group in keyless(host) if any(map(spans.get(group.id, KeyRange()).meets, changed))}
+    return {group: keys for group, keys in spans.items() if group not in taken}
+
+
 async def tell_keys(host: Host, ranges: Ranges) -> None:
     """Return when the groups here know their keys. That waits until all of their hosts are of this version.
 
@@ -76,7 +84,7 @@ async def tell_keys(host: Host, ranges: Ranges) -> None:
     """
     if not keyless(host) or claimed(host) != ranges.fingerprint():
         return
-    spans, reasons, logged = ranges.spans(), list[str](), ""
+    spans, reasons, logged = _free(host, ranges.spans()), list[str](), ""
     turns = trio.Semaphore(AT_ONCE)
 
     async def tell(group: Group, keys: KeyRange) -> None:
@@ -99,4 +107,5 @@ async def tell_keys(host: Host, ranges: Ranges) -> None:
                 await turns.acquire()
                 nursery.start_soon(tell, group, spans[group.id])
         await trio.sleep(AGAIN_S if reasons else POLL_S)
-    log.info("the groups of an earlier version know their keys now, and divide and merge like all others")
+    if not keyless(host):
+        log.info("the groups of an earlier version know their keys now, and divide and merge like all others")

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import attrs
 import httpx
 import pytest
 import trio
@@ -18,6 +19,7 @@ import trio
 from multiraft import ConfigError, Host
 from multiraft.cluster.standing import key_range
 from multiraft.kv.config import KvTable, members_of
+from multiraft.kv.earlier import tell_keys
 from multiraft.kv.ranges import Ranges, encode_key
 from multiraft.kv.serve import open_kv
 from tests.formats.make import HERE, config
@@ -107,3 +109,15 @@ def test_a_sample_or_boundaries_that_cannot_be_are_named(tmp_path: Path) -> None
     for wrong in (["b", "a"], ["%x"]):
         with pytest.raises(ConfigError, match=r"^kv\.boundaries: "):
             KvTable(boundaries=wrong).ranges("")
+
+
+async def test_a_group_from_an_old_backup_gets_no_keys_that_another_has_by_now(folder: Path) -> None:
+    settings = config(folder / "alone", listen=free_addresses(1)[0])
+    async with open_one(settings, ranges=SILENT) as (served, _):
+        await wait_told(served.host, Ranges.even(16))
+        group = served.host.group(5)
+        await group.split(b"A5", at=b"A5")
+        group.membership = attrs.evolve(group.membership, key_range=None)  # as such a backup has it
+        with trio.fail_after(10):
+            await tell_keys(served.host, Ranges.even(16))
+        assert key_range(group) is None
