@@ -93,7 +93,6 @@ class Sizes:
         self._new: dict[GroupId, _Known] = {}
         """Those that never were."""
         self._limit = 0
-        self._total: int | None = None
         self.large: dict[GroupId, bytes] = {}
         """Where to divide those that are above the limit."""
 
@@ -114,11 +113,11 @@ class Sizes:
         return None if known is None else known.size
 
     def total(self) -> int | None:
-        """Of all groups, when none was waiting to be measured last. None: that never was so."""
-        if not self._new:
-            sizes = [each.size for each in self._known.values()]
-            self._total = self._total if None in sizes else sum(filter(None, sizes))
-        return self._total
+        """Of all groups; those that are not measured yet count as average ones. None: they are too many."""
+        sizes = [each.size for each in self._known.values() if each.size is not None]
+        if 2 * len(sizes) < len(self._known):
+            return None
+        return sum(sizes) * len(self._known) // max(1, len(sizes))
 
     def is_outdated(self, group: GroupId) -> bool:
         """Whether somebody has split or merged it since it was measured. Then that is done anew."""

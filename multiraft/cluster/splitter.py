@@ -106,10 +106,11 @@ class Splitter:
         """
         due, began = self._due(), trio.current_time()
         if due and began >= self._paused_until:
-            for group in due[:AT_ONCE]:
+            for group in sorted(due, key=lambda each: each.id in self._patience_s)[:AT_ONCE]:
                 if trio.current_time() - began < LOOK_S:
                     await self._divide(group)
-            self._paused_until = _after_pause(began)
+                    if group.id not in self._patience_s:  # to wait for a refusal costs nobody anything
+                        self._paused_until = _after_pause(began)
 
     # --- who is busy, and who is large ----------------------------------------------------------------
 

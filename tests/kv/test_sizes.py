@@ -182,11 +182,13 @@ async def test_a_host_whose_splits_take_long_makes_fewer(
 ) -> None:
     began: list[float] = []
 
-    async def divide(_: object) -> None:
+    async def divide(group: Group) -> None:
+        assert group.id, "one that was refused before comes last"
         began.append(autojump_clock.current_time())
         await trio.sleep(takes_s)
 
-    state = SimpleNamespace(_due=lambda: range(9), _divide=divide, _paused_until=0.0)
+    due = [SimpleNamespace(id=number) for number in range(9)]
+    state = SimpleNamespace(_due=lambda: due, _divide=divide, _paused_until=0.0, _patience_s={0: 1.0})
     while len(began) <= in_a_row:
         await trio.sleep(splitter.LOOK_S)
         await Splitter._divide_some(cast("Splitter", state))
@@ -219,3 +221,14 @@ async def test_one_key_that_is_polled_keeps_no_written_group_from_dividing(tmp_p
             await group.propose_many([encode_put(key, b"1") for key in KEYS[number % 5000 :][:20]])
             for _ in range(3):
                 await group.query(Ask(["get", b"flag"]))
+
+
+async def test_a_host_that_led_nothing_does_not_take_its_new_groups_for_empty(tmp_path: Path) -> None:
+    """After a restart all groups would be above their share, and divide."""
+    async with light_keys(tmp_path) as (group, sizes):
+        sizes.forget(group.id)
+        assert sizes.total() == 0
+        sizes.begin(group, cast("Divisible", group.machine))
+        assert sizes.total() is None
+        await sizes.look(LIMIT)
+        assert sizes.total() == sizes.of(group.id) != 0
