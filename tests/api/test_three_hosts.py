@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import attrs
 import pytest
 import trio
 
 from multiraft import Group, HostConfig, Member, MembershipRejected, NotLeader, Role, open_host
 from multiraft.cli.ports import free_ports
+from multiraft.messages import JoinRequest
 from tests.api.programs import (
     PATIENCE_S,
     Ledger,
@@ -264,3 +266,21 @@ async def test_without_forwarding_a_leader_can_leave(tmp_path: Path) -> None:
             await leader.leave()
         rest = [group for group in groups if group is not leader]
         await until(lambda: all(group.members[leader.member_id].role is Role.REMOVED for group in rest))
+
+
+async def test_of_two_hosts_that_both_heard_that_an_id_is_free_the_second_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else it would take the address of the first one's member away."""
+    async with open_hosts(tmp_path) as (a, b, c):
+        with trio.fail_after(PATIENCE_S):
+            first = await a.create_group(7)
+            await b.join_group(7, a.address, role=Role.LEARNER, member_id=20)
+            await until(lambda: 20 in first.hosts)
+            # Its question comes to what it would have come to before the other was added.
+            monkeypatch.setattr(
+                JoinRequest, "claiming", lambda self: attrs.evolve(self, member=self.member + 1)
+            )
+            with pytest.raises(MembershipRejected, match=f"member 20 is at {b.address}"):
+                await c.join_group(7, a.address, role=Role.LEARNER, member_id=20)
+            assert first.members[20].address == b.address
