@@ -15,11 +15,13 @@ import attrs
 import httpx
 import pytest
 import trio
+import trio.testing
 
 from multiraft import ConfigError, Host
 from multiraft.cluster.standing import key_range
+from multiraft.kv.commands import encode_put
 from multiraft.kv.config import KvTable, members_of
-from multiraft.kv.earlier import tell_keys
+from multiraft.kv.earlier import begun_with, tell_keys
 from multiraft.kv.ranges import Ranges, encode_key
 from multiraft.kv.serve import open_kv
 from tests.formats.make import HERE, config
@@ -121,3 +123,25 @@ async def test_a_group_from_an_old_backup_gets_no_keys_that_another_has_by_now(f
         with trio.fail_after(10):
             await tell_keys(served.host, Ranges.even(16))
         assert key_range(group) is None
+
+
+async def test_a_start_judges_the_folder_only_when_its_log_is_replayed(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Until then a group that was told its keys seems to have none, and the sample would be asked for."""
+    async with open_one(config(folder / "alone", listen=free_addresses(1)[0]), ranges=SILENT) as (served, _):
+        await wait_told(served.host, Ranges.even(16))
+        group = served.host.group(5)
+        told, index = group.membership, group.applied + 1
+        group.membership = attrs.evolve(told, key_range=None)  # as before the entry that tells them
+        monkeypatch.setattr("multiraft.kv.earlier.committed", lambda _: index)
+
+        async def replay() -> None:
+            await trio.testing.wait_all_tasks_blocked()
+            group.membership = told
+            await group.propose(encode_put(b"A0", b"x"))
+
+        with trio.fail_after(30):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(replay)
+                assert await begun_with(served.host, SILENT) == SILENT
