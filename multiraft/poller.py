@@ -6,7 +6,7 @@ with a *step*, a plain function, and the poller calls that in its place: first t
 be read, then those that were asked for meanwhile.
 
 A step still belongs to its task. It runs in the task's context, what it raises is raised in the task, and it
-is not called once the task is cancelled. There is one poller for each `trio.run`. With `PollingClock` most
+is not called once the task is cancelled. There is one poller for each `trio.run`. With `PollingClock` the
 turns are made between trio's tasks, so a step must not ask for the current one.
 """
 
@@ -123,12 +123,10 @@ class Poller:
 
     Attributes:
         due: Whose steps this turn makes after those of the files, in order. None: there is no turn.
-        file: Can be read when there is something for a turn. None: its task does not run.
     """
 
     def __init__(self) -> None:
         self.due: list[Standby] | None = None
-        self.file: int | None = None
         self._epoll = select.epoll()
         self._readers: dict[int, Standby] = {}
         self._delivered: deque[Callable[[], object]] = deque()
@@ -156,21 +154,24 @@ class Poller:
                 self._epoll.unregister(file)
 
     async def run(self) -> None:
-        """One turn after the other, until trio's run ends."""
+        """One turn after the other, until trio's run ends. `PollingClock` makes them in this task's place."""
+        clock = trio.lowlevel.current_clock()
         with self._epoll:
-            self.file = self._epoll.fileno()
-            try:
-                while True:
-                    await trio.lowlevel.wait_readable(self.file)
-                    self.turn()
-            finally:
-                self.file = None
+            if isinstance(clock, PollingClock) and clock.trio_file is not None:
+                self._epoll.register(clock.trio_file, select.EPOLLIN)
+                await clock.make_turns(self)
+            while True:
+                await trio.lowlevel.wait_readable(self._epoll.fileno())
+                self.turn()
 
-    def turn(self) -> None:
-        """Make the steps and calls that are due."""
-        due = self.due = []
+    def turn(self, wait_s: float = 0.0) -> None:
+        """Make the steps and calls that are due. If there is nothing, first wait for something so long."""
         readers, delivered = self._readers, self._delivered
-        for file, _ in self._epoll.poll(0, len(readers) + 1):
+        events = self._epoll.poll(wait_s, len(readers) + 2)
+        if not events:
+            return
+        due = self.due = []
+        for file, _ in events:
             if file in readers:
                 readers[file].make_step()
         for _ in range(len(delivered)):
@@ -180,51 +181,68 @@ class Poller:
         self.due = None
 
 
-class PollingClock(trio.abc.Clock):
-    """A clock for one `trio.run`. Where trio would sleep it sleeps itself, and makes the poller's next turn.
+class PollingClock(trio.abc.Clock, trio.abc.Instrument):
+    """A clock for one `trio.run`. It makes the poller's turns, one for each of trio's, and sleeps in them.
 
     Else trio wakes the poller's task for each turn, and has to watch its file anew afterwards. That is a
-    tenth of the work of a host that sleeps between requests, and each frame waits for it. A busy trio does
-    not sleep: then the task makes the turns, as with any other clock.
+    tenth of the work of a host that sleeps between requests, and each frame waits for it.
 
     Make it right before the run, while no other thread opens an epoll. It has to find trio's among the open
-    files, to wake up for that as well. Where it does not, it leaves the sleeping to trio.
+    files, to wake up for that as well.
+
+    Attributes:
+        trio_file: That epoll. None: it was not found, and the poller's task makes the turns.
     """
 
     def __init__(self) -> None:
+        self.trio_file: int | None = None
         self._epolls_before = _epolls()
-        self._trio_file: int | None = None
         self._poller: Poller | None = None
-        self._both = select.poll()
+        self._has_turned = False
+        """In this turn of trio's."""
 
     def start_clock(self) -> None:
         """trio has opened its files."""
         opened = _epolls() - self._epolls_before
         if len(opened) == 1:
-            (self._trio_file,) = opened
+            (self.trio_file,) = opened
 
     def current_time(self) -> float:
         """Seconds; never falls."""
         return time.perf_counter()
 
+    async def make_turns(self, poller: Poller) -> None:
+        """Until this is cancelled. The poller watches `trio_file`, so trio must not watch the poller."""
+        self._poller = poller
+        trio.lowlevel.add_instrument(self)
+        try:
+            await trio.sleep_forever()
+        finally:
+            self._poller = None
+
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """No task has anything to do before `deadline`. Returns for how long trio is still to sleep."""
         left_s = deadline - time.perf_counter()
-        poller = self._poller or self._find_poller()
-        if poller is None or poller.file is None or left_s <= 0:
+        if self._poller is None or left_s <= 0:
             return left_s
-        if (poller.file, select.POLLIN) in self._both.poll(1e3 * min(left_s, SLEEP_S_MAX)):
-            poller.turn()
+        self._has_turned = True
+        self._poller.turn(min(left_s, SLEEP_S_MAX))
         # One turn only: it may have woken tasks or moved a deadline, and trio's own files have their turn.
         return 0.0
 
-    def _find_poller(self) -> Poller | None:
-        poller = _CURRENT.get(None)
-        if poller is not None and poller.file is not None and self._trio_file is not None:
-            self._poller = poller
-            self._both.register(poller.file, select.POLLIN)
-            self._both.register(self._trio_file, select.POLLIN)
-        return self._poller
+    def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's name
+        """trio looks at its files. A busy one has not asked how long to sleep, so the turn is made here."""
+        if self._has_turned or self._poller is None:
+            self._has_turned = False
+            return
+        try:
+            self._poller.turn()
+        except BaseException as error:  # trio would only log it, and never call this again
+            trio.lowlevel.spawn_system_task(_raise, error)
+
+
+async def _raise(error: BaseException) -> None:
+    raise error
 
 
 def _epolls() -> set[int]:

@@ -6,6 +6,8 @@ import os
 import select
 import signal
 import socket
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -170,7 +172,7 @@ def test_the_clock_makes_the_turns_of_a_host_that_sleeps(finds_trio: bool) -> No
     with here, there, nullcontext() if finds_trio else select.epoll():
         trio.run(main, here, there, clock=clock)
     assert len(in_task) == 20
-    assert all(in_task) != finds_trio
+    assert set(in_task) == {not finds_trio}
 
 
 def test_the_clock_wakes_for_all_that_trio_waits_for() -> None:
@@ -205,3 +207,43 @@ def test_a_file_that_can_always_be_read_keeps_no_task_waiting(readable: socket.s
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=PollingClock())
+
+
+async def keep_trio_busy() -> None:
+    while True:
+        await trio.lowlevel.checkpoint()
+
+
+def test_the_clock_makes_the_turns_of_a_host_that_never_sleeps(readable: socket.socket) -> None:
+    async def main() -> None:
+        with trio.fail_after(5):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(keep_trio_busy)
+                for _ in range(20):
+                    await Standby(lambda: True).read(readable.fileno())
+                nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=PollingClock())
+
+
+RAISES = """
+import trio
+from multiraft.poller import PollingClock, current_poller
+
+async def main():
+    current_poller().deliver(lambda: 1 / 0)
+    with trio.move_on_after(5):
+        while True:
+            await trio.sleep({pause_s})
+
+trio.run(main, clock=PollingClock())
+"""
+
+
+@pytest.mark.parametrize("pause_s", [0, 1])
+def test_a_call_that_raises_in_the_clocks_turn_ends_the_program(pause_s: int) -> None:
+    """It must not raise. A host that went on without turns would hear nothing more."""
+    command = [sys.executable, "-c", RAISES.format(pause_s=pause_s)]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert ended.returncode == 1
+    assert "ZeroDivisionError" in ended.stderr
