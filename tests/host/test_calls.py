@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from multiraft import (
     ClusterMismatch,
@@ -279,6 +280,45 @@ async def test_a_handler_without_a_task_answers_at_once_or_later(tmp_path: Path)
         waiting[0].resolve(b"1")
         waiting[1].resolve(b"2")
     assert sorted(answers) == [b"1", b"2"]
+
+
+async def test_calls_beyond_the_bound_wait_and_lose_no_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    heard: list[bytes] = []
+    go_on = trio.Event()
+
+    async def hold(body: bytes) -> bytes:
+        heard.append(body)
+        await go_on.wait()
+        return body
+
+    async def give_up() -> None:
+        with impatient:
+            await a.call(b.address, "hold", b"never")
+
+    impatient = trio.CancelScope()
+    monkeypatch.setattr("multiraft.host.calls.CALLS_MAX", 2)
+    async with cluster(tmp_path, 2) as (a, b):
+        b.answer("hold", hold)
+        b.answer("upper", upper)
+        with trio.fail_after(30):
+            await a.call(b.address, "upper", b"")
+            async with trio.open_nursery() as nursery:
+                first = started(a, b.address, "hold", [b"1", b"2"])
+                assert a.start_call(b.address, "hold", b"no place") is None
+                nursery.start_soon(give_up)
+                for body in (b"3", b"4"):
+                    await wait_all_tasks_blocked()
+                    nursery.start_soon(a.call, b.address, "hold", body)
+                await wait_all_tasks_blocked()
+                impatient.cancel()
+                go_on.set()
+            assert [await each for each in first] == [b"1", b"2"]
+            assert sorted(heard) == [b"1", b"2", b"3", b"4"]
+            last = started(a, b.address, "upper", [b"a", b"b"])
+            assert a.start_call(b.address, "upper", b"no place") is None
+            assert [await each for each in last] == [b"A", b"B"]
 
 
 def frames_sent(host: Host) -> int:
