@@ -36,6 +36,8 @@ class Steps:
         self._bindings = bindings
         self._attachments = attachments
         self._balance = balance
+        self._orders: dict[Group, tuple[Message, int]] = {}
+        """Orders to stand that could not be followed yet, and up to which tick they count."""
 
     def hear(self, peer: Hello, group: Group, message: Message) -> bool:
         """Another host speaks for a member of the group: tell the core, if that host may speak for it.
@@ -79,9 +81,30 @@ class Steps:
                 self._attachments.heard(group, peer)
             elif kind is MessageType.TIMEOUT_NOW:
                 self._balance.ordered(group, message)
+                self._keep_order(group, message)
         if not group.dirty:
             host.mark_dirty(group)  # whether anything came of it is asked once, at its turn
         return False
+
+    def _keep_order(self, group: Group, order: Message) -> None:
+        """A member does not stand while it has a change of members to apply, which may be the very one that
+        gives it a vote. Its leader would wait in vain for an election timeout, and all proposals with it."""
+        raft, log, ticks = group.raft, group.raft.log, self._host.ticks
+        if (raft.term, raft.leader) == (order.term, order.sender) and log.has_conf_change(
+            max(log.applied + 1, log.first_index), log.last_index
+        ):
+            self._orders = {each: kept for each, kept in self._orders.items() if kept[1] >= ticks}
+            self._orders[group] = order, ticks + self._host.config.election_ticks // 2
+
+    def configured(self, group: Group) -> None:
+        """A change of members is applied: follow an order to stand that came just before.
+
+        That is as safe as an order that was long on its way. An old one is dropped, as it may be taken back.
+        """
+        order, until = self._orders.pop(group, (None, 0))
+        if order is not None and self._host.ticks <= until:
+            self.step(group, order)
+            self._host.mark_dirty(group)
 
     def step(self, group: Group, message: Message) -> None:
         """Tell the core what this host knows to be said, or has found out itself."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from logging import DEBUG
 from types import MappingProxyType
 
@@ -21,7 +22,7 @@ from multiraft.queues.log_batch import LogBatch
 from multiraft.raft.confchange import restore as configuration_of
 from multiraft.raft.failures import ConfChangeRefused
 from multiraft.raft.trace import RaftRole
-from multiraft.types import DIRECTORY
+from multiraft.types import DIRECTORY, MemberId, Role
 
 
 class ConfChanges:
@@ -72,6 +73,7 @@ class ConfChanges:
             return None
         before = dict(group.routes)
         led = raft.role is RaftRole.LEADER
+        voted = group.successors() if led else {}
         try:
             membership = group.membership.after(change, run.last)
             # While this change waited for a worker the core may have taken a snapshot from behind it, which
@@ -91,6 +93,7 @@ class ConfChanges:
         if led:
             for id_ in before.keys() & membership.members.keys() - raft.progress.keys():
                 self._removals.tell_later(group, id_, before[id_].address)
+            _hand_to_new_voter(group, voted)
         self._steps.moved(group)  # called at the end of a pass: the next one handles what follows from it
         return None
 
@@ -114,3 +117,19 @@ class ConfChanges:
         self._host.tell_leader(group)
         self._staging.watch(group)
         self._splits.watch(group)
+
+
+def _hand_to_new_voter(group: Group, voted: Container[MemberId]) -> None:
+    """A leader that is to lose its vote found no heir before the change, as all voters go (validation.py).
+
+    Now, in the joint configuration, the new ones may lead. One of them completes the change. If the leader
+    did that itself, the group would be without one for an election timeout.
+
+    Args:
+        voted: Who could have taken over before.
+    """
+    raft, own = group.raft, group.membership.members.get(group.member_id)
+    if raft.role is RaftRole.LEADER and raft.joint and (own is None or own.role is not Role.VOTER):
+        heirs = {id_: match for id_, match in group.successors().items() if id_ not in voted}
+        if heirs:
+            raft.transfer_leadership(max(heirs, key=heirs.__getitem__))

@@ -31,8 +31,9 @@ def judge(group: Group, payload: bytes, *, may_hand_over: bool) -> Verdict | str
     """What the leader does with an encoded change; a text says why it is refused.
 
     A leader that is removed or demoted hands over first, so that the group is not without one for
-    an election timeout. That may fail, or there may be nobody: then it carries the change out
-    itself and steps down when it is in force, which is as safe (thesis §4.2.2) but slower.
+    an election timeout. Where only the change makes an heir, it does so half-way (conf_change.py). That may
+    fail, or there may be nobody: then it carries the change out itself and steps down when it is in force,
+    which is as safe (thesis §4.2.2) but slower.
     """
     raft = group.raft
     if raft.settling or raft.concluding:

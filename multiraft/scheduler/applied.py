@@ -83,6 +83,7 @@ class Applied:
             # What the log had before a new generation began may even remove this member: forced.py.
             if group.member_id not in group.raft.progress and work.last >= group.meta.forced_at:
                 self._removals.removed(group)
+            self._steps.configured(group)
 
     def _fits_a_piece(self, work: Work) -> bool:
         """Whether few enough results have somebody waiting here to be handed out at once."""
