@@ -305,12 +305,25 @@ class Router:
     def _latest(self, row: GroupRow) -> GroupRow:
         if row.id not in self.host.groups and taken_into(self.host, row.id) is not None:
             return self._now(row.id) or row
+        row = self._as_left(row)
         learned = self._learned.get(row.id)
         if learned is None or learned.stamp > row.stamp:
             return learned or row
         if row.id in self.table.groups:
             del self._learned[row.id]
         return row
+
+    def _as_left(self, row: GroupRow) -> GroupRow:
+        """The row, or what a removed member here knows better: where the group has gone.
+
+        The table hears of that a moment later, or never while it has no quorum. All hosts in it may be wrong.
+        """
+        group = self.host.groups.get(row.id)
+        keys = None if group is None or group.removed is None else self._key_ranges(group)
+        if group is None or keys is None:
+            return row
+        own = self.row_of(group, keys)
+        return own if own.stamp > row.stamp else row
 
     async def _try(
         self, row: GroupRow, key: bytes | None, verb: str, arguments: object, again: bool, stale: bool
@@ -444,9 +457,10 @@ class Router:
         """What is known here of a group that is not here: where it is, or which one took it in."""
         group = self.host.groups.get(taken_into(self.host, group_id) or 0)
         keys = None if group is None or not is_member(group) else self._key_ranges(group)
-        if group is None or keys is None:
-            return self.table.group(group_id)
-        return self.row_of(group, keys)
+        if group is not None and keys is not None:
+            return self.row_of(group, keys)
+        row = self.table.group(group_id)
+        return None if row is None else self._as_left(row)
 
 
 class _Asked:

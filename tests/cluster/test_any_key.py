@@ -26,6 +26,7 @@ from multiraft.cluster import Cluster, ClusterConfig, open_cluster, reconciler, 
 from multiraft.cluster.admin import described
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.moves import voters_for
+from multiraft.cluster.news import News
 from multiraft.cluster.reconciler import AGAIN_S, ANSWER_S, Reconciler
 from multiraft.cluster.site import Site
 from multiraft.cluster.standing import stand
@@ -346,6 +347,25 @@ async def test_a_table_that_is_wrong_costs_a_way_and_no_error(tmp_path: Path) ->
 
 
 @pytest.mark.waits
+async def test_a_group_that_has_left_all_hosts_of_its_row_is_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The table never hears of the move. The removed member knows, and says it to the third host, too."""
+    with trio.fail_after(60):
+        async with clusters(tmp_path, 3) as found:
+            await found[0].configure(paused=True)
+            await found[0].move(1, [1])
+            await until(partial(are_at, found, [1]))
+            monkeypatch.setattr(News, "first", lambda *_: ([], []))
+            await found[0].move(1, [2])
+            await until(lambda: found[0].host.groups[1].removed is not None)
+            assert [each.address for each in found[2].router.table.groups[1].members] == [
+                found[0].host.address
+            ]
+            assert await found[0].propose(b"a", b"word") == 1
+            assert await found[2].propose(b"a", b"word") == 2
+
+
 async def test_a_removed_copy_stays_while_a_voter_may_need_it(tmp_path: Path) -> None:
     """One of them may still be to learn of the change that removes it, and need its vote for that."""
     with trio.fail_after(120):
