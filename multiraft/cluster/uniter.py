@@ -40,6 +40,9 @@ AT_ONCE: Final = 1
 """Groups that take in others at a time: it is never urgent, and who asks for these keys waits meanwhile."""
 TAKEN_MAX: Final = 16
 """Groups that one takes in between two looks."""
+PAUSE_TIMES: Final = 3
+"""After each, a host pauses so many times as long as it took. That is long where clients keep hosts busy."""
+PAUSE_S_MAX: Final = 2.0
 
 log = structlog.get_logger("multiraft.cluster")
 
@@ -205,6 +208,7 @@ class Uniter:
         for other, more in others:
             if not has.fits(settings):
                 return
+            began = trio.current_time()
             try:
                 await _align(group, other)
                 await group.merge(other.id)
@@ -219,6 +223,7 @@ class Uniter:
             has = Small(has.size + more.size, has.load + more.load)
             self._splitter.sizes.took_in(group.id, has.size)
             log.info("united two small groups", group=group.id, taken=other.id)
+            await trio.sleep(min(PAUSE_S_MAX, PAUSE_TIMES * (trio.current_time() - began)))
 
 
 def _places(group: Group) -> dict[str, Role]:
