@@ -128,18 +128,18 @@ class _Planner:
         them, and take that back."""
         staying = [row for id_, row in groups.items() if id_ not in self.ending] if small else rows
         self.copies = Counter(chain.from_iterable([row.hosts for row in staying]))
-        self.leaders = Counter([row.seat for row in rows])
+        self.leaders = Counter([row.leader if row.leader in row.hosts else row.seat for row in rows])
         self.load: defaultdict[int, float] = defaultdict(float)
         self.arriving: Counter[int] = Counter()
-        self.stuck = Counter(host for row in rows if not row.leader for host in row.coming)
+        self.stuck = Counter[int]()
         """On their way without a leader. They cost a host nothing, but the directory's limit counts them."""
         for row in rows:
             if row.load:
                 for host in row.hosts:
                     self.load[host] += row.load * FOLLOWS
                 self.load[row.seat] += row.load * (1 - FOLLOWS)
-            if row.coming and row.leader:  # without one it stays on its way, and must not keep others back
-                self.arriving.update(row.coming)
+            if row.coming:  # without a leader it stays on its way, and must not keep others back
+                (self.arriving if row.leader else self.stuck).update(row.coming)
         room = sum(hosts[number].capacity for number in self.up) or 1.0
         self.copies_mean = max(1.0, len(staying) * settings.copies / room)
         self.leaders_mean = max(1.0, len(groups) / room)
@@ -222,13 +222,14 @@ class _Planner:
             for number, host in self.hosts.items()
             if (host.state is DRAINING or host.slow) and self.leaders[number]
         }
-        if not leaving and not any(host.parted for host in self.hosts.values()):
+        parted = {number for number, host in self.hosts.items() if host.parted}
+        if not leaving and not parted:
             return
         for group, row in self.groups.items():
             if row.leader in leaving:
                 others = self.successors(row)
                 why = "slow" if self.hosts[row.leader].slow else "draining"
-            elif row.leader in self.hosts and not self.reaches_all(row.leader, row):
+            elif row.leader in parted and not self.reaches_all(row.leader, row):
                 others = self.in_reach(row)
                 why = "parted"
             else:

@@ -83,10 +83,12 @@ class Views:
         views = {}
         for row in rows:
             known = before.get(row.id)
-            view = group_view(row, places) if known is None or known[0] is not row else known[1]
-            leader, load = leaders.get(row.id, nobody)
+            if known is None or known[0] is not row:
+                known = row, group_view(row, places)
+            view, (leader, load) = known[1], leaders.get(row.id, nobody)
             if leader != view.leader or load != view.load:
                 view = view._replace(leader=leader, load=load)
-            self._known[row.id] = row, view
+                known = row, view
+            self._known[row.id] = known
             views[row.id] = view
         return views

@@ -17,8 +17,8 @@ BUGS: list[Bug] = [
     (
         "what is on its way to a host does not count",
         planner,
-        "self.arriving.update(row.coming)",
-        "pass",
+        "(self.arriving if row.leader else self.stuck).update(row.coming)",
+        "self.stuck.update(() if row.leader else row.coming)",
         test_planner.test_a_host_gets_no_more_at_a_time_than_the_limit_and_nothing_while_it_is_not_ready,
     ),
     (
