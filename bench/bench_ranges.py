@@ -11,7 +11,8 @@ succeed, and in the end every key is read back.
 Three hosts share the machine's processors, so what counts is how much work there is. Their values are short
 strings, so nearly all of that work is consensus. Six hosts get a small and equal part of a core each
 (shares.py), so what counts is the busiest, as where each has a machine of its own. Their values are hashes of
-50 fields, so the hosts with a copy have most of the work.
+50 fields, so the hosts with a copy have most of the work. Four clients are enough to use up the hosts of one
+range. More only wait for each other, and that would hide how long keys wait for a split.
 
 before_per_s    operations a second while there is one range
 dividing_per_s  while it divides
@@ -79,7 +80,7 @@ class Setup:
         return self.keys * (FIELD_BYTES * self.fields or STRING_BYTES)
 
 
-SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24, 20_000, 0), Setup(6, 25, 256, 24, 1000, 50))}
+SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24, 20_000, 0), Setup(6, 25, 256, 4, 1000, 50))}
 
 
 @attrs.define
@@ -289,7 +290,7 @@ def main() -> None:
     parser = arguments(__doc__, runs=1, seconds=30)
     parser.add_argument("--hosts", type=int, nargs="+", choices=SETUPS, default=list(SETUPS))
     parser.add_argument("--ranges", type=int, help="instead of 256")
-    parser.add_argument("--clients", type=int, help="instead of 24")
+    parser.add_argument("--clients", type=int, help="instead of 24 for three hosts, and 4 for six")
     options = parser.parse_args()
     rows = []
     for hosts in options.hosts:

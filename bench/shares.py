@@ -2,6 +2,9 @@
 
 Whoever runs many hosts on few cores measures the sum of their work, and not how it is spread. Here each host
 gets the same small part of a core and no more, so the busiest one sets the limit, as it does in a cluster.
+
+Counted is all that a host does but RocksDB's own threads. On a machine of its own they run on other cores,
+and the interpreter is the limit. Counted, each of their merges would stop the host several times as long.
 """
 
 from __future__ import annotations
@@ -10,7 +13,8 @@ import os
 import signal
 import time
 from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
+from pathlib import Path
 
 import attrs
 import trio
@@ -22,8 +26,29 @@ SAVED_S = 0.02
 
 @attrs.define
 class _Account:
-    used_s: float
+    pid: int
+    apart: list[int]
+    """Open files that tell what the threads have used that are not counted."""
+    used_s: float = 0.0
     left_s: float = 0.0
+
+    def take(self) -> float:
+        """Seconds of processor time since the last call."""
+        # All threads: the clock that clock_getcpuclockid(3) names.
+        used_s = time.clock_gettime(~self.pid << 3 | 2)
+        used_s -= sum(int(os.pread(file, 64, 0).split()[0]) for file in self.apart) / 1e9
+        before_s, self.used_s = self.used_s, used_s
+        return used_s - before_s
+
+
+def _open_account(pid: int, files: ExitStack) -> _Account:
+    account = _Account(pid, [])
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            if (thread / "comm").read_bytes().startswith(b"rocksdb:"):
+                account.apart.append(files.enter_context((thread / "schedstat").open("rb")).fileno())
+    account.take()
+    return account
 
 
 @asynccontextmanager
@@ -35,13 +60,14 @@ async def limited(pids: Iterable[int], percent: float) -> AsyncIterator[None]:
     if not percent:
         yield
         return
-    accounts = {pid: _Account(_cpu_s(pid)) for pid in pids}
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(_limit, accounts, percent / 100)
-        try:
-            yield
-        finally:
-            nursery.cancel_scope.cancel()
+    with ExitStack() as files:
+        accounts = {pid: _open_account(pid, files) for pid in pids}
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_limit, accounts, percent / 100)
+            try:
+                yield
+            finally:
+                nursery.cancel_scope.cancel()
 
 
 async def _limit(accounts: dict[int, _Account], share: float) -> None:
@@ -52,18 +78,11 @@ async def _limit(accounts: dict[int, _Account], share: float) -> None:
             now = time.monotonic()
             given, last = share * (now - last), now
             for pid, account in accounts.items():
-                used = _cpu_s(pid)
                 was_out = account.left_s < 0
-                account.left_s = min(share * SAVED_S, account.left_s + given - (used - account.used_s))
-                account.used_s = used
+                account.left_s = min(share * SAVED_S, account.left_s + given - account.take())
                 if (account.left_s < 0) != was_out:
                     os.kill(pid, signal.SIGCONT if was_out else signal.SIGSTOP)
     finally:
         for pid in accounts:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGCONT)
-
-
-def _cpu_s(pid: int) -> float:
-    """What all threads of a process have used: the clock that clock_getcpuclockid(3) names."""
-    return time.clock_gettime(~pid << 3 | 2)
