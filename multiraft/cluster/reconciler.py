@@ -42,7 +42,6 @@ from multiraft.cluster.standing import (
     present,
     stamp,
     stand,
-    taken_into,
 )
 from multiraft.cluster.table import GroupRow, HostRow, HostState, leaves_out
 from multiraft.cluster.voters import keep_voters
@@ -244,7 +243,7 @@ class Reconciler:
             self._due[group_id] = trio.current_time() + AGAIN_S
         if own is None or group_id == DIRECTORY:
             return None
-        if group is None and row is not None and (into := taken_into(self._host, group_id)) is not None:
+        if group is None and row is not None and (into := self._host.taken_into(group_id)) is not None:
             taker = self._host.groups.get(into)
             if taker is not None and is_member(taker):
                 known = self._own_row(taker)  # it may have divided again since

@@ -26,7 +26,7 @@ from multiraft.cluster.outcomes import (
     is_elsewhere,
     plain,
 )
-from multiraft.cluster.standing import TAGS, is_blank, is_member, present, stamp, taken_into
+from multiraft.cluster.standing import TAGS, is_blank, is_member, present, stamp
 from multiraft.cluster.table import GroupRow, Table
 from multiraft.errors import (
     ClusterMismatch,
@@ -165,7 +165,7 @@ class Router:
         """Whether nothing here says that the group does not have the key."""
         group = self.host.groups.get(id_)
         if group is None:
-            return taken_into(self.host, id_) is None
+            return self.host.taken_into(id_) is None
         return not is_member(group) or self._has(group, key)
 
     def _has(self, group: Group, key: bytes) -> bool:
@@ -237,7 +237,7 @@ class Router:
         return None if address is None or self.host.is_silent(address) else address
 
     def _row(self, group: GroupId, follow: bool) -> GroupRow | None:
-        now = taken_into(self.host, group) or group
+        now = self.host.taken_into(group) or group
         row = self.table.group(now) or self._learned.get(now)
         if row is None and now in self.host.groups:
             row = GroupRow(now, KeyRange(), (0, 0), present(self.host.groups[now]))
@@ -292,18 +292,28 @@ class Router:
                 self._patience_s = WHERE_S
                 if found is not None and found[0] != wrong:
                     self.learn(GroupRow.decoded(found))
+                    if found[0] not in self._leaders:  # others may not have made their members yet
+                        self._leaders[found[0]] = address
                     return self._learned[found[0]]
             if scope.cancelled_caught:
                 self._patience_s = min(2 * self._patience_s, WHERE_S_MAX)
         return None
 
     async def _where(self, key: bytes) -> bytes:
+        """Which group has the key. A half that is being made here is waited for: nobody would know sooner."""
         await trio.lowlevel.checkpoint()
         row = self.find(key)
+        old = None if row is None else self.host.groups.get(row.id)
+        if old is not None and is_member(old) and not self._has(old, key) and old.membership.halves:
+            half = old.membership.halves[-1]
+            wait_s = WHERE_S / 2 if old.member_id in half.founders else 0
+            with trio.move_on_after(wait_s), suppress(MultiraftError):
+                await self.host.wait_group(half.group)
+            row = self.find(key)
         return cbor2.dumps(None if row is None else row.encoded())
 
     def _latest(self, row: GroupRow) -> GroupRow:
-        if row.id not in self.host.groups and taken_into(self.host, row.id) is not None:
+        if row.id not in self.host.groups and self.host.taken_into(row.id) is not None:
             return self._now(row.id) or row
         row = self._as_left(row)
         learned = self._learned.get(row.id)
@@ -455,7 +465,7 @@ class Router:
 
     def _now(self, group_id: GroupId) -> GroupRow | None:
         """What is known here of a group that is not here: where it is, or which one took it in."""
-        group = self.host.groups.get(taken_into(self.host, group_id) or 0)
+        group = self.host.groups.get(self.host.taken_into(group_id) or 0)
         keys = None if group is None or not is_member(group) else self._key_ranges(group)
         if group is not None and keys is not None:
             return self.row_of(group, keys)

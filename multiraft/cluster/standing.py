@@ -7,7 +7,6 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from multiraft.cluster.table import GroupRow
-from multiraft.errors import GroupMerged, GroupNotFound
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
@@ -57,17 +56,6 @@ def own_groups(host: Host) -> list[tuple[GroupId, int]]:
     """Ids and generations of the first groups that run here, for hosts that have to know whose they are."""
     groups = (each for each in host.groups.values() if each.removed is None and not is_blank(each))
     return [(each.id, each.generation) for each in islice(groups, GROUPS_NAMED_MAX)]
-
-
-def taken_into(host: Host, group: GroupId) -> GroupId | None:
-    """The group that took in this one, as far as it happened here. None: none did."""
-    try:
-        host.group(group)
-    except GroupMerged as merged:
-        return merged.into
-    except GroupNotFound:
-        return None
-    return None
 
 
 def comes_with(host: Host, half: GroupId, start: bytes, member: MemberId) -> GroupId | None:

@@ -206,11 +206,15 @@ class HostState(ABC):
 
     def check_merged(self, group_id: GroupId) -> None:
         """Raises: GroupMerged: what the group had is in another one."""
+        if (into := self.taken_into(group_id)) is not None:
+            raise GroupMerged(group_id, into)
+
+    def taken_into(self, group_id: GroupId) -> GroupId | None:
+        """See `Host.taken_into`."""
         into = group_id
         while into not in self.groups and (merged := self.merged.get(into)) is not None:
             into = merged.into
-        if into != group_id:
-            raise GroupMerged(group_id, into)
+        return None if into == group_id else into
 
     async def wait_group(self, group_id: GroupId) -> Group:
         """The group, once it is here. Raises: GroupMerged; HostClosed, and others: the host stopped."""

@@ -102,6 +102,10 @@ class GroupCalls:
         await trio.lowlevel.checkpoint()
         return await self._scheduler.wait_group(check_group_id(group_id))
 
+    def taken_into(self, group_id: GroupId) -> GroupId | None:
+        """The group that has the keys of one that was merged on this host. None: it was not."""
+        return self._scheduler.taken_into(group_id)
+
     def keep(self, keeper: Keeper) -> None:
         """Have `keeper` place groups here, and programs told so."""
         self._scheduler.keeper = keeper

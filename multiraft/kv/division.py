@@ -7,7 +7,7 @@ one client that sends them without waiting have an order to keep. Three rules ke
 1. A change takes effect as soon as it is known. A client that has commands under way then begins no further
    ones until these have ended (redis/session.py). All others go on at once.
 2. In that moment a *fence*, an entry that changes nothing, goes to each group from which writes may come
-   back. What went there before it has come back when the fence has.
+   back. What went there before it has come back when the fence has. Where none are under way, it passes.
 3. Writes that came back from a group wait for that group's fence. Then they go on together, in their order.
 
 So all writes that a client has under way for one key are with one group, or wait for it. A group that is slow
@@ -205,7 +205,7 @@ class Division:
         # Only now: one that comes back at once sends writes on, and these have to find the others out.
         for group, fence in fences:
             if not self._store.is_written(group):
-                fence.resolve(None)  # most hosts of a large cluster have nothing to do with the group
+                fence.resolve(None)  # most hosts of a large cluster have no write under way there
                 continue
             self._nursery.start_soon(self._await, group, fence)
             fence.send(partial(self._store.submit_to, group))

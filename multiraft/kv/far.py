@@ -12,7 +12,7 @@ from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.open import Cluster
 from multiraft.cluster.outcomes import Elsewhere, is_elsewhere
 from multiraft.cluster.router import Verb
-from multiraft.cluster.standing import is_member, key_range, taken_into
+from multiraft.cluster.standing import is_member, key_range
 from multiraft.cluster.table import GroupRow
 from multiraft.errors import (
     GroupMerged,
@@ -79,7 +79,7 @@ class WideStore(LocalStore):
         table = self._router.table
         found = {id_: keys for id_, keys in self._known_before().items() if id_ not in table.united}
         for row in table.groups.values():
-            if row.id in self.host.groups or taken_into(self.host, row.id) is None:
+            if row.id in self.host.groups or self.host.taken_into(row.id) is None:
                 found[row.id] = row.key_range
         for row, _ in [*self._heard.values()]:
             known = table.groups.get(row.id)
@@ -127,7 +127,8 @@ class WideStore(LocalStore):
                 await (trio.sleep_forever if directory is None else directory.moved.park)()
 
     def is_written(self, group_id: GroupId) -> bool:
-        return group_id in self._writes or group_id in self.host.groups
+        group = self.host.groups.get(group_id)
+        return group_id in self._writes or (group is not None and group.proposals.awaited)
 
     # --- writes -----------------------------------------------------------------------------------
 

@@ -30,7 +30,7 @@ from multiraft.errors import (
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.kv.commands import Moved, undone
-from multiraft.kv.division import Fence
+from multiraft.kv.division import FENCE, Fence
 from multiraft.kv.store import Waiter, reached
 from multiraft.kv.values import dumps, loads
 from multiraft.types import GroupId
@@ -132,6 +132,8 @@ class FarWrites:
         """No call is under way to the group: send what waits, behind `first`."""
         waiting = self._waiting[group]
         waiting[:0] = first
+        while waiting and waiting[0][0] is FENCE:  # all before it have come back, so it need not travel
+            waiting.pop(0)[1].resolve(None)
         if not waiting:
             del self._waiting[group]
             return

@@ -13,7 +13,7 @@ from typing import Final, Protocol, TypeVar, cast
 
 import trio
 
-from multiraft.cluster.standing import is_member, key_range, taken_into
+from multiraft.cluster.standing import is_member, key_range
 from multiraft.errors import (
     GroupMerged,
     MultiraftError,
@@ -170,7 +170,7 @@ class LocalStore:
 
     def _known_before(self) -> dict[GroupId, KeyRange]:
         """What the store began with."""
-        return {id_: keys for id_, keys in self._begun.items() if taken_into(self.host, id_) is None}
+        return {id_: keys for id_, keys in self._begun.items() if self.host.taken_into(id_) is None}
 
     def _known_here(self) -> dict[GroupId, KeyRange]:
         """What the groups here say themselves."""

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import cbor2
 import httpx
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from multiraft.cli.redis_door import RedisDoor
+from multiraft.cluster import router
 from multiraft.cluster.news import News
 from multiraft.errors import MembershipRejected, OutcomeUnknown
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
+from multiraft.host.halves import _Birth
 from multiraft.host.host import Host
 from multiraft.kv import far as far_store
 from multiraft.kv import far_writes, http
@@ -205,6 +210,29 @@ async def test_a_host_that_got_a_group_after_its_split_finds_the_other_half(
             while (await client.get("/admin/groups/1")).json()["applied"] < near.group(1).applied:  # noqa: ASYNC110 - too
                 await trio.sleep(0.05)
             assert (await client.get("/kv/z")).content == b"1"
+
+
+async def test_who_is_asked_for_a_key_waits_for_the_half_that_it_makes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else the asking host goes from one to the next, and none of them knows yet."""
+    go_on = _Birth.go_on
+    monkeypatch.setattr(_Birth, "go_on", lambda birth: setattr(birth, "lacks_room", True))
+    monkeypatch.setattr(router, "WHERE_S", 60.0)
+    answers: list[bytes] = []
+
+    async def ask() -> None:
+        answers.append(await near.call(near.address, router.WHERE, b"z"))
+
+    async with far(tmp_path) as (near, _, _), trio.open_nursery() as nursery:
+        monkeypatch.setattr(News, "first", lambda *_: ([], []))
+        nursery.start_soon(partial(near.group(1).split, b"", at=b"m", group_id=77))
+        while not near.group(1).membership.halves:  # noqa: ASYNC110 - it is applied
+            await trio.sleep(0.01)
+        nursery.start_soon(ask)
+        await wait_all_tasks_blocked()
+        monkeypatch.setattr(_Birth, "go_on", go_on)
+    assert [cbor2.loads(each)[0] for each in answers] == [77]
 
 
 async def test_no_write_of_a_batch_follows_a_divided_part_whose_outcome_is_unknown(

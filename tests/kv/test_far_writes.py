@@ -13,6 +13,7 @@ from trio.testing import wait_all_tasks_blocked
 from multiraft.errors import ProposalDropped
 from multiraft.host.calls import Later
 from multiraft.kv.commands import Moved
+from multiraft.kv.division import FENCE
 from multiraft.kv.far_writes import DONE, FarWrites
 from multiraft.kv.store import Outcome, Waiter
 from multiraft.kv.values import dumps
@@ -69,3 +70,20 @@ async def test_nothing_leaves_before_the_writes_to_the_member_here_are_back() ->
         await wait_all_tasks_blocked()
         assert [commands for commands, _ in ways.calls] == [[b"first", b"second", b"third"]]
         assert not writes.add_earlier(1, b"fourth", Outcome())
+
+
+async def test_a_fence_passes_behind_what_was_sent_and_takes_no_call_of_its_own() -> None:
+    async with far_writes() as (writes, ways):
+        told: list[str] = []
+
+        def waiter(name: str) -> Any:
+            return SimpleNamespace(resolve=lambda _: told.append(name))
+
+        with writes:
+            writes.add(1, b"first", waiter("first"))
+        writes.add(1, FENCE, waiter("fence"))
+        writes.add(1, b"later", waiter("later"))
+        assert not told
+        ways.calls[0][1].resolve(dumps([(DONE, None)]))
+        assert told == ["first", "fence"]
+        assert [commands for commands, _ in ways.calls] == [[b"first"], [b"later"]]
