@@ -80,21 +80,24 @@ class Steps:
             ):
                 self._attachments.heard(group, peer)
             elif kind is MessageType.TIMEOUT_NOW:
-                self._balance.ordered(group, message)
-                self._keep_order(group, message)
+                self._ordered(group, message, host.ticks + host.config.election_ticks // 2)
         if not group.dirty:
             host.mark_dirty(group)  # whether anything came of it is asked once, at its turn
         return False
 
-    def _keep_order(self, group: Group, order: Message) -> None:
-        """A member does not stand while it has a change of members to apply, which may be the very one that
-        gives it a vote. Its leader would wait in vain for an election timeout, and all proposals with it."""
+    def _ordered(self, group: Group, order: Message, until: int) -> None:
+        """The core was told to stand. Keep that order up to the tick `until`, if it could not follow it yet.
+
+        A member does not stand while it has a change of members to apply, which may be the very one that
+        gives it a vote. Its leader would wait in vain for an election timeout, and all proposals with it.
+        """
+        self._balance.ordered(group, order)
         raft, log, ticks = group.raft, group.raft.log, self._host.ticks
         if (raft.term, raft.leader) == (order.term, order.sender) and log.has_conf_change(
             max(log.applied + 1, log.first_index), log.last_index
         ):
             self._orders = {each: kept for each, kept in self._orders.items() if kept[1] >= ticks}
-            self._orders[group] = order, ticks + self._host.config.election_ticks // 2
+            self._orders[group] = order, until
 
     def configured(self, group: Group) -> None:
         """A change of members is applied: follow an order to stand that came just before.
@@ -104,6 +107,7 @@ class Steps:
         order, until = self._orders.pop(group, (None, 0))
         if order is not None and self._host.ticks <= until:
             self.step(group, order)
+            self._ordered(group, order, until)
             self._host.mark_dirty(group)
 
     def step(self, group: Group, message: Message) -> None:
