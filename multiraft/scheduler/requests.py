@@ -28,6 +28,7 @@ from multiraft.peers.questions import Questions
 from multiraft.peers.sender import Sender
 from multiraft.raft.core import RaftRole
 from multiraft.scheduler.fast_path import FastPath
+from multiraft.types import Role
 
 GROUP_BYTES_PASS_MAX = 16 << 20
 """Payload of one group that a pass proposes. The rest of a queue that grew while the log was behind
@@ -331,12 +332,10 @@ class Requests:
         table, lack = group.proposals, "had no leader"
         if group.frozen:
             lack = "been about to be taken into another"
-        elif group.raft.leader and (
-            table.last_words or (_is_outside(group) and group.raft.role is RaftRole.LEADER)
-        ):
-            lack = "been about to lose its member here"
-        elif group.raft.leader and _is_outside(group):
+        elif group.raft.leader and not table.last_words and group.member_id not in group.membership.members:
             lack = "not sent its state to this host"
+        elif group.raft.leader and (table.last_words or _is_outside(group)):
+            lack = "been about to lose its member here"
         told = f"group {group.id} has {lack} for {self._config.leader_wait_s:g} s"
         return NoLeader("; ".join((told, *group.warnings.values())))
 
@@ -384,7 +383,8 @@ class Requests:
 
 def _is_outside(group: Group) -> bool:
     """Whether the member here is still to get the group's state, or leaves with the change under way."""
-    return group.member_id not in group.membership.members
+    own = group.membership.members.get(group.member_id)
+    return own is None or own.role is Role.REMOVED
 
 
 def _answer(group: Group, request: object, waiter: Waiter) -> None:
