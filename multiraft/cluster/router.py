@@ -304,12 +304,12 @@ class Router:
         await trio.lowlevel.checkpoint()
         row = self.find(key)
         old = None if row is None else self.host.groups.get(row.id)
-        if old is not None and is_member(old) and not self._has(old, key) and old.membership.halves:
-            half = old.membership.halves[-1]
-            wait_s = WHERE_S / 2 if old.member_id in half.founders else 0
-            with trio.move_on_after(wait_s), suppress(MultiraftError):
-                await self.host.wait_group(half.group)
-            row = self.find(key)
+        if old is not None and is_member(old) and not self._has(old, key):
+            with trio.move_on_after(WHERE_S / 2), suppress(MultiraftError):
+                for half in old.membership.halves:
+                    if old.member_id in half.founders and row is not None and row.id == old.id:
+                        await self.host.wait_group(half.group)
+                        row = self.find(key)
         return cbor2.dumps(None if row is None else row.encoded())
 
     def _latest(self, row: GroupRow) -> GroupRow:
