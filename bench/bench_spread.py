@@ -35,7 +35,7 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import RESULTS, Bench, Figure, Figures, Others, Row, arguments, percentile
-from multiraft.cli.changes import SETTINGS, Changes
+from multiraft.cli.changes import SETTINGS, Changes, Found
 from multiraft.cli.checks import busiest_leader
 from multiraft.cli.cluster import Cluster, ClusterHost, divide, open_cluster
 from multiraft.cli.scratch import scratch_folder
@@ -68,10 +68,21 @@ class Write(NamedTuple):
     done: bool
 
 
+class Looks(Changes):
+    """Samples take what was looked at anyway. Each look holds up some writes, so all parts have as many."""
+
+    latest: Found | None = None
+    """Since the last sample."""
+
+    async def look(self, *, groups: bool = False) -> Found | None:
+        self.latest = await super().look(groups=groups)
+        return self.latest
+
+
 class Watch:
     """The writes, and what the cluster says of itself meanwhile."""
 
-    def __init__(self, changes: Changes, rate: float, samples: list[Row]) -> None:
+    def __init__(self, changes: Looks, rate: float, samples: list[Row]) -> None:
         self.parts: dict[str, list[Write]] = {}
         self.part = ""
         self.samples = samples
@@ -104,7 +115,8 @@ class Watch:
     async def sample(self) -> None:
         while True:
             await trio.sleep(SAMPLE_S)
-            found = await self._changes.look()
+            found = self._changes.latest or await self._changes.look()
+            self._changes.latest = None
             recent, self._recent = sorted(self._recent), []
             if found is not None:
                 self.samples.append(
@@ -141,7 +153,7 @@ async def run(
     """The rows. `samples` is what the cluster says of itself, second by second."""
     rows: list[tuple[Row, Figures]] = []
     await cluster.wait_leaders(groups)
-    changes = Changes(cluster, TIMEOUT_S)
+    changes = Looks(cluster, TIMEOUT_S)
     watch = Watch(changes, rate, samples)
     *hosts, spare = cluster.hosts
 
