@@ -78,6 +78,8 @@ def command(groups: int, payload: int, data_dir: str | None, as_json: bool) -> i
     copies are made anew. One is drained, and leaves.
     Then every acknowledged write is read back over HTTP, linearizably, through all hosts.
 
+    A terminal shows all that live, and the address of a page with a heat map of the ranges.
+
     \b
       multiraft demo --groups 500
     """
@@ -120,6 +122,7 @@ class _Run:
         view.step(f"{BEGIN} hosts begin a cluster with one range of keys")
         with deadline(START_TIMEOUT_S, "the range to have a leader"):
             report.started_s = await timed(lambda: self._cluster.wait_leaders(1))
+        view.page = f"http://{self._changes.steady.http}/"
         async with self._watching():
             view.step("the names of Unicode's characters are loaded")
             with deadline(START_TIMEOUT_S, "the data set to be loaded"):
@@ -132,6 +135,7 @@ class _Run:
                 workload.stop()
             report.written = len(ledger.acknowledged) - report.loaded
             report.reads = ledger.reads
+            view.page = ""  # it is about to go, and the last picture stays on the terminal
             view.step("every acknowledged write is read back")
             with deadline(STEP_TIMEOUT_S, "every write to be read back"):
                 report.verified = await verify(self._cluster, ledger, view.verified)

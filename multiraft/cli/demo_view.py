@@ -22,6 +22,8 @@ class View(Protocol):
     """False: nobody is watching."""
     names: Mapping[str, str]
     """Names of hosts by their addresses. The cluster only has numbers, in the order of joining."""
+    page: str
+    """The URL of a host's page, while it is served; else empty."""
 
     def step(self, text: str) -> None:
         """Something else begins."""
@@ -36,6 +38,7 @@ class View(Protocol):
 class _Silent:
     live = False
     names: Mapping[str, str] = {}
+    page = ""
 
     def step(self, text: str) -> None:
         """In a pipe there is nothing to see."""
@@ -52,6 +55,7 @@ class _OnTerminal:
 
     def __init__(self, live: Any) -> None:
         self.names: Mapping[str, str] = {}
+        self.page = ""
         self._live = live
         self._began = time.monotonic()
         self._steps: list[tuple[float, str]] = []
@@ -77,7 +81,8 @@ class _OnTerminal:
 
         lines = [f"[dim]{at:5.0f} s[/]  {text}" for at, text in self._steps]
         lines[-1] = lines[-1].replace("[/]  ", "[/]  [bold]", 1) + "[/]"
-        self._live.update(Group(*lines, *self._table(), self._traffic))
+        page = [f"[dim]in a browser, with a heat map of the ranges:[/] {self.page}"] if self.page else []
+        self._live.update(Group(*lines, *self._table(), self._traffic, *page))
 
     def _name(self, host: Mapping[str, Any]) -> str:
         return self.names.get(host["address"], str(host["number"]))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import pty
 import re
 import signal
 import subprocess
@@ -13,6 +14,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
 import trio
 
@@ -156,6 +158,26 @@ def test_demo_verifies_every_acknowledged_write(disk: Path) -> None:
     assert "had nothing left, and was gone" in result.out
     assert result.error == "", "silent in a pipe"
     assert list(disk.iterdir()) == []
+    wait_gone(disk)
+
+
+@pytest.mark.slow
+def test_on_a_terminal_the_demo_names_a_page_that_is_there(disk: Path) -> None:
+    ours, theirs = pty.openpty()
+    command = [sys.executable, "-m", "multiraft", "demo", "--data-dir", str(disk)]
+    terminal = {**os.environ, "TERM": "xterm", "COLUMNS": "120"}
+    with (
+        subprocess.Popen(command, stderr=theirs, cwd=ROOT, env=terminal) as process,
+        open(ours, "rb", 0) as screen,
+    ):
+        os.close(theirs)
+        try:
+            shown = b""
+            while (page := re.search(rb"http://127\.0\.0\.1:\d+/", shown)) is None:
+                shown += screen.read(4096)
+            assert "heat" in httpx.get(page[0].decode(), trust_env=False, timeout=30).text
+        finally:
+            process.kill()
     wait_gone(disk)
 
 
