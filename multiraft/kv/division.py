@@ -16,7 +16,7 @@ to answer holds up nothing but what was sent to it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from copy import copy
 from functools import partial
 from math import inf
@@ -72,6 +72,9 @@ class Division:
         """Keys that reads did not find where they were thought to be."""
         self._sought: set[GroupId] = set()
         """Groups of which a task finds out where their keys have gone."""
+        self._doubted: set[GroupId] = set()
+        """Groups that writes came back from, and that seemed the same when others changed. One may have given
+        keys away and taken them in again. Mostly it has only divided, so its keys are looked for first."""
         self._news = trio.Event()
         """Something has happened to groups here, or `_wanted`."""
         self._wanted = trio.Event()
@@ -185,6 +188,10 @@ class Division:
         try:
             if await self._store.look_for(group, key):
                 self._learn()
+            if group in self._doubted and group in self._late and not self._is_fenced(group):
+                self._store.ranges = copy(self._store.ranges)  # for rule 1
+                self._fence([group], self._store.ranges)
+            self._doubted.discard(group)
         finally:
             self._sought.discard(group)
 
@@ -195,10 +202,16 @@ class Division:
             return
         self._store.ranges = ranges
         self._learned_at = trio.current_time()
-        # Also groups that writes came back from, and that seem the same: one may have given keys away and
-        # taken them in again.
+        self._doubted = {group for group, late in self._late.items() if ranges.group_of(late[0][0]) == group}
+        others = [group for group in self._late if group not in self._doubted]
+        self._fence(dict.fromkeys([*givers(before, ranges), *others]), before)
+
+    # --- fences -----------------------------------------------------------------------------------
+
+    def _fence(self, groups: Iterable[GroupId], before: Ranges) -> None:
+        """Send one to each of these groups, which had their keys as `before`."""
         spans, fences = before.spans(), []
-        for group in dict.fromkeys([*givers(before, ranges), *self._late]):
+        for group in groups:
             fence = Fence(self._came_back)
             self._fences[fence] = group, spans.get(group)
             fences.append((group, fence))
@@ -209,8 +222,6 @@ class Division:
                 continue
             self._nursery.start_soon(self._await, group, fence)
             fence.send(partial(self._store.submit_to, group))
-
-    # --- fences -----------------------------------------------------------------------------------
 
     def _is_fenced(self, group: GroupId) -> bool:
         return any(each == group for each, _ in self._fences.values())

@@ -234,3 +234,34 @@ async def test_a_fence_that_is_sent_again_stops_clients_that_have_written_since(
         await trio.sleep(2 * LOOK_ALL_S)
         assert store.queues[1][-1][0] == FENCE
         assert not client.take([b"SET", b"e", b"second"])
+
+
+async def test_what_came_back_goes_to_the_same_group_again_only_when_others_know_no_better(
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """News of other groups says nothing of this one. But it may have taken its keys in again."""
+    answered = trio.Event()
+
+    async def look_for(*_: object) -> bool:
+        await answered.wait()
+        return False
+
+    monkeypatch.setattr(Queues, "look_for", look_for)
+    async with queues() as store:
+        right = store.split(b"m")
+        await store.learn(1, right)
+        store.serve(1)  # the fence
+        half = store.split(b"d")
+        put(store, b"e", b"first")
+        store.serve(1)
+        await store.learn(right, store.split(b"t"))
+        assert not store.queues[1]
+        store.keys[1] = KeyRange(b"", store.keys.pop(half).end)
+        client = put(store, b"f", b"other")
+        answered.set()
+        await wait_all_tasks_blocked()
+        assert not client.take([b"SET", b"f", b"later"]), "it has a write under way, and rule 1 holds"
+        while store.queues[1]:
+            store.serve(1)
+        assert store.written[b"e"] == [b"first"]
