@@ -38,6 +38,8 @@ AGAIN_S: Final = 30.0
 copy of it is on its way, is tried again after `LOOK_S`, then after twice as long each time, up to this."""
 AT_ONCE: Final = 4
 """Groups that are divided in one look."""
+APART_TIMES: Final = 2
+"""The next of them begins so many times as long after one as that took: its half has to be elected first."""
 PAUSE_TIMES: Final = 16
 """After them a host pauses so many times as long as they took; likewise after it has measured groups anew."""
 PAUSE_S_MAX: Final = 10.0
@@ -104,13 +106,16 @@ class Splitter:
 
         Splits take longer where clients keep the hosts busy. So there fewer are made, and clients go first.
         """
-        due, began = self._due(), trio.current_time()
+        due, began, worked_s = self._due(), trio.current_time(), 0.0
         if due and began >= self._paused_until:
             for group in sorted(due, key=lambda each: each.id in self._patience_s)[:AT_ONCE]:
-                if trio.current_time() - began < LOOK_S:
+                if (now := trio.current_time()) - began < LOOK_S:
                     await self._divide(group)
                     if group.id not in self._patience_s:  # to wait for a refusal costs nobody anything
-                        self._paused_until = _after_pause(began)
+                        took_s = trio.current_time() - now
+                        worked_s += took_s
+                        self._paused_until = _after_pause(trio.current_time() - worked_s)
+                        await trio.sleep(min(LOOK_S, APART_TIMES * took_s))
 
     # --- who is busy, and who is large ----------------------------------------------------------------
 
