@@ -80,7 +80,7 @@ class Setup:
         return self.keys * (FIELD_BYTES * self.fields or STRING_BYTES)
 
 
-SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24, 20_000, 0), Setup(6, 25, 256, 4, 1000, 50))}
+SETUPS = {setup.hosts: setup for setup in (Setup(3, 0, 256, 24, 20_000, 0), Setup(6, 33, 256, 4, 1000, 50))}
 
 
 @attrs.define
