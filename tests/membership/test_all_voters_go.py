@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 import trio
 
-from multiraft import Role
+from multiraft import MemberRemoved, OutcomeUnknown, Role
 from tests.host.helpers import cluster, create, leader_of, until
 
 pytestmark = pytest.mark.slow
@@ -35,3 +36,27 @@ async def test_a_new_voter_takes_over_half_way(tmp_path: Path, count: int, demot
             )
             assert await new[-1].propose(b"after") == (2, b"after")
         assert leader_of(new).status().term == term + 1
+
+
+async def test_who_writes_to_the_leader_that_goes_knows_what_became_of_it(tmp_path: Path) -> None:
+    """Another host asks for the change. What waits here half-way is not sent behind its end."""
+    async with cluster(tmp_path, 2, election_ticks=ELECTION_TICKS) as hosts:
+        (old,) = await create(hosts[:1], 7)
+        done: list[object] = []
+
+        async def write() -> None:
+            with suppress(MemberRemoved):
+                while True:
+                    try:
+                        done.append(await old.propose(b"x"))
+                    except OutcomeUnknown:
+                        pytest.fail("it may have been applied")
+
+        with trio.fail_after(30):
+            new = await hosts[1].join_group(7, hosts[0].address, role=Role.LEARNER)
+            await until(lambda: new.applied == old.applied)
+            async with trio.open_nursery() as nursery:
+                for _ in range(8):
+                    nursery.start_soon(write)
+                await new.change_membership(promote=[new.member_id], remove=[old.member_id])
+            assert await new.propose(b"last") == (len(done) + 1, b"last")
