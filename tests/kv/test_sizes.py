@@ -176,7 +176,7 @@ async def test_a_group_that_was_measured_may_wait_and_one_that_never_was_does_no
         assert sizes.large
 
 
-@pytest.mark.parametrize(("takes_s", "in_a_row", "pause_s"), [(0.01, 4, 1), (0.06, 4, 4), (3, 1, 10)])
+@pytest.mark.parametrize(("takes_s", "in_a_row", "pause_s"), [(0.01, 4, 1), (0.06, 4, 4), (3, 1, 9)])
 async def test_a_host_whose_splits_take_long_makes_fewer(
     takes_s: float, in_a_row: int, pause_s: float, autojump_clock: trio.testing.MockClock
 ) -> None:
@@ -192,7 +192,8 @@ async def test_a_host_whose_splits_take_long_makes_fewer(
     while len(began) <= in_a_row:
         await trio.sleep(splitter.LOOK_S)
         await Splitter._divide_some(cast("Splitter", state))
-    assert began[in_a_row] - began[0] == pytest.approx(in_a_row * takes_s + pause_s)
+    apart_s = min(splitter.LOOK_S, splitter.APART_TIMES * takes_s)
+    assert began[in_a_row] - began[0] == pytest.approx(in_a_row * (takes_s + apart_s) + pause_s)
 
 
 @pytest.mark.usefixtures("eager")
