@@ -55,7 +55,7 @@ CAUGHT_BY = {
     "machines_that_a_pass_has_no_time_for_are_forgotten": 55,
     "a_host_without_its_log_keeps_its_name": 1,
     "proposals_follow_a_freeze": 8,
-    "a_lease_outlives_an_order_to_stand": 10,
+    "a_lease_outlives_an_order_to_stand": 56,
     "a_state_is_replaced_under_what_waits": 6,
     "staging_members_are_promoted_at_once": 27,
     "closing_does_not_wait_for_reads": 2,
