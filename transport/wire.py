@@ -14,14 +14,13 @@ from typing import Final
 
 import cbor2
 
-from multiraft.messages import LARGE_BYTES, Appends, Envelope, Message, MessageType, Question
-from multiraft.transport.frames import FRAME_BYTES_MAX, PREFIX_BYTES, WireError, framed, loads
+from multiraft.messages import LARGE_BYTES, Appends, Envelope, Message, MessageType
+from multiraft.transport.frames import FRAME_BYTES_MAX, WireError, framed, loads
 from multiraft.transport.row_format import (
     MAX_CONTEXT_BYTES,
     MAX_FRAME_MESSAGES,
     MAX_MEMBERS,
     MAX_REASON_CHARACTERS,
-    QUESTION,
     Row,
 )
 from multiraft.transport.row_readers import READERS
@@ -97,11 +96,6 @@ def encode_frames(items: Sequence[Envelope], max_frame_bytes: int) -> list[bytes
     Raises:
         WireError: A message that belongs within a host, or one that alone is above `FRAME_BYTES_MAX`.
     """
-    if len(items) == 1 and type(word := items[0][2]) is Question:
-        # A lone call or answer, and somebody waits for it. What follows makes the same bytes.
-        body = cbor2.dumps(((QUESTION, word.number, word.topic, word.body),))
-        if len(body) <= FRAME_BYTES_MAX:
-            return [len(body).to_bytes(PREFIX_BYTES) + body]
     if len(items) <= MAX_FRAME_MESSAGES:
         parts = _encode(items)
         size = sum(map(len, parts))

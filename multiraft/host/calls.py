@@ -170,10 +170,7 @@ class Calls:
         self._refusal = refusal
         self._nursery = nursery
         self._handlers: dict[str, Handler] = {}
-        self._places = CALLS_MAX
-        """Further calls that may be under way."""
-        self._queued = trio.lowlevel.ParkingLot()
-        """Callers that found no place. Each that gets free goes to the first of them."""
+        self._places = trio.Semaphore(CALLS_MAX, max_value=CALLS_MAX)
         self._number = own.epoch << 40
         """The number of the last call. It is higher than any of an earlier start, whose answers may still
         come."""
@@ -207,10 +204,10 @@ class Calls:
             raise TypeError(f"a body is bytes, not {type(body).__name__}")
         if len(body) > ENTRY_BYTES_MAX:
             raise ConfigError("body", f"{len(body)} bytes are more than {ENTRY_BYTES_MAX}")
-        if self._places:
-            self._places -= 1
-        else:
-            await self._queued.park()
+        try:
+            self._places.acquire_nowait()  # `acquire` would first let all other tasks run
+        except trio.WouldBlock:
+            await self._places.acquire()
         waiter = TaskWaiter()
         call = self._new_call(address, waiter)
         try:
@@ -232,19 +229,21 @@ class Calls:
             return None
         if len(body) > ENTRY_BYTES_MAX or address == self.own.address or self.farewell.closes(address):
             return None
-        if not self._places:
+        try:
+            self._places.acquire_nowait()
+        except trio.WouldBlock:
             return None
-        word = cbor2.dumps([self._number + 1, name, body])
-        gathers = address in self._frames.waiting or bool(self._calls and self._questions.met(address))
-        # A lone call leaves before it is noted. Its answer is not read within this step.
-        if not gathers and not self._questions.tell(address, CALL, word):
-            return None
-        self._places -= 1
         later = Later()
         call = self._new_call(address, later)
-        self._has_left(call)
-        if gathers:
+        word = cbor2.dumps([call.number, name, body])
+        if len(self._calls) > 1 and self._questions.met(address):
+            self._has_left(call)
             self._frames.add(address, CALL, word, partial(self._call_left, call))
+        elif self._say(address, CALL, word):
+            self._has_left(call)
+        else:
+            self.ended(call)
+            return None
         return later
 
     def _call_left(self, call: _Call, left: bool) -> None:
@@ -271,8 +270,8 @@ class Calls:
 
     def ended(self, call: _Call) -> None:
         """The call has its outcome, or nobody waits for that any more. Only the first time counts."""
-        if self._calls.pop(call.number, None) is not None and (self._places or not self._queued.unpark()):
-            self._places += 1
+        if self._calls.pop(call.number, None) is not None:
+            self._places.release()
 
     async def _call_own(self, name: str, body: bytes) -> bytes:
         handler = self._handlers.get(name)
