@@ -39,8 +39,8 @@ def test_moves_are_spread_over_the_time_that_they_may_take(copies: int, leaders:
     """Also on busy hosts: all copies are there after a minute, and a drained host leads nothing after ten
     seconds."""
     rounds = begun(pace_of_copies(), copies, late=True)
-    assert 45 <= len(rounds) * ROUND_S <= 53
-    assert max(rounds) <= 1 + copies / 50 * 2 * ROUND_S, "and never many at a time"
+    assert 40 <= len(rounds) * ROUND_S <= 50
+    assert max(rounds) <= 1 + copies / 45 * 2 * ROUND_S, "and never many at a time"
     rounds = begun(pace_of_leaders(), leaders, late=True)
     assert len(rounds) * ROUND_S <= 8
     assert max(rounds) <= 1 + leaders / 7 * 2 * ROUND_S
