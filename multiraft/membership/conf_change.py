@@ -123,7 +123,8 @@ def _hand_to_new_voter(group: Group, voted: Container[MemberId]) -> None:
     """A leader that is to lose its vote found no heir before the change, as all voters go (validation.py).
 
     Now, in the joint configuration, the new ones may lead. One of them completes the change. If the leader
-    did that itself, the group would be without one for an election timeout.
+    did that itself, the group would be without one for an election timeout. So this comes before the core
+    hears that the change is applied: then it would propose the end at once.
 
     Args:
         voted: Who could have taken over before.

@@ -366,6 +366,7 @@ async def test_a_group_that_has_left_all_hosts_of_its_row_is_found(
             assert await found[2].propose(b"a", b"word") == 2
 
 
+@pytest.mark.waits
 async def test_a_removed_copy_stays_while_a_voter_may_need_it(tmp_path: Path) -> None:
     """One of them may still be to learn of the change that removes it, and need its vote for that."""
     with trio.fail_after(120):
