@@ -13,7 +13,7 @@ import cbor2
 
 from multiraft.errors import LaterVersion
 
-FORMAT: Final = 5
+FORMAT: Final = 6
 """The newest that this version reads."""
 
 SHARED_MAX: Final = 1024

@@ -9,12 +9,15 @@ from functools import lru_cache
 import attrs
 
 from multiraft.errors import MemberForgotten
-from multiraft.groups.formats import SHARED_MAX, pack, unpack
+from multiraft.groups.formats import SHARED_MAX, filled, pack, unpack
 from multiraft.groups.members import FORGETS_SINCE
 from multiraft.types import GroupId, Index, MemberId
 
 FORMER_MAX = 64
 """Earlier generations of a group that its hosts remember."""
+
+SPARED_SINCE = 6
+"""The format that has `GroupMeta.spared`."""
 
 
 class Origin(enum.IntEnum):
@@ -45,6 +48,8 @@ class GroupMeta:
     forgotten: str = ""
     """How it is known that this member forgot what it promised, in an earlier data folder. It never runs."""
     origin: Origin = Origin.LISTED
+    spared: Index = 0
+    """Where a freeze is in the log of which this host knows that no union follows; see witnesses.py."""
 
     def counts(self, generation: int, index: Index) -> bool:
         """Whether a snapshot of `generation` at `index` is of this group's history."""
@@ -62,8 +67,12 @@ class GroupMeta:
 
     def encode(self) -> bytes:
         former = list(self.former.items())
-        rest = former, dict(self.hosts), self.forgotten, *((int(self.origin),) if self.origin else ())
-        since = FORGETS_SINCE if self.origin else 1
+        rest: tuple[object, ...] = former, dict(self.hosts), self.forgotten
+        since = 1
+        if self.spared:
+            rest, since = (*rest, int(self.origin), self.spared), SPARED_SINCE
+        elif self.origin:
+            rest, since = (*rest, int(self.origin)), FORGETS_SINCE
         return pack(self.member_id, self.generation, dict(self.limits), self.removed, *rest, since=since)
 
     @staticmethod
@@ -88,7 +97,8 @@ def forgotten(group: GroupId, member: MemberId, proof: str) -> MemberForgotten:
 def _meta(data: bytes) -> GroupMeta:
     try:
         fields = unpack(data, "what is noted of a group")
-        member_id, generation, limits, removed, former, hosts, forgotten, *origin = fields
+        member_id, generation, limits, removed, former, hosts, forgotten, *more = fields
+        origin, spared = filled(more, 0, 0)
         return GroupMeta(
             int(member_id),
             int(generation),
@@ -97,7 +107,8 @@ def _meta(data: bytes) -> GroupMeta:
             {int(each): int(last) for each, last in former},
             {int(member): int(host) for member, host in hosts.items()},
             str(forgotten),
-            Origin(*origin or (0,)),
+            Origin(origin),
+            int(spared),
         )
     except (AttributeError, TypeError, ValueError) as error:
         raise ValueError(f"not a group's metadata: {error}") from None

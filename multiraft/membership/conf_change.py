@@ -82,6 +82,8 @@ class ConfChanges:
                 raft.apply_conf_change(change)
         except (MembershipRejected, ConfChangeRefused) as error:
             return str(error)
+        if membership.has_removed(group.member_id):
+            self._splits.merges.leaves(group, run.last)
         # Several at once made a joint configuration.
         self.members_changed(group, membership, len(change.changes) <= 1)
         if raft.log.unstable.snapshot is None:

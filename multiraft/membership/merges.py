@@ -9,6 +9,7 @@ docs/invariants.md argues for the rules, and docs/spec/Merge.tla checks them:
 - The left group is asked to unite when *all* members have the freeze on disk: each host then has all of it.
 - The union expects the version that the freeze names. One that comes late does nothing.
 - A thaw needs a later version of the left group *here*, which does not say that it took the right one in.
+  Hosts recall that when their member of the left group goes (witnesses.py).
 - Who gets a snapshot of the left group that says so ends its right member, too (`look`).
 - What a host has of the right group goes when the left one's state is durable there (host/unions.py).
 """
@@ -20,6 +21,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Final, cast
+
+import structlog
 
 from multiraft.errors import GroupFailed, LaterVersion, MembershipRejected
 from multiraft.events import MergeAborted
@@ -40,13 +43,17 @@ from multiraft.groups.unions import (
 )
 from multiraft.interfaces import GroupLog
 from multiraft.membership.validation import Verdict
+from multiraft.membership.witnesses import Testimony, Witnesses, generations
 from multiraft.messages import PLACED, ConfChange, Run
+from multiraft.queues.log_batch import LogBatch
 from multiraft.raft.core import RaftRole
 from multiraft.raft.progress import SNAPSHOT, Progress
 from multiraft.types import GroupId, Index, MemberId, Role
 
 if TYPE_CHECKING:
     from multiraft.liveness.sessions import Attachment
+
+logger = structlog.get_logger("multiraft")
 
 MERGES_PROTOCOL: Final = 3
 """The first version of the protocol whose hosts know what a merge is."""
@@ -59,6 +66,9 @@ CHECKED_BYTES: Final = 64 * 1024
 
 DRIVER_TIMEOUTS: Final = 2
 """Election timeouts after which another member is to lead a frozen group: it may see more."""
+
+STUCK_TIMEOUTS: Final = 30
+"""Election timeouts after which a group that is still frozen is warned of."""
 
 
 class Endings(ABC):
@@ -118,10 +128,12 @@ class Merges:
     endings: Endings
     """Set by the registry, which deletes groups and stands above."""
 
-    def __init__(self, host: HostState) -> None:
+    def __init__(self, host: HostState, log: LogBatch) -> None:
         self._host = host
+        self._witnesses = Witnesses(log)
         self._election_ticks = host.config.election_ticks
         self._patience_s = host.config.heartbeat_ticks * host.config.tick_interval_s
+        self._stuck_s = STUCK_TIMEOUTS * self._election_ticks * host.config.tick_interval_s
         self.frozen: dict[Group, _Attempt] = {}
         self.freezing: dict[Group, Index] = {}
         """Groups led here whose log may have a freeze that is not applied yet, and up to where. They take no
@@ -138,8 +150,11 @@ class Merges:
                 self.frozen[group] = _Attempt(self._host, membership.frozen)
                 group.frozen = True
                 group.reads.put_back()
+                self._witnesses.note(group)
         elif attempt is not None:
             del self.frozen[group]
+            group.warnings.pop("frozen", None)
+            self._witnesses.thawed(group)
             self._go_on(group)
             if self._host.events.on:
                 self._host.events.emit(MergeAborted(attempt.freeze.left, group.id, membership.version))
@@ -170,6 +185,11 @@ class Merges:
         self.frozen.pop(group, None)
         self.freezing.pop(group, None)
         self._united.pop(group, None)
+        self._witnesses.recall(group, None, self.frozen)
+
+    def leaves(self, group: Group, index: Index) -> None:
+        """The group is about to apply the removal of its member here, which is at `index`."""
+        self._witnesses.recall(group, index, self.frozen)
 
     # --- before a merge ------------------------------------------------------------------------
 
@@ -243,11 +263,9 @@ class Merges:
         return all(progress.match >= index for progress in right.raft.progress.values())
 
     def _is_left_alone(self, right: Group, freeze: Freeze) -> bool:
-        """Whether it is certain here that the right group was not taken in, nor ever will be.
-
-        "Another version" would not do: the left group may be behind here. Nor would it prove anything that
-        the right member still lives: a restart may have brought it back.
-        """
+        """Whether it is certain here that the right group was not taken in, nor ever will be."""
+        if right.meta.spared == freeze.index:
+            return True
         left = self._host.groups.get(freeze.left)
         if left is None:
             if right.meta.forced_at > freeze.index:
@@ -255,14 +273,7 @@ class Merges:
             # It was taken in itself. Before that it had nothing left to do with any union of its own.
             gone = self._host.merged.get(freeze.left)
             return gone is not None and gone.member in freeze.members and gone.version > freeze.version
-        if left.failed is not None or left.removed is not None:
-            return False
-        if freeze.generation not in _generations(left):
-            return False
-        if left.member_id not in freeze.members and left.generation == freeze.generation:
-            return False  # it came later, and may not have been told
-        membership = left.membership
-        return membership.version > freeze.version and not membership.has_taken(right.id, _generations(right))
+        return left.failed is None and Testimony.of(left).spares(right, freeze)
 
     def _hand_over(self, right: Group, attempt: _Attempt, timeouts: int) -> None:
         """Have another member lead, now and then: where the left one stopped or lags, nothing is seen."""
@@ -314,7 +325,7 @@ class Merges:
             left.membership.after(ConfChange.decode(run.payloads[0]), run.last)
         except MembershipRejected:
             return None
-        if right is not None and unite.generation in _generations(right):
+        if right is not None and unite.generation in generations(right):
             if right.failed is None or run.last <= left.machine_at:
                 return right
             trouble = f"is stopped here ({right.failed})"
@@ -351,14 +362,16 @@ class Merges:
             right = self._host.groups.get(union.group)
             if right is None or union.index > group.log.snapshot_point.index:
                 continue
-            if union.generation in _generations(right):
+            if union.generation in generations(right):
                 self.end(group, right, union, reached=False)
 
     def tick(self) -> None:
         """A tick interval is over."""
-        for right in self.frozen:
+        for right, attempt in self.frozen.items():
             if right.raft.role is RaftRole.LEADER:
                 self._host.mark_dirty(right)  # it has business, so it does not rest
+            if self._host.clock.now() - attempt.since >= self._stuck_s and "frozen" not in right.warnings:
+                _warn_of(right, attempt.freeze)
         if self._united:
             self.endings.tick()
         if self._united and self._host.ticks % self._election_ticks == 0:
@@ -414,8 +427,14 @@ def _is_still_frozen(log: GroupLog, unite: Unite) -> bool:
     return not any(isinstance(change.merging, Thaw) for change, _ in changes_above(log, unite.index))
 
 
-def _generations(group: Group) -> tuple[int, ...]:
-    return group.generation, *group.meta.former
+def _warn_of(right: Group, freeze: Freeze) -> None:
+    text = (
+        f"group {right.id} waits to be taken into group {freeze.left}, and takes no calls meanwhile: both "
+        f"need a majority. If group {freeze.left} has left all hosts of this one, look whether it has the "
+        "state of this one. If so, remove this one; if not, force_new_group ends the wait"
+    )
+    right.warn("frozen", text)
+    logger.warning("a merge does not end", group=right.id, reason=text)
 
 
 def _places(group: Group) -> dict[str, Role]:

@@ -34,6 +34,7 @@ from multiraft.membership.merges import Merges, lagging
 from multiraft.membership.validation import Verdict
 from multiraft.messages import ConfChange
 from multiraft.peers.questions import Questions
+from multiraft.queues.log_batch import LogBatch
 from multiraft.raft.core import RaftRole
 from multiraft.types import GroupId, Index, MemberId
 
@@ -102,9 +103,9 @@ class Splits:
     births: Births
     """Set by the registry, which makes groups and stands above."""
 
-    def __init__(self, host: HostState, questions: Questions, departed: Departed) -> None:
+    def __init__(self, host: HostState, log: LogBatch, questions: Questions, departed: Departed) -> None:
         self._host = host
-        self.merges = Merges(host)
+        self.merges = Merges(host, log)
         self._founders = Founders(host, questions, departed)
         self._election_ticks = host.config.election_ticks
         self._divided: dict[Group, None] = {}

@@ -129,7 +129,7 @@ class Scheduler(HostState):
         joining = self.joining = Joining(self, sender, greetings, own)
         removals = self._removals = Removals(self, sender, routes, log)
         staging = self._staging = Staging(self)
-        splits = self.splits = Splits(self, questions, environment.departed)
+        splits = self.splits = Splits(self, log, questions, environment.departed)
         changes = self._conf_changes = ConfChanges(self, log, routes, steps, removals, staging, splits)
 
         snapshots = self._snapshots = Snapshots(self, files, committed, access, log, splits)

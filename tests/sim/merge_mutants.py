@@ -15,6 +15,7 @@ from multiraft.groups.unions import Freeze, Thaw, Unite
 from multiraft.host.unions import _Ending
 from multiraft.membership.merges import DRIVER_TIMEOUTS, Merges
 from multiraft.membership.splits import Splits
+from multiraft.membership.witnesses import Testimony, Witnesses
 from multiraft.queues.apply_job import Work
 from multiraft.scheduler.requests import Requests
 from tests.sim.mutants import FOCUS, planted, replaced
@@ -28,6 +29,10 @@ SHOWN_BY |= {
     "frozen_groups_rest": "a_leader_that_hears_nothing_of_the_left_group_hands_over",
     "frozen_groups_keep_their_leader": "a_leader_that_hears_nothing_of_the_left_group_hands_over",
     "a_left_member_that_is_gone_is_waited_for": "a_leader_without_the_left_group_hands_over_sooner",
+    "hosts_recall_nothing_of_left_members": "the_left_group_is_elsewhere_when_the_thaw_is_due",
+    "what_spares_a_group_is_not_written": "the_left_group_is_elsewhere_when_the_thaw_is_due",
+    "a_freeze_that_comes_late_finds_no_witness": "the_left_group_is_elsewhere_when_the_freeze_comes",
+    "removed_members_know_what_was_taken_in": "removed_left_members_have_forgotten_a_union",
     "a_majority_with_the_freeze_is_enough": "a_host_that_lacks_the_freeze_prevents_a_merge",
     "unions_take_any_version": "a_union_comes_late",
     "thaws_take_any_version": "a_thaw_comes_late",
@@ -123,6 +128,44 @@ def a_left_member_that_is_gone_is_waited_for() -> Iterator[None]:
         real(self, right, attempt, DRIVER_TIMEOUTS)
 
     with replaced(Merges, "_hand_over", hand_over):
+        yield
+
+
+@planted
+def hosts_recall_nothing_of_left_members() -> Iterator[None]:
+    """What a member has seen goes with it."""
+    with replaced(Witnesses, "recall", lambda *_: None):
+        yield
+
+
+@planted
+def what_spares_a_group_is_not_written() -> Iterator[None]:
+    """A host knows that a frozen group was not taken in, until it restarts."""
+
+    def write(_: Witnesses, right: Group, spared: int) -> None:
+        right.meta = attrs.evolve(right.meta, spared=spared)
+
+    with replaced(Witnesses, "_write", write):
+        yield
+
+
+@planted
+def a_freeze_that_comes_late_finds_no_witness() -> Iterator[None]:
+    """Only groups that are frozen already hear what a member has seen that goes."""
+    real = Witnesses.recall
+
+    def recall(self: Witnesses, *arguments: Any) -> None:
+        real(self, *arguments)
+        self._recalled.clear()
+
+    with replaced(Witnesses, "recall", recall):
+        yield
+
+
+@planted
+def removed_members_know_what_was_taken_in() -> Iterator[None]:
+    """They go by the members that their removal has made."""
+    with replaced(Testimony, "is_whole", property(lambda _: True)):
         yield
 
 

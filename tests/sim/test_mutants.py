@@ -139,13 +139,6 @@ def test_a_stale_read_is_caught_from_the_calls_alone(name: str, pytestconfig: py
     assert first_seed(pytestconfig, name, found) is not None
 
 
-@pytest.mark.slow
-@pytest.mark.xfail(raises=SimulationFailed, strict=True, reason="it stays frozen: see docs/invariants.md")
-def test_a_frozen_group_goes_on_when_all_members_of_the_left_one_are_replaced() -> None:
-    """No bug is planted. If other changes make this seed take another course, the fault is still there."""
-    run("a_lease_outlives_an_order_to_stand", 26)
-
-
 def test_mutants_leave_nothing_behind() -> None:
     """A planted bug is gone when its context ends, or later tests would test something else."""
     clean = partial(simulate, 2)
