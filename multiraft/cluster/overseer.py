@@ -109,6 +109,8 @@ class Overview:
     """So many hosts are silent that none of them is taken for gone."""
     parted: tuple[tuple[int, int], ...]
     """Pairs of hosts that are up, and cannot talk with each other."""
+    hot: Mapping[GroupId, bytes] = attrs.field(factory=dict)
+    """Busy groups that are not divided, and the key that has most of their requests."""
 
 
 class Overseer:
@@ -257,6 +259,7 @@ class Overseer:
             (0, 0.0) if is_old else calls,
             reads,
             None if is_old else self._splitter.sizes.total(),
+            {} if is_old else self._splitter.hot,
         )
 
     def _number_at(self, address: str) -> int:
@@ -429,6 +432,7 @@ class Overseer:
             cut_off=overview is not None and overview.cut_off,
             not_ready={each.number: each.not_ready for each in hosts if each.not_ready is not None},
             unled=directory is not None and directory.leader is None,
+            hot=self._splitter.hot if overview is None else overview.hot,
         )
 
     async def overview(self) -> Overview | None:
@@ -450,7 +454,7 @@ class Overseer:
                 hosts, waits, cut_off, *later = row  # of another version, perhaps: see `Report.decoded`
                 found = {each[0]: HostOverview(*each) for each in hosts}
                 parted = tuple((one, other) for one, other in later[0]) if later else ()
-                return Overview(found, waits, cut_off, parted)
+                return Overview(found, waits, cut_off, parted, later[1] if later[1:] else {})
         return None
 
     def _overview(self) -> Overview | None:
@@ -472,7 +476,8 @@ class Overseer:
                 leading[number],
                 round(load[number], 1),
             )
-        return Overview(found, presence.waits(), presence.cut_off(table), presence.pairs_parted(now))
+        parted = presence.pairs_parted(now)
+        return Overview(found, presence.waits(), presence.cut_off(table), parted, presence.hot())
 
     async def _copies(self, _: bytes) -> bytes:
         """How many copies of data this host has, whatever the table says."""
@@ -485,8 +490,10 @@ class Overseer:
         if found is None:
             return cbor2.dumps(None)
         hosts = [attrs.astuple(each) for each in found.hosts.values()]
-        parted = [found.parted] if found.parted else []  # earlier versions refuse a row that has it
-        return cbor2.dumps([hosts, dict(found.waits), found.cut_off, *parted])
+        later: list[object] = [found.parted, dict(found.hot)]
+        while later and not later[-1]:  # earlier versions refuse a row that has more
+            later.pop()
+        return cbor2.dumps([hosts, dict(found.waits), found.cut_off, *later])
 
 
 def _planned(

@@ -101,12 +101,14 @@ class Report:
     """Reads a second there, of any group. `leads` is without them: they stay when the leader goes."""
     led_bytes: int | None = None
     """Of the groups that are led there, about. None: not known."""
+    hot: Mapping[GroupId, bytes] = attrs.field(factory=dict)
+    """Busy groups led there that are not divided, and the key that has most of their requests."""
 
     def encoded(self) -> list[Any]:
         loads = [round(load, 1) for load in self.leads.values()]
         reads = {group: round(rate, 1) for group, rate in self.reads.items()}
-        later = [[*self.misses], [*self.calls], reads, self.led_bytes]
-        said = [self.misses, self.calls[0], reads, self.led_bytes is not None]
+        later = [[*self.misses], [*self.calls], reads, self.led_bytes, dict(self.hot)]
+        said = [self.misses, self.calls[0], reads, self.led_bytes is not None, self.hot]
         while said and not said.pop():  # earlier versions refuse a row that has more
             later.pop()
         return [
@@ -137,7 +139,7 @@ class Report:
         calls, total_ms = later[1] if later[1:] else (0, 0.0)
         reads = later[2] if later[2:] else {}
         added = tuple(misses), (calls, total_ms), reads, later[3] if later[3:] else None
-        return cls(number, not_ready, tuple(hears), leads, *load, *added)
+        return cls(number, not_ready, tuple(hears), leads, *load, *added, later[4] if later[4:] else {})
 
 
 class Presence:
@@ -370,6 +372,11 @@ class Presence:
         self._were_small = {group: at for group, at in self._were_small.items() if now - at < wait_s}
         heard = (each for each in self.reports.values() if each.number not in self.silent)
         return {group for each in heard for group in each.small} | self._were_small.keys()
+
+    def hot(self) -> dict[GroupId, bytes]:
+        """`Report.hot`, of all hosts that are heard."""
+        heard = (each for each in self.reports.values() if each.number not in self.silent)
+        return {group: key for each in heard for group, key in each.hot.items()}
 
     def waits(self) -> dict[GroupId, str]:
         """What moves wait for, on hosts that are heard."""

@@ -5,8 +5,8 @@ large or busy for a while, so that a burst divides nothing. If one division is n
 again.
 
 A large group is divided in the middle of its bytes (sizes.py), a busy one in the middle of the keys that were
-written lately, or read, whichever is more. If most of these are for one key, the log says so and nothing is
-divided: it would not help.
+written lately, or read, whichever is more. If most of these are for one key, nothing is divided: it would not
+help. The log and the cluster's status name that key.
 """
 
 from __future__ import annotations
@@ -43,6 +43,10 @@ APART_TIMES: Final = 2
 PAUSE_TIMES: Final = 16
 """After them a host pauses so many times as long as they took; likewise after it has measured groups anew."""
 PAUSE_S_MAX: Final = 10.0
+HOT_MAX: Final = 8
+"""Hot keys that a host reports: those of its busiest groups."""
+HOT_BYTES: Final = 100
+"""Of a longer one the beginning is reported."""
 
 log = structlog.get_logger("multiraft.cluster")
 
@@ -70,6 +74,8 @@ class Splitter:
         self._not_before: dict[GroupId, float] = {}
         self._patience_s: dict[GroupId, float] = {}
         """How long a group waits that was refused again."""
+        self._hot: dict[GroupId, bytes] = {}
+        """The key that had most requests, of groups that were left alone for that and are still busy."""
         self._paused_until = 0.0
         self._share_bytes = 0
         """What `share_limit` said last."""
@@ -86,6 +92,12 @@ class Splitter:
         """The directory's leader says how much an average host has."""
         settings = self._router.table.settings or Settings()
         self._share_bytes = share_limit(settings, host_bytes, self._share_bytes)
+
+    @property
+    def hot(self) -> dict[GroupId, bytes]:
+        """Busy groups that are not divided, and the key that has most of their requests."""
+        busiest = sorted(self._hot, key=lambda group: -self.loads.rates.get(group, 0.0))
+        return {group: self._hot[group][:HOT_BYTES] for group in busiest[:HOT_MAX]}
 
     async def run(self) -> None:
         """For as long as the host is open."""
@@ -148,11 +160,12 @@ class Splitter:
     def _due(self) -> list[Group]:
         """Those that have been large or busy for long enough, the busiest first."""
         settings, now = self.settings, trio.current_time()
-        if settings.paused:
-            return []
         load = {group: rate for group, rate in self.loads.rates.items() if group in self.led}
         least = max(settings.split_operations, settings.split_load_share * sum(load.values()))
         found = {group for group, rate in load.items() if settings.split_operations and rate > least}
+        self._hot = {group: key for group, key in self._hot.items() if group in found}
+        if settings.paused:
+            return []
         self._since = {group: self._since.get(group, now) for group in found | self._large.keys()}
         due = [
             group
@@ -208,6 +221,7 @@ class Splitter:
         if keys is None:
             log.warning("a group does not know its keys, and cannot divide", group=group.id)
             return None
+        self._hot.pop(group.id, None)
         middle = self._large.get(group.id)
         if middle is None:
             is_read = 2 * self.loads.reads.get(group.id, 0.0) > self.loads.rates.get(group.id, 0.0)
@@ -219,6 +233,7 @@ class Splitter:
             else:
                 ((hot, times),) = Counter(last).most_common(1)
                 if 2 * times > len(last):
+                    self._hot[group.id] = hot
                     log.warning(
                         "most requests to a group are for one key: dividing it would not help",
                         group=group.id,

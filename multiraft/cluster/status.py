@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from itertools import starmap
 from typing import Final
 
 import attrs
@@ -87,10 +88,12 @@ def status_of(
     cut_off: bool = False,
     unled: bool = False,
     not_ready: Mapping[int, str] | None = None,
+    hot: Mapping[GroupId, bytes] | None = None,
 ) -> ClusterStatus:
     """`waits`: what moves wait for, and `parted`: hosts that cannot talk with each other, as far as it is
     known. `judged`: what earlier calls have left. `silent`, `cut_off`: as `Presence` has them.
-    `unled`: no leader of the directory is known. `not_ready`: why hosts get no further copies."""
+    `unled`: no leader of the directory is known. `not_ready`: why hosts get no further copies.
+    `hot`: as `Report` has it."""
     places, settings = table.places(), table.settings or Settings()
     hosts = {
         number: HostView(host.zone, host.machine, host.capacity, host.state)
@@ -122,12 +125,13 @@ def status_of(
         groups = [
             each if silent.isdisjoint(each.hosts) else _stopped(each, places, silent) for each in groups
         ]
+    found = [*warnings(table.hosts, settings), *map(_broken, parted)]
     return ClusterStatus(
         own,
         tuple(table.hosts[number] for number in sorted(table.hosts)),
         tuple([with_reason(each) if each.id in waits else each for each in groups]),
         settings,
-        (*[UNLED] * unled, *[CUT_OFF] * cut_off, *warnings(table.hosts, settings), *map(_broken, parted)),
+        (*[UNLED] * unled, *[CUT_OFF] * cut_off, *found, *starmap(_hot, sorted((hot or {}).items()))),
     )
 
 
@@ -186,6 +190,11 @@ def _hosts(numbers: Sequence[int]) -> str:
 
 def _broken(pair: tuple[int, int]) -> str:
     return f"{_hosts(pair)} do not reach each other, though others reach both: look after the network"
+
+
+def _hot(group: GroupId, key: bytes) -> str:
+    name = key.decode(errors="backslashreplace")
+    return f"group {group} is busy, and most requests are for the key {name!r}: dividing it would not help"
 
 
 def warnings(hosts: Mapping[int, HostRow], settings: Settings) -> list[str]:

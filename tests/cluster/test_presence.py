@@ -290,7 +290,9 @@ def test_a_report_is_the_same_at_the_other_end() -> None:
     reads = attrs.evolve(report, misses=(), reads={6: 2.5})
     assert Report.decoded(reads.encoded()) == reads
     sized = attrs.evolve(report, led_bytes=0)
-    assert Report.decoded([*sized.encoded(), "of a later version"]) == sized
+    assert Report.decoded(sized.encoded()) == sized
+    hot = attrs.evolve(report, hot={7: b"counter"})
+    assert Report.decoded([*hot.encoded(), "of a later version"]) == hot
     heard = attrs.evolve(report, misses=())
     assert Report.decoded(report.encoded()[:-1]) == Report.decoded(heard.encoded()) == heard
     assert len(heard.encoded()) == 10, "earlier versions refuse more, and hosts of both may be together"

@@ -417,6 +417,26 @@ async def test_a_group_whose_load_is_one_key_is_left_alone(tmp_path: Path) -> No
         assert len(cluster.router.table.groups) == 1
 
 
+@pytest.mark.waits
+async def test_every_host_names_a_hot_key_while_it_is_hot(tmp_path: Path) -> None:
+    async def named(cluster: ProgramCluster) -> bool:
+        return any(
+            "are for the key 'hot'" in each for each in cluster.status(await cluster.overview()).warnings
+        )
+
+    async with clusters(tmp_path, 2, machines=lambda _: Shelves()) as found:
+        await found[0].configure(split_operations=20, split_after_s=0.2, gone_after_s=5)
+        stop = trio.Event()
+        with trio.fail_after(60):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(count, found[0], "hot", stop, {"hot": 0})
+                while not all([await named(each) for each in found]):  # noqa: ASYNC110 - reports take their time
+                    await trio.sleep(BREATH_S)
+                stop.set()
+            while any([await named(each) for each in found]):  # noqa: ASYNC110 - likewise
+                await trio.sleep(BREATH_S)
+
+
 async def keep_counting(cluster: ProgramCluster, word: str, stop: trio.Event, counts: dict[str, int]) -> None:
     while not stop.is_set():
         counts[word] = await cluster.propose(word.encode(), word.encode())
