@@ -256,11 +256,17 @@ async def test_a_host_joins_as_staging_member_and_becomes_a_voter_by_itself(tmp_
 async def test_a_change_waits_for_a_promotion_that_nobody_asked_for(tmp_path: Path) -> None:
     """A program that makes one change after the other is never told that another one is under way."""
     async with cluster(tmp_path, 2, tick_interval_s=0.01) as hosts:
-        group = await hosts[0].create_group(7)
-        new = await staged(hosts[1], 7, hosts[0])
         with trio.fail_after(10):
-            while group.status().staging[new.member_id].reason != "being promoted":
-                await trio.lowlevel.checkpoint()  # it takes no longer than a write to the disk
+            # A promotion takes no longer than a write to the disk. Where that was missed, another is tried.
+            found, group_id = None, 7
+            while found is None:
+                group = await hosts[0].create_group(group_id)
+                new = await staged(hosts[1], group_id, hosts[0])
+                while (
+                    found := group.status().staging.get(new.member_id)
+                ) and found.reason != "being promoted":
+                    await trio.lowlevel.checkpoint()
+                group_id += 1
             await group.update_member(group.member_id, address=hosts[0].address)
         assert group.members[new.member_id].role is Role.VOTER
 
