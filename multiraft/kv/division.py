@@ -5,13 +5,19 @@ refuses all. Such a write returns undone (`Moved`), and goes to the group that h
 one client that sends them without waiting have an order to keep. Three rules keep it:
 
 1. A change takes effect as soon as it is known. A client that has commands under way then begins no further
-   ones until these have ended (redis/session.py). All others go on at once.
+   ones until these have ended (redis/session.py). All others go on at once. The same holds whenever a write
+   comes back and has to wait.
 2. In that moment a *fence*, an entry that changes nothing, goes to each group from which writes may come
    back. What went there before it has come back when the fence has. Where none are under way, it passes.
 3. Writes that came back from a group wait for that group's fence. Then they go on together, in their order.
 
 So all writes that a client has under way for one key are with one group, or wait for it. A group that is slow
 to answer holds up nothing but what was sent to it.
+
+A group may give keys away and take them in again, and this host hear of neither. A write that it refused in
+between must not be overtaken by one that it takes afterwards. To other hosts writes go one call after the
+other, and those behind a refused one come back unsent (far_writes.py). A member here has many under way. But
+the store learns of a half as soon as that opens here, and the union takes several more rounds with this host.
 """
 
 from __future__ import annotations
@@ -27,7 +33,7 @@ import trio
 
 from multiraft.cluster.standing import key_range
 from multiraft.errors import HostClosed, MultiraftError, ProposalDropped
-from multiraft.events import GroupSplit, GroupUnited, MembersChanged, SnapshotInstalled
+from multiraft.events import GroupCreated, GroupUnited, MembersChanged, SnapshotInstalled
 from multiraft.kv.commands import TWO_GROUPS, Moved, decode, encode_operations, is_for
 from multiraft.kv.ranges import Ranges, covers
 from multiraft.types import GroupId, KeyRange
@@ -46,6 +52,8 @@ IDLE_TIMES: Final = 20
 IDLE_S_MAX: Final = 0.25
 FENCE: Final = encode_operations(0, [["version", b"\0"]])
 """A command that changes nothing. Its outcome, whatever it is, comes behind those of all before it."""
+PROBE_S: Final = 0.1
+"""Where nothing is learned for so long, a group is asked whether it has the refused key again."""
 SOUGHT_MAX: Final = 100
 """Groups whose keys are looked for at a time. Those of further ones wait for their turn."""
 
@@ -72,9 +80,8 @@ class Division:
         """Keys that reads did not find where they were thought to be."""
         self._sought: set[GroupId] = set()
         """Groups of which a task finds out where their keys have gone."""
-        self._doubted: set[GroupId] = set()
-        """Groups that writes came back from, and that seemed the same when others changed. One may have given
-        keys away and taken them in again. Mostly it has only divided, so its keys are looked for first."""
+        self._probe_at: dict[GroupId, float] = {}
+        """When groups are asked whose writes wait for news. While one is asked, that is never."""
         self._news = trio.Event()
         """Something has happened to groups here, or `_wanted`."""
         self._wanted = trio.Event()
@@ -92,9 +99,10 @@ class Division:
         """A write came back undone: it is another group's by now, or its group's member here was removed."""
         key, group = moved.key, moved.group
         if group is None:
-            group = self._fenced_at(key)
+            group = self.fenced_at(key)
         if group is not None and (self._is_fenced(group) or self._store.place(key) == group):
             self._late.setdefault(group, []).append((key, moved.command, waiter))
+            self._store.ranges = copy(self._store.ranges)  # for rule 1
             if not self._is_fenced(group):
                 self._want()
         else:
@@ -104,10 +112,14 @@ class Division:
 
     def in_order(self, keys: Collection[bytes], call: Callable[[], None]) -> None:
         """See `Store.in_order`."""
-        if self._fences and any(self._fenced_at(key) is not None for key in keys):
+        if (self._fences or self._late) and any(map(self._waits, keys)):
             self._behind.append((keys, call))
         else:
             call()
+
+    def _waits(self, key: bytes) -> bool:
+        """Whether earlier writes of the key may have to be sent once more."""
+        return self.fenced_at(key) is not None or self._store.place(key) in self._late
 
     async def wait(self, key: bytes | None = None) -> None:
         """A read of `key` went to the wrong group: return in a moment, when more may be known."""
@@ -144,7 +156,9 @@ class Division:
 
     async def _listen(self) -> None:
         async for event in self._store.host.events():
-            if isinstance(event, (GroupSplit, GroupUnited)) or (
+            if isinstance(event, GroupCreated) and self._is_news(event.group):
+                self._want()  # at once: see the head of this file
+            elif isinstance(event, GroupUnited) or (
                 isinstance(event, (MembersChanged, SnapshotInstalled)) and self._is_news(event.group)
             ):
                 self.hear()
@@ -172,9 +186,14 @@ class Division:
                 return
             if self.is_over(until):
                 for group in unfenced:
+                    self._probe_at.pop(group, None)
                     for key, _, waiter in self._late.pop(group):
                         waiter.fail(ProposalDropped(f"key {key!r} has gone to a group that was not found"))
+                self._call_behind()
                 return
+            for group in unfenced:
+                if now >= self._probe_at.setdefault(group, now + PROBE_S):
+                    self._probe(group)
             keys, self._astray = self._astray.union(self._late[each][0][0] for each in unfenced), set()
             for key in keys:
                 group = self._store.place(key)
@@ -188,12 +207,24 @@ class Division:
         try:
             if await self._store.look_for(group, key):
                 self._learn()
-            if group in self._doubted and group in self._late and not self._is_fenced(group):
-                self._store.ranges = copy(self._store.ranges)  # for rule 1
-                self._fence([group], self._store.ranges)
-            self._doubted.discard(group)
         finally:
             self._sought.discard(group)
+
+    def _probe(self, group: GroupId) -> None:
+        """Have the group say, by its log, whether it has the first key that it refused. If so, it gets the
+        writes again."""
+
+        def answered(has_it: bool) -> None:
+            if self._probe_at.pop(group, None) is not None and has_it and not self._is_fenced(group):
+                self._store.ranges = copy(self._store.ranges)  # for rule 1
+                self._fence([group], self._store.ranges)
+
+        self._probe_at[group] = inf
+        probe, command = _Probe(answered), encode_operations(0, [["version", self._late[group][0][0]]])
+        try:
+            self._store.submit_to(group, command, probe)
+        except MultiraftError as error:
+            probe.fail(error)
 
     def _learn(self) -> None:
         """Have what is known now take effect."""
@@ -202,8 +233,7 @@ class Division:
             return
         self._store.ranges = ranges
         self._learned_at = trio.current_time()
-        self._doubted = {group for group, late in self._late.items() if ranges.group_of(late[0][0]) == group}
-        others = [group for group in self._late if group not in self._doubted]
+        others = [group for group, late in self._late.items() if ranges.group_of(late[0][0]) != group]
         self._fence(dict.fromkeys([*givers(before, ranges), *others]), before)
 
     # --- fences -----------------------------------------------------------------------------------
@@ -226,7 +256,7 @@ class Division:
     def _is_fenced(self, group: GroupId) -> bool:
         return any(each == group for each, _ in self._fences.values())
 
-    def _fenced_at(self, key: bytes) -> GroupId | None:
+    def fenced_at(self, key: bytes) -> GroupId | None:
         """The group from which earlier writes of the key may still come back. None: there is none."""
         return next((each for each, keys in self._fences.values() if keys is not None and key in keys), None)
 
@@ -244,8 +274,12 @@ class Division:
         if fence not in self._fences:
             return
         group, _ = self._fences.pop(fence)
+        self._probe_at.pop(group, None)
         for write in self._late.pop(group, ()):
             self._send(*write)
+        self._call_behind()
+
+    def _call_behind(self) -> None:
         behind, self._behind = self._behind, []
         for keys, call in behind:
             self.in_order(keys, call)
@@ -274,6 +308,19 @@ def givers(before: Ranges, after: Ranges) -> list[GroupId]:
         for group, start, end in changed
         if group not in now or not covers(KeyRange(*now[group]), start, end)
     ]
+
+
+class _Probe:
+    """Waits for a command that changes nothing, and says whether its group had the key."""
+
+    def __init__(self, then: Callable[[bool], None]) -> None:
+        self._then = then
+
+    def resolve(self, value: object) -> None:
+        self._then(type(value) is not Moved)
+
+    def fail(self, _: Exception) -> None:
+        self._then(False)
 
 
 class Fence:

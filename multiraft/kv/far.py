@@ -144,8 +144,10 @@ class WideStore(LocalStore):
         self._writes.add(group_id, command, waiter)
 
     def moved(self, moved: Moved, waiter: Waiter) -> None:
-        is_handed_back = moved.group is None
-        if not (is_handed_back and self._writes.add_earlier(self.place(moved.key), moved.command, waiter)):
+        place = self.place(moved.key)
+        # Earlier writes of a key that has gone to another group wait for a fence: this one has to as well.
+        stays = moved.group is None and self.division.fenced_at(moved.key) in (None, place)
+        if not (stays and self._writes.add_earlier(place, moved.command, waiter)):
             super().moved(moved, waiter)
 
     async def propose_to(self, group_id: GroupId, command: bytes) -> object:

@@ -29,7 +29,7 @@ from multiraft.errors import (
 )
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
-from multiraft.kv.commands import Moved, undone
+from multiraft.kv.commands import Moved, keys_in, undone
 from multiraft.kv.division import FENCE, Fence
 from multiraft.kv.store import Waiter, reached
 from multiraft.kv.values import dumps, loads
@@ -81,7 +81,8 @@ class FarWrites:
         if waiting is None:
             self._waiting[group] = [(command, waiter)]
             here = self.router.host.groups.get(group)
-            if here is not None and here.proposals.awaited:
+            # One that was removed hands its writes back right now, in their order. This may be the first.
+            if here is not None and here.removed is None and here.proposals.awaited:
                 self._handed_back[group] = 0
                 self._nursery.start_soon(self._follow, here)
             elif self._turn is None:
@@ -128,10 +129,17 @@ class FarWrites:
         self.go_on(group)
         await trio.lowlevel.checkpoint()
 
-    def go_on(self, group: GroupId, first: Iterable[Write] = ()) -> None:
-        """No call is under way to the group: send what waits, behind `first`."""
+    def go_on(self, group: GroupId, first: Iterable[Write] = (), refused: Iterable[bytes] = ()) -> None:
+        """No call is under way to the group: send what waits, behind `first`.
+
+        Args:
+            refused: Commands of the last call whose keys the group did not have.
+        """
         waiting = self._waiting[group]
         waiting[:0] = first
+        if refused:
+            for command, waiter in _take_followers(waiting, refused):
+                waiter.resolve(Moved(command, group))
         while waiting and waiting[0][0] is FENCE:  # all before it have come back, so it need not travel
             waiting.pop(0)[1].resolve(None)
         if not waiting:
@@ -179,14 +187,17 @@ class _Part:
     def resolve(self, answer: Any) -> None:
         """See `Waiter`."""
         again: list[Write] = []
+        refused: list[bytes] = []
         for waiter, (kind, value) in zip(self._waiters, loads(answer), strict=True):
             if type(value) is Moved and value.group is None:
                 again.append((value.command, waiter))  # the member there was removed: others have it
             elif kind == DONE:
+                if type(value) is Moved:
+                    refused.append(value.command)
                 waiter.resolve(value)
             else:
                 waiter.fail(error_of(kind, value))
-        self._writes.go_on(self._group, again)
+        self._writes.go_on(self._group, again, refused)
 
     def fail(self, error: Exception) -> None:
         """See `Waiter`."""
@@ -199,6 +210,27 @@ class _Part:
             else:
                 waiter.fail(fresh(error))
         self._writes.go_on(self._group)
+
+
+def _take_followers(waiting: list[Write], refused: Iterable[bytes]) -> list[Write]:
+    """Take out the writes that have a key of a refused one, or of one that is taken out.
+
+    They come back as well. If they were sent, the group might have taken those keys in again, and they would
+    overtake. What waits behind a fence was written by what is known since.
+    """
+    keys = {key for command in refused for key in keys_in(command)}
+    end = next((place for place, (command, _) in enumerate(waiting) if command is FENCE), len(waiting))
+    taken: list[Write] = []
+    kept: list[Write] = []
+    for write in waiting[:end]:
+        own = keys_in(write[0])
+        if own.isdisjoint(keys):
+            kept.append(write)
+        else:
+            keys |= own
+            taken.append(write)
+    waiting[:end] = kept
+    return taken
 
 
 def _first_part(commands: Iterable[bytes]) -> int:

@@ -20,7 +20,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from multiraft.errors import ProposalDropped
 from multiraft.kv.commands import TWO_GROUPS, Moved, Operations, decode, is_for
-from multiraft.kv.division import FENCE, LOOK_ALL_S
+from multiraft.kv.division import FENCE, LOOK_ALL_S, PROBE_S
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.redis.session import Session
 from multiraft.kv.redis.together import Gathered
@@ -72,7 +72,7 @@ class Queues(LocalStore):
         a merge takes several rounds of all members."""
         left = next(group for group, keys in self.keys.items() if keys.end == at)
         right = next(group for group, keys in self.keys.items() if keys.start == at)
-        if self.told == self.keys and not self.queues[left]:
+        if not self.queues[left]:
             self.keys[left] = KeyRange(self.keys[left].start, self.keys.pop(right).end)
 
     async def learn(self, *groups: GroupId) -> None:
@@ -93,8 +93,9 @@ class Queues(LocalStore):
             moved = Moved(data, group)
             waiter.resolve(TWO_GROUPS if moved.key in self.keys[group] else moved)
         elif type(command) is Operations:
-            for _, key, *rest in () if data == FENCE else command.operations:
-                self.written[key].append(rest[0] if rest else None)
+            for name, key, *rest in command.operations:
+                if name != "version":
+                    self.written[key].append(rest[0] if rest else None)
             waiter.resolve([1] * len(command.operations))
         else:
             for key, value in command:
@@ -167,7 +168,7 @@ async def play(seed: int, store: Queues) -> None:
 async def test_writes_of_a_client_take_effect_once_and_in_their_order(
     autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
 ) -> None:
-    for seed in range(150):
+    for seed in (*range(150), 1605):  # in the last one a command that was parted meets a union
         async with queues() as store:
             with trio.fail_after(PATIENCE_S / 10):
                 await play(seed, store)
@@ -237,32 +238,29 @@ async def test_a_fence_that_is_sent_again_stops_clients_that_have_written_since(
         assert not client.take([b"SET", b"e", b"second"])
 
 
-async def test_what_came_back_goes_to_the_same_group_again_only_when_others_know_no_better(
+@pytest.mark.parametrize("other_news", [False, True])
+async def test_what_came_back_goes_to_the_same_group_again_once_that_has_the_key(
+    other_news: bool,
     autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
-    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """News of other groups says nothing of this one. But it may have taken its keys in again."""
-    answered = trio.Event()
-
-    async def look_for(*_: object) -> bool:
-        await answered.wait()
-        return False
-
-    monkeypatch.setattr(Queues, "look_for", look_for)
+    """It divides and takes the half in again, and the store hears of neither."""
     async with queues() as store:
         right = store.split(b"m")
         await store.learn(1, right)
         store.serve(1)  # the fence
         half = store.split(b"d")
-        put(store, b"e", b"first")
+        client = put(store, b"e", b"first")
         store.serve(1)
-        await store.learn(right, store.split(b"t"))
-        assert not store.queues[1]
+        assert not client.take([b"SET", b"e", b"second"]), "it would overtake, after the union"
+        if other_news:
+            await store.learn(right, store.split(b"t"))
+        for _ in range(3):
+            await trio.sleep(2 * PROBE_S)
+            assert [decode(data) for data, _ in store.queues[1]] == [Operations(0, [], [["version", b"e"]])]
+            store.serve(1)
         store.keys[1] = KeyRange(b"", store.keys.pop(half).end)
-        client = put(store, b"f", b"other")
-        answered.set()
-        await wait_all_tasks_blocked()
-        assert not client.take([b"SET", b"f", b"later"]), "it has a write under way, and rule 1 holds"
+        await trio.sleep(2 * PROBE_S)
         while store.queues[1]:
             store.serve(1)
-        assert store.written[b"e"] == [b"first"]
+        assert store.written == {b"e": [b"first"]}
+        assert client.ready() == b"+OK\r\n"
