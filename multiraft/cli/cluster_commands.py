@@ -245,7 +245,9 @@ def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) 
     elif gone:
         print(f"host {number} is forgotten")
     else:
-        print(f"copies of host {number} are still made anew; give the command again to have it forgotten")
+        print(
+            f"copies of host {number} are not all made anew yet; give the command again to have it forgotten"
+        )
         _print_waiting(found, number)
     return DONE if gone else FAILED
 
@@ -253,6 +255,8 @@ def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) 
 def left(api: Api, found: Found, which: int | str, timeout_s: float | None, as_json: bool) -> int:
     """Have others take over what a host has, and forget it; the exit status."""
     row = _named(found, which)
+    if row["number"] == found["host"]:  # now, and not after it was drained
+        raise HostRefused(f"host {row['number']} cannot remove itself: ask another one")
     if row["silent_s"] is None:
         status = drained(api, row["number"], timeout_s, as_json, goes_on=True)
         if status != DONE:
@@ -270,7 +274,7 @@ def _wait(
 ) -> Found:
     """Ask again until `done`, or until time is up; return the last answer. What holds it up is said once."""
     until = None if timeout_s is None else time.monotonic() + timeout_s
-    last, since, said = None, 0.0, ""
+    last, since, said = None, 0.0, set[str]()
     with progress(not as_json) as shown:
         while not done(found) and (until is None or time.monotonic() < until):
             row = _row(found, number)
@@ -279,9 +283,9 @@ def _wait(
             if left != last:
                 last, since = left, time.monotonic()
             waiting = _waiting(found, number)
-            if waiting and waiting[0]["waits"] != said and time.monotonic() - since >= STUCK_S:
-                said = waiting[0]["waits"]
-                click.echo(f"host {number} still has {left} of its copies and votes: {said}", err=True)
+            if waiting and (why := waiting[0]["waits"]) not in said and time.monotonic() - since >= STUCK_S:
+                said.add(why)
+                click.echo(f"host {number} still has {left} of its copies and votes: {why}", err=True)
             time.sleep(POLL_S)
             found = look()
     return found

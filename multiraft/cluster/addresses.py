@@ -13,9 +13,10 @@ from typing import Final
 import structlog
 
 from multiraft.cluster.standing import home_of, leads, present, stamp
-from multiraft.cluster.table import Table
+from multiraft.cluster.table import HostState, Table
 from multiraft.groups.group import Group
-from multiraft.types import MemberId
+from multiraft.host.host import Host
+from multiraft.types import MemberId, Role
 
 NOWHERE: Final = ".moved.invalid:1"
 """Ends the address of a member whose host has exchanged its own with another one, for a moment: no two
@@ -89,3 +90,28 @@ def awaits_lists(group: Group, table: Table, address: str) -> str | None:
     if all(each.address != address for each in chain(present(group), *rows)):
         return None
     return f"host {before.number} was at {address} before, and groups are still to be told where it is now"
+
+
+def awaits_folder(host: Host, table: Table, id_: int, address: str) -> str | None:
+    """Why the new folder `id_` may not take the place of the one at an address yet. None: it may.
+
+    The old one never comes back afterwards, and its volume may only be unmounted. So it keeps its place while
+    a group has no majority without it, until it is gone.
+    """
+    before = table.host_at(address)
+    if before is None or before.id in (0, id_) or before.state is HostState.GONE or address in before.former:
+        return None
+    heard = {host.address} | {
+        each.address
+        for each in table.hosts.values()
+        if each is not before and host.met(each.address) == each.id and not host.is_silent(each.address)
+    }
+    for row in table.groups.values():
+        voters = {each.address for each in row.members if each.role is Role.VOTER}
+        if address in voters and 2 * len(voters & heard) <= len(voters):
+            return (
+                f"group {row.id} has no majority without the data folder that host {before.number} had at "
+                f"{address}. Is its volume mounted? If that is lost for good: `multiraft cluster remove "
+                f"{before.number}`"
+            )
+    return None

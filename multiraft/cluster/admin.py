@@ -22,7 +22,7 @@ from multiraft.admin.kinds import BadRequest
 from multiraft.admin.live import with_text_ids
 from multiraft.admin.web import HttpApp
 from multiraft.cluster import by_hand
-from multiraft.cluster.status import UNLED
+from multiraft.cluster.status import OUTDATED, UNLED
 from multiraft.cluster.table import HostState
 from multiraft.cluster.which import PROGRAM
 from multiraft.errors import MultiraftError
@@ -244,10 +244,11 @@ async def described(
             }
         )
     waiting = [group for group in status.groups if group.waits is not None]
+    is_unled = overview is None and not any(each.startswith(OUTDATED) for each in status.warnings)
     return {
         "host": status.host,
         "settings": attrs.asdict(status.settings),
-        "warnings": [*dict.fromkeys([*[UNLED] * (overview is None), *status.warnings])],
+        "warnings": [*dict.fromkeys([*[UNLED] * is_unled, *status.warnings])],
         "hosts": hosts,
         "total": len(status.groups),
         "waiting": len(waiting),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final
@@ -13,7 +12,8 @@ import structlog
 import trio
 
 from multiraft.admin.open import open_with
-from multiraft.cluster.addresses import awaits_lists
+from multiraft.cluster.addresses import awaits_folder, awaits_lists
+from multiraft.cluster.beginning import begin
 from multiraft.cluster.config import ClusterConfig
 from multiraft.cluster.dismissal import check_kept, tell_of_removal
 from multiraft.cluster.homes import STRANGE, Home, belongs, tell_strangers
@@ -22,7 +22,6 @@ from multiraft.cluster.outcomes import plain
 from multiraft.cluster.overseer import COPIES, Overseer, Overview
 from multiraft.cluster.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, propose
 from multiraft.cluster.registration import answer_hosts, meet_moved, put_host, register
-from multiraft.cluster.restore import restore_groups
 from multiraft.cluster.router import Router
 from multiraft.cluster.settings import SHARES, SHARES_PROTOCOL, Settings
 from multiraft.cluster.site import Site
@@ -47,14 +46,14 @@ from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.host import Host
 from multiraft.interfaces import MachineFactory
-from multiraft.types import GroupId, KeyRange, Member, Role
+from multiraft.types import GroupId, KeyRange, Role
 
 if TYPE_CHECKING:
     from multiraft.admin.guard import Guard
     from multiraft.admin.web import HttpApp
 
 JOIN: Final = "cluster-join"
-FIRST_GROUP: Final[GroupId] = 1
+TOLD: Final = "it was told to begin a cluster, and is about to"
 JOIN_S: Final = 5.0
 """How long one address may take to let a host in, before the next is asked."""
 PAUSE_S: Final = 0.25
@@ -297,8 +296,10 @@ class Cluster:
             NoLeader: The directory has no quorum; nothing was changed.
         """
         number = self._number(host)
-        while not await self.forget_host(number):  # noqa: ASYNC110 - others make its copies anew
-            await trio.sleep(PAUSE_S)
+        while not await self.forget_host(number):
+            await trio.sleep(PAUSE_S)  # others make its copies anew
+            if number not in self.router.table.hosts:
+                return  # somebody else was first
 
     async def forget_host(self, host: int | str) -> bool:
         """One step of `remove_host`. Returns whether it was the last: others may have to make copies anew."""
@@ -335,14 +336,16 @@ class Cluster:
         return left
 
     async def _copies(self, row: HostRow, patience_s: float = ANSWER_S) -> int | None:
-        """What a host says that it has. None: it does not answer."""
+        """What a host says that it has. None: it does not answer, or cannot follow the table any more."""
         if self.router.table.host_at(row.address) != row:
             return None  # another one is there
         if row.address == self.host.address:
             return sum(group != DIRECTORY for group in self.host.groups)
         with trio.move_on_after(patience_s):
             try:
-                return int(cbor2.loads(await self.host.call(row.address, COPIES, b"")))
+                found = cbor2.loads(await self.host.call(row.address, COPIES, b""))
+                is_other = row.id not in (0, self.host.met(row.address))  # a new folder that waits there
+                return None if found is None or is_other else int(found)
             except HostClosed:
                 raise
             except MultiraftError:
@@ -397,10 +400,14 @@ class Cluster:
         id_, address, empty, groups, *site = cbor2.loads(body)  # as `_enter_by` made it
         group = self.host.groups.get(DIRECTORY)
         if group is None or is_blank(group):
-            return cbor2.dumps(self.wanted() if belongs(self.router, id_, address, groups) else STRANGE)
+            if not belongs(self.router, id_, address, groups):
+                return cbor2.dumps(STRANGE)
+            return cbor2.dumps(TOLD if self.may_begin else self.wanted())
         if not belongs(self.router, id_, address, groups):
             return cbor2.dumps(STRANGE)
         if empty and (reason := awaits_lists(group, self.router.table, address)) is not None:
+            return cbor2.dumps(reason)
+        if empty and (reason := awaits_folder(self.host, self.router.table, id_, address)) is not None:
             return cbor2.dumps(reason)
         try:
             if empty:
@@ -438,15 +445,21 @@ class Cluster:
         if not others:
             raise ConfigError("join", "names this host alone, which is in no cluster")
         while True:
+            # Two that are told at once must not both begin. Each asks the others after it was told, so one
+            # at least hears of the other. That one does not begin, and the higher id gives way.
+            told = self.may_begin
             for address in others:
                 reason = await self._enter_by(address, site, [] if ours else own_groups(self.host))
                 if reason is None:
                     return True
+                if reason.endswith(TOLD):
+                    told = False
+                    self.may_begin &= self.host.id < self.host.met(address)
                 if reason != said.get(address):
                     said[address] = reason
                     tell(f"it is not in the cluster yet: {reason}")
                     log.warning("not in the cluster yet", by=address, reason=reason)
-            if self.may_begin:
+            if told:
                 return False
             await trio.sleep(PAUSE_S)
 
@@ -522,7 +535,7 @@ async def on_host(host: Host, config: ClusterConfig, cluster: Cluster) -> AsyncI
     if not again and not (config.join and await cluster.enter(config.join, config.site, tell)):
         if not (config.join or host.groups):
             await cluster.home.listen()
-        await _begin(host, config)
+        await begin(host, config)
     async with running(cluster, config.site, config.join):
         # One that was in its table before goes on without: it knows its own groups.
         with trio.move_on_after(KNOWN_S if again else float("inf")):
@@ -549,33 +562,6 @@ async def running(cluster: Cluster, site: Site, join: Sequence[str] = ()) -> Asy
         yield
         await cluster.host.stop_answering()
         nursery.cancel_scope.cancel()
-
-
-async def _begin(host: Host, config: ClusterConfig) -> None:
-    """A new cluster of this host alone. The directory comes last: with it, all is there."""
-    if config.restore is None:
-        groups = await _divide(host, config.boundaries)
-    else:
-        groups = await restore_groups(host, config.restore)
-    await host.create_group(DIRECTORY)
-    log.warning("made a new cluster", data_dir=host.config.data_dir, groups=groups, restored=config.restore)
-
-
-async def _divide(host: Host, boundaries: Sequence[bytes]) -> int:
-    """Make the groups; how many there are."""
-    starts, ends = [b"", *boundaries], [*boundaries, None]
-    ranges = {
-        FIRST_GROUP + place: KeyRange(*each) for place, each in enumerate(zip(starts, ends, strict=True))
-    }
-    source = random.SystemRandom()
-    # As low as the ids that joining hosts pick: so the group forgets this one, too, once it is removed.
-    members = [Member(source.getrandbits(40) + 1, host.address)]
-    await host.create_groups(
-        {group: members for group in ranges if group not in host.groups},
-        generation=source.getrandbits(62) + 1,
-        key_ranges=ranges,
-    )
-    return len(ranges)
 
 
 def _check_bytes(value: object, what: str) -> None:

@@ -32,6 +32,7 @@ from multiraft.cluster.presence import (
     FILLING,
     REPORT_S_MAX,
     STARTING,
+    STOPPED,
     WAITS_MAX,
     Presence,
     Report,
@@ -207,15 +208,27 @@ class Overseer:
     async def _report(self) -> bool:
         """Tell the directory's leader how this host is. Returns whether it knows."""
         group, own = self._host.groups.get(DIRECTORY), self._reconciler.own
-        leader = None if group is None else group.leader
-        if own is None or group is None or leader is None:
+        if own is None or group is None:
+            return False
+        if group.failed is not None and not self._host.is_closing:
+            # It does not know who leads, so it tries all hosts: once for each report that is due.
+            report = Report(own.number, f"{STOPPED}{group.failed}", (), {})
+            for other in [*self._router.table.hosts.values()]:
+                if other is not own and await self._send(report, other.address):
+                    break
+            return True
+        leader = group.leader
+        if leader is None:
             return False
         report = await self._made(own.number, group)
         if leader.id == group.member_id:
             return self._take(self._hear(report))
+        return await self._send(report, leader.address)
+
+    async def _send(self, report: Report, address: str) -> bool:
         with trio.move_on_after(CALL_S):
             try:
-                answer = await self._host.call(leader.address, REPORT, cbor2.dumps(report.encoded()))
+                answer = await self._host.call(address, REPORT, cbor2.dumps(report.encoded()))
                 return self._take(cbor2.loads(answer))
             except HostClosed:
                 raise
@@ -424,14 +437,19 @@ class Overseer:
             waits = {**overview.waits, **waits}
         number, parted = None if own is None else own.number, () if overview is None else overview.parted
         hosts = () if overview is None else overview.hosts.values()
-        directory = self._host.groups.get(DIRECTORY)
+        directory, outdated = self._host.groups.get(DIRECTORY), self._host.dismissed
+        unled = directory is not None and directory.leader is None
+        if outdated is None and directory is not None and directory.failed is not None:
+            outdated = f"{STOPPED}{directory.failed}"
+        silent = {each.number for each in hosts if each.silent_s is not None}
         return partial(
             status_of,
             *(self._router.table.copy(), number, waits, parted, self._judged),
-            silent={each.number for each in hosts if each.silent_s is not None},
+            silent={*self._misses()} if overview is None and unled and outdated is None else silent,
             cut_off=overview is not None and overview.cut_off,
             not_ready={each.number: each.not_ready for each in hosts if each.not_ready is not None},
-            unled=directory is not None and directory.leader is None,
+            unled=unled,
+            outdated=outdated,
             hot=self._splitter.hot if overview is None else overview.hot,
         )
 
@@ -480,8 +498,11 @@ class Overseer:
         return Overview(found, presence.waits(), presence.cut_off(table), parted, presence.hot())
 
     async def _copies(self, _: bytes) -> bytes:
-        """How many copies of data this host has, whatever the table says."""
+        """How many copies of data this host has, whatever the table says. None: it will never delete them."""
         await trio.lowlevel.checkpoint()
+        directory = self._host.groups.get(DIRECTORY)
+        if directory is not None and directory.failed is not None:
+            return cbor2.dumps(None)
         return cbor2.dumps(sum(group != DIRECTORY for group in self._host.groups))
 
     async def _asked(self, _: bytes) -> bytes:

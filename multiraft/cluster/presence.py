@@ -52,6 +52,8 @@ STARTING: Final = "it is starting"
 CLOSING: Final = "it is closing"
 BEHIND: Final = "its table is not that of now"
 """Why a host says that it is not ready, for a moment."""
+STOPPED: Final = "its copy of the directory is stopped: "
+"""How it begins to say that it cannot follow the table. It counts as silent then, and in time as gone."""
 FILLING: Final = "its disk is "
 """How it begins to say that it has little room. With any other reason its disk is full."""
 
@@ -181,11 +183,15 @@ class Presence:
         if before is not None:
             self._were_small |= dict.fromkeys({*before.small} - report.leads.keys(), now)
         self.reports[report.number] = report
-        self._heard[report.number] = now
-        for number in report.hears:
-            self._heard[number] = now
+        for number in (report.number, *report.hears):
+            if not self._is_stopped(number):
+                self._heard[number] = now
         self._asked[report.number] = sum(report.leads.values()) + sum(report.reads.values())
         self._judge(report.number, report.step_ms, now)
+
+    def _is_stopped(self, number: int) -> bool:
+        report = self.reports.get(number)
+        return report is not None and (report.not_ready or "").startswith(STOPPED)
 
     @property
     def asked(self) -> bool:
@@ -319,6 +325,8 @@ class Presence:
 
     def not_ready(self, number: int, now: float) -> str | None:
         """Why a host gets no further copies. None: it may."""
+        if self._is_stopped(number):
+            return self.reports[number].not_ready
         if number in self.silent:
             return f"it has not been heard for {self.silent_s(number, now):.0f} s"
         report = self.reports.get(number)

@@ -45,7 +45,7 @@ from multiraft.cluster.standing import (
 )
 from multiraft.cluster.table import GroupRow, HostRow, HostState, leaves_out
 from multiraft.cluster.voters import keep_voters
-from multiraft.errors import HostClosed, MemberRemoved, MembershipRejected, MultiraftError
+from multiraft.errors import HostClosed, MemberRemoved, MembershipRejected, MultiraftError, NoLeader
 from multiraft.events import Event, GroupUnited
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
@@ -87,7 +87,12 @@ log = structlog.get_logger("multiraft.cluster")
 
 async def propose(router: Router, *command: object) -> object:
     """Change the table. Raises: MembershipRejected, saying why; as `Group.propose`."""
-    result = await router.host.group(DIRECTORY).propose(cbor2.dumps([FORMAT, *command]))
+    try:
+        result = await router.host.group(DIRECTORY).propose(cbor2.dumps([FORMAT, *command]))
+    except NoLeader as error:
+        raise NoLeader(
+            f"nothing was changed, as the directory needs a majority of its hosts: {error}"
+        ) from None
     if isinstance(result, str):
         raise MembershipRejected(result)
     return result
@@ -401,6 +406,10 @@ class Reconciler:
         ready = {id_ for id_, each in answers.items() if each.applied >= before.index}
         step = self._next_step(row, members, ready)
         busy = self._busy_at(row, group, step, answers) if isinstance(step, Step) else None
+        if busy is not None and busy.id not in answers:
+            return (
+                f"the member at {busy.address} does not answer, and gets time to end what is under way there"
+            )
         return step if busy is None else f"the member at {busy.address} ends what is under way there"
 
     def _busy_at(self, row: GroupRow, group: Group, step: Step, said: dict[MemberId, Stand]) -> Member | None:
@@ -547,7 +556,7 @@ class Reconciler:
         while True:
             await trio.sleep(LOOK_S if self._news else IDLE_S)
             directory = self._host.groups.get(DIRECTORY)
-            if directory is None:
+            if directory is None or directory.failed is not None:
                 continue
             united, rows = self._news.first(min(ROWS_BYTES_MAX, directory.largest_proposal // 2))
             if rows or united:

@@ -11,6 +11,7 @@ import attrs
 
 from multiraft.cluster.layout import GroupView, HostView, crowding, least_crowding
 from multiraft.cluster.moves import voters_for
+from multiraft.cluster.presence import STOPPED
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import GroupRow, HostRow, HostState, Table
 from multiraft.cluster.views import group_view
@@ -25,7 +26,9 @@ UNLED: Final = (
     "the directory has no leader that answers: this is what this host heard last. Until there is one, no "
     "host joins and nothing moves"
 )
+OUTDATED: Final = "ask another host: this is what this one heard last, as "
 TURN_COMES: Final = "; its turn comes"
+LOOK_ALIKE: Final = str.maketrans("lo", "10")
 UNEVEN_TIMES: Final = 1.5
 """How many times as much room one zone has as another before that is worth a warning."""
 
@@ -89,11 +92,12 @@ def status_of(
     unled: bool = False,
     not_ready: Mapping[int, str] | None = None,
     hot: Mapping[GroupId, bytes] | None = None,
+    outdated: str | None = None,
 ) -> ClusterStatus:
     """`waits`: what moves wait for, and `parted`: hosts that cannot talk with each other, as far as it is
     known. `judged`: what earlier calls have left. `silent`, `cut_off`: as `Presence` has them.
     `unled`: no leader of the directory is known. `not_ready`: why hosts get no further copies.
-    `hot`: as `Report` has it."""
+    `hot`: as `Report` has it. `outdated`: why this host follows the table no more."""
     places, settings = table.places(), table.settings or Settings()
     hosts = {
         number: HostView(host.zone, host.machine, host.capacity, host.state)
@@ -109,7 +113,9 @@ def status_of(
         if fault is None and view.adrift > len(view.hosts):
             fault = "a member is on no known host"
         if fault is None and (view.adrift or row.target) and voters != voters_for(len(view.hosts)):
-            fault = "new copies have no vote yet"  # where the old ones are lost now, the group stops
+            # Where the old ones are lost now, the group stops.
+            lacking = voters < voters_for(len(view.hosts))
+            fault = "new copies have no vote yet" if lacking else "it has more voters than it is to have"
         if fault is None and not view.settled:
             fault = "on its way"
         return GroupPlace(row.id, row.key_range, row.members, tuple(sorted(here)), row.target, fault)
@@ -125,13 +131,19 @@ def status_of(
         groups = [
             each if silent.isdisjoint(each.hosts) else _stopped(each, places, silent) for each in groups
         ]
-    found = [*warnings(table.hosts, settings), *map(_broken, parted)]
+    first = [UNLED] * unled if outdated is None else [f"{OUTDATED}{outdated}"]
+    stopped = [
+        f"host {number} counts as dead, as {why}"
+        for number, why in sorted((not_ready or {}).items())
+        if why.startswith(STOPPED)
+    ]
+    found = [*stopped, *warnings(table.hosts, settings), *map(_broken, parted)]
     return ClusterStatus(
         own,
         tuple(table.hosts[number] for number in sorted(table.hosts)),
         tuple([with_reason(each) if each.id in waits else each for each in groups]),
         settings,
-        (*[UNLED] * unled, *[CUT_OFF] * cut_off, *found, *starmap(_hot, sorted((hot or {}).items()))),
+        (*first, *[CUT_OFF] * cut_off, *found, *starmap(_hot, sorted((hot or {}).items()))),
     )
 
 
@@ -229,7 +241,8 @@ def warnings(hosts: Mapping[int, HostRow], settings: Settings) -> list[str]:
         numbers[host.zone].append(host.number)
     if "" not in zones:
         found += _of_zones(numbers, up, settings.copies)
-    rare = sorted(filter(None, zones), key=lambda zone: (zones[zone], zone))
+    # Of two with as many hosts, the one that came later is the suspect.
+    rare = sorted(filter(None, zones), key=lambda zone: (zones[zone], -min(numbers[zone])))
     found += [
         f"zone {one!r} of {_hosts(sorted(numbers[one]))} looks like {other!r} misspelled: "
         "copies are spread as if these were two"
@@ -263,7 +276,7 @@ def alike(one: str, other: str) -> bool:
     first, second = (
         "".join(letter for letter in name.casefold() if letter.isalnum()) for name in (one, other)
     )
-    if first == second:
+    if first.translate(LOOK_ALIKE) == second.translate(LOOK_ALIKE) or _one_wrong_letter(one, other):
         return True
     if min(len(first), len(second)) < 4 or _digits(first) != _digits(second):
         return False
@@ -273,6 +286,18 @@ def alike(one: str, other: str) -> bool:
     short, long = sorted((first, second), key=len)
     # A letter is missing, and not the last: that often tells zones apart.
     return any(long[:place] + long[place + 1 :] == short for place in range(len(long) - 1))
+
+
+def _one_wrong_letter(one: str, other: str) -> bool:
+    """Whether they differ in one letter, within a word. At its ends a letter often tells zones apart."""
+    if len(one) != len(other):
+        return False
+    differ = [place for place, pair in enumerate(zip(one, other, strict=True)) if pair[0] != pair[1]]
+    if len(differ) != 1 or not 0 < differ[0] < len(one) - 1:
+        return False
+    return all(
+        name[differ[0] - 1 : differ[0] + 2].isalpha() and name[differ[0]].islower() for name in (one, other)
+    )
 
 
 def _digits(name: str) -> str:

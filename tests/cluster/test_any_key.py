@@ -501,6 +501,34 @@ async def test_where_all_hosts_join_one_is_told_to_begin(tmp_path: Path) -> None
             nursery.cancel_scope.cancel()
 
 
+async def test_hosts_that_are_all_told_to_begin_make_one_cluster(tmp_path: Path) -> None:
+    listen, http = ([f"127.0.0.1:{port}" for port in free_ports(3)] for _ in range(2))
+    opened: list[Cluster] = []
+
+    async def run(place: int) -> None:
+        host = attrs.evolve(config(tmp_path / str(place), listen=listen[place]), http=http[place])
+        async with open_cluster(ClusterConfig(host=host, join=listen), words) as cluster:
+            opened.append(cluster)
+            await trio.sleep_forever()
+
+    with trio.fail_after(60):
+        async with trio.open_nursery() as nursery, httpx.AsyncClient(verify=False) as client:
+            for place in range(3):
+                nursery.start_soon(run, place)
+            for address in http:
+                said = ""
+                while "not in a cluster itself" not in said:
+                    with suppress(httpx.TransportError):  # it is still to listen there
+                        said = (await client.get(f"http://{address}/ready")).text
+                    await trio.sleep(0.05)
+            async with trio.open_nursery() as asking:
+                for address in http:
+                    asking.start_soon(partial(client.post, f"http://{address}/admin/cluster/init", json={}))
+            await until(lambda: len(opened) == 3)
+            assert len({each.host.group(DIRECTORY).generation for each in opened}) == 1
+            nursery.cancel_scope.cancel()
+
+
 async def test_a_host_that_names_nobody_else_is_told_so(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     given = ClusterConfig(host=config(tmp_path, listen=address), join=[address])

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import shutil
+import signal
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import attrs
 import httpx
@@ -150,6 +153,96 @@ async def test_a_host_that_began_the_cluster_and_lacks_its_volume_is_told_what_h
         last.start("--join", first.address)
         await until(well)
         assert await has(client, last, "a", "before")
+
+
+async def joined(client: httpx.AsyncClient, hosts: list[Process], *settings: str) -> None:
+    """The first begins a cluster, the others join it in their order, and three of them vote."""
+    first, *others = hosts
+    first.start()
+    await write(client, first, "a", "before")
+    for count, host in enumerate(others, 2):
+        host.start("--join", first.address)
+        await until(partial(shows, client, first, partial(has_hosts, count)))
+    await command("cluster", "set", *settings, "--host", first.http)
+
+    async def three_vote() -> bool:
+        found = (await client.get(f"http://{first.http}/admin/groups/{DIRECTORY}/members")).json()
+        return [each["role"] for each in found.get("members", ())].count("voter") == 3
+
+    await until(three_vote)
+
+
+def has_hosts(count: int, found: Any) -> bool:
+    return len(found["hosts"]) == count
+
+
+async def shows(client: httpx.AsyncClient, host: Process, condition: Callable[[Any], bool]) -> bool:
+    answer = await client.get(f"http://{host.http}/admin/cluster")
+    return answer.status_code == 200 and condition(answer.json())
+
+
+@pytest.mark.waits
+async def test_an_empty_folder_does_not_take_the_place_of_one_that_a_group_needs(tmp_path: Path) -> None:
+    """With --join, and without its volume. The real folder could never come back."""
+    async with processes(tmp_path, 4) as (hosts, client):
+        first, last = hosts[0], hosts[3]
+        await joined(client, hosts, "copies=1", "paused=true")
+        await command("cluster", "move", 1, "--to", last.address, "--host", first.http)
+        await until(partial(shows, client, first, lambda found: found["groups"][0]["hosts"] == [4]))
+
+        async def start_without_volume() -> None:
+            last.kill()
+            (tmp_path / "host3").rename(tmp_path / "unmounted")
+            last.start("--join", first.address)
+            await until(waits, 30)
+
+        async def waits() -> bool:
+            return "Is its volume mounted?" in (await client.get(f"http://{last.http}/ready")).text
+
+        await start_without_volume()
+        last.kill()
+        shutil.rmtree(tmp_path / "host3")
+        (tmp_path / "unmounted").rename(tmp_path / "host3")
+        last.start("--join", first.address)
+        await until(partial(has, client, last, "a", "before"))
+        await start_without_volume()
+        await client.post(f"http://{first.http}/admin/cluster/remove", json={"host": 4})
+        await until(partial(shows, client, first, lambda found: found["hosts"][-1]["number"] == 5))
+
+
+@pytest.mark.waits
+async def test_a_host_that_comes_back_with_an_old_folder_is_named_and_its_copies_are_made_anew(
+    tmp_path: Path,
+) -> None:
+    async with processes(tmp_path, 4) as (hosts, client):
+        first, last = hosts[0], hosts[3]
+        await joined(client, hosts, "paused=true")
+        on = ",".join(host.address for host in (first, hosts[1], last))
+        await command("cluster", "move", 1, "--to", on, "--host", first.http)
+        await until(partial(shows, client, first, lambda found: found["groups"][0]["hosts"] == [1, 2, 4]))
+        last.signal(signal.SIGSTOP)  # a copy of an earlier start would not even be let in
+        shutil.copytree(tmp_path / "host3", tmp_path / "old")
+        last.signal(signal.SIGCONT)
+        await write(client, last, "a", "later")
+        await command("cluster", "set", "gone_after_s=8", "paused=false", "--host", last.http)
+        last.kill()
+        shutil.rmtree(tmp_path / "host3")
+        (tmp_path / "old").rename(tmp_path / "host3")
+        last.start("--join", first.address)
+
+        def is_mended(found: Any) -> bool:
+            named = any("host 4 counts as dead" in each and "forgot" in each for each in found["warnings"])
+            return named and found["groups"][0]["hosts"] == [1, 2, 3] and not found["waiting"]
+
+        await until(partial(shows, client, first, is_mended))
+        assert await shows(client, last, lambda found: "ask another host" in found["warnings"][0])
+        line = ["host", "leave", first.address, "--host", first.http]
+        assert await trio.to_thread.run_sync(main.run, line) != 0
+        assert await shows(client, first, lambda found: found["hosts"][0]["state"] == "up"), (
+            "not drained"
+        )
+        assert (await command("cluster", "remove", 4, "--host", first.http))["removed"]
+        assert await has(client, first, "a", "later")
 
 
 @pytest.mark.waits

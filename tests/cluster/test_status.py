@@ -83,6 +83,8 @@ def test_what_is_wrong_with_the_hosts_is_named() -> None:
     assert uneven == "zone 'c' has as many copies as 'a', and less room: host 5 must carry 2.0 times as much"
     misspelled = warnings(("eu-west", "1"), ("eu-west", "2"), ("eu-wset", "3"))
     assert "zone 'eu-wset' of host 3 looks like 'eu-west' misspelled" in misspelled
+    later = warnings(("us-east-1a", "1"), ("us-east-1b", "2"), ("us-east1b", "3"))
+    assert "zone 'us-east1b' of host 3 looks like 'us-east-1b' misspelled" in later
 
 
 @pytest.mark.parametrize(
@@ -92,6 +94,10 @@ def test_what_is_wrong_with_the_hosts_is_named() -> None:
         ("eu-west-1a", "eu_west_1a", True),
         ("eu-west-1a", "eu-wset-1a", True),
         ("eu-west-1a", "eu-wst-1a", True),
+        ("eu-1a", "eu-la", True),
+        ("us-east-1c", "us-esst-1c", True),
+        ("rack-a-1", "rack-b-1", False),
+        ("fra-1", "ara-1", False),
         ("eu-west-1a", "eu-west-1b", False),
         ("us-east", "us-west", False),
         ("rack-1", "rack-11", False),
