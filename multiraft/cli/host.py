@@ -174,9 +174,7 @@ def replace(leaving: str, successor: str, timeout_s: float, api: Api, as_json: b
     if found is not None:
         _in_time(lambda: _check_joined(cluster_of(api) or found, joining), HostRefused)
         if joining == leaving:
-            raise HostRefused(
-                f"the host at {joining} is the old one, or has taken its place already"
-            )
+            raise HostRefused(f"the host at {joining} is the old one, or has taken its place already")
         return left(api, found, leaving, _patience_s(timeout_s), as_json)
     silent = _silent(api)
     here = {row["id"] for row in new.groups()}

@@ -440,6 +440,8 @@ async def test_a_group_whose_only_copy_is_lost_is_not_said_to_be_well(tmp_path: 
             async with open_cluster(given, words):
                 await first.move(1, [address])
                 await until(lambda: place(first, 1) == ((2,), None))
+            await until(lambda: first.host.is_silent(address))
+            await first.mark(2, HostState.GONE)  # or the empty folder would wait for the right one
             async with open_cluster(
                 attrs.evolve(given, host=config(tmp_path / "empty", listen=address)), words
             ) as empty:

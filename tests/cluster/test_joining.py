@@ -238,9 +238,7 @@ async def test_a_host_that_comes_back_with_an_old_folder_is_named_and_its_copies
         assert await shows(client, last, lambda found: "ask another host" in found["warnings"][0])
         line = ["host", "leave", first.address, "--host", first.http]
         assert await trio.to_thread.run_sync(main.run, line) != 0
-        assert await shows(client, first, lambda found: found["hosts"][0]["state"] == "up"), (
-            "not drained"
-        )
+        assert await shows(client, first, lambda found: found["hosts"][0]["state"] == "up"), "not drained"
         assert (await command("cluster", "remove", 4, "--host", first.http))["removed"]
         assert await has(client, first, "a", "later")
 

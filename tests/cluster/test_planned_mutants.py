@@ -108,8 +108,8 @@ BUGS: list[Bug] = [
     (
         "a host is gone because one link to it is broken",
         presence,
-        "for number in report.hears:",
-        "for number in ():",
+        "for number in (report.number, *report.hears):",
+        "for number in (report.number,):",
         test_presence.test_who_is_heard_by_others_is_not_gone,
     ),
     (

@@ -15,6 +15,7 @@ import trio
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.standing import is_member, version_for_good
+from multiraft.cluster.table import HostState
 from multiraft.types import GroupId, Role
 from tests.sim.cluster import Outcome
 from tests.sim.fleet import Fleet
@@ -118,6 +119,13 @@ class FleetStage(Fleet):
         target = [rows[self.host(number).address] for number in numbers]
         for group in self.group_ids:
             host.tasks.start_soon(self._move, host, group, target)
+
+    def give_up(self, number: int) -> None:
+        """Somebody tells the first host that another one is gone."""
+        first = self.host(1)
+        assert first.node is not None
+        assert first.tasks is not None
+        first.tasks.start_soon(first.node.mark, self.host(number).address, HostState.GONE)
 
     async def place(self, *numbers: int) -> None:
         self.order(*numbers)
@@ -264,9 +272,10 @@ async def a_lost_member_stays_while_the_others_need_its_place(stage: FleetStage)
     await stage.place(1, 2, 3)
     stage.host(2).stop(power_lost=False)
     await stage.wait(3.0)
+    stage.give_up(3)  # or its new folder would not be let in
     stage.replace(stage.host(3), 0.1)
     await stage.wait(8.0)
-    stage.expect(len(stage.voting(1)) == 3)
+    stage.expect(stage.host(3).ready and len(stage.voting(1)) == 3)
 
 
 @scene
