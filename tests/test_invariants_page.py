@@ -17,6 +17,7 @@ CAUGHT_BY: dict[str, str] = {
     "others had time to say": "who_begins_alone_does_not_listen",
     "the state of a new half": "a_new_half_is_in_the_log_before_its_state",
     "all writes that a host sent": "test_writes_of_a_client_take_effect_once_and_in_their_order",
+    "a write that a group refused": "test_what_follows_a_refused_write_of_its_key_comes_back_unsent",
     "a new half is in the log": "an_old_group_is_deleted_before_its_half_is_in_the_log",
     "a new half has committed": "snapshots_overtake_new_halves",
     "a group's freeze": "a_majority_with_the_freeze_is_enough",

@@ -244,6 +244,22 @@ async def test_a_host_that_comes_back_with_an_old_folder_is_named_and_its_copies
 
 
 @pytest.mark.waits
+async def test_a_group_without_a_majority_is_named_while_the_directory_has_none_either(
+    tmp_path: Path,
+) -> None:
+    async with processes(tmp_path, 3) as (hosts, client):
+        first, *others = hosts
+        await joined(client, hosts, "copies=3")
+        await until(partial(shows, client, first, lambda found: not found["waiting"]))
+        for host in others:
+            host.kill()
+        named = "it has no majority without hosts 2, 3"
+        await until(
+            partial(shows, client, first, lambda found: named in str(found["groups"][0]["waits"])), 20
+        )
+
+
+@pytest.mark.waits
 async def test_a_host_is_gone_although_another_folder_answers_at_its_address(tmp_path: Path) -> None:
     """That one waits for the right folder. The groups lack their copies meanwhile."""
     async with processes(tmp_path, 3) as (hosts, client):

@@ -1,6 +1,6 @@
 """`python -m tests.spec`: have TLC check the models of docs/spec, and each rule by leaving it out.
 
-python -m tests.spec                      # every model, small: a minute on two cores
+python -m tests.spec                      # every model, small: two minutes on two cores
 python -m tests.spec --long               # larger as well: half an hour
 python -m tests.spec Live --without Die   # show what happens without that rule
 
