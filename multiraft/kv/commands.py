@@ -331,20 +331,23 @@ def _is_key(key: Any) -> bool:
     return type(key) is bytes and 0 < len(key) <= KEY_BYTES_MAX
 
 
+def _names(command: Operations) -> list[Any]:
+    """What stands where keys do. Not each operation has one."""
+    return [*command.watched[::2], *(each[1] for each in command.operations)]
+
+
 def keys_in(data: bytes) -> set[bytes]:
     """The keys that a command names."""
     command = decode(data)
     if isinstance(command, Operations):
-        names = [*command.watched[::2], *(each[1] for each in command.operations)]
-        return {name for name in names if type(name) is bytes}
+        return {name for name in _names(command) if type(name) is bytes}
     return set() if isinstance(command, (Refused, Claim, Found, Clear)) else {key for key, _ in command}
 
 
 def is_for(command: object, keys: KeyRange) -> bool:
     """Whether all that it touches belongs to a group with these keys. What has no key belongs to any."""
     if type(command) is Operations:
-        names = [*command.watched[::2], *(each[1] for each in command.operations)]
-        return all(type(name) is not bytes or name in keys for name in names)
+        return all(type(name) is not bytes or name in keys for name in _names(command))
     if isinstance(command, (Refused, Claim, Found)):
         return True
     if isinstance(command, Clear):

@@ -19,8 +19,9 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from multiraft.errors import ProposalDropped
+from multiraft.events import GroupCreated
 from multiraft.kv.commands import TWO_GROUPS, Moved, Operations, decode, is_for
-from multiraft.kv.division import FENCE, LOOK_ALL_S, PROBE_S
+from multiraft.kv.division import FENCE, LOOK_ALL_S, LOOK_S, PROBE_S
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.redis.session import Session
 from multiraft.kv.redis.together import Gathered
@@ -45,7 +46,7 @@ class Queues(LocalStore):
         self._ids = count(2)
         self.queues = defaultdict[GroupId, deque[tuple[bytes, Waiter]]](deque)
         self.written = defaultdict[bytes, list[bytes | None]](list)
-        _, events = trio.open_memory_channel[object](0)
+        self.events, events = trio.open_memory_channel[object](0)
         host = SimpleNamespace(
             groups={}, config=SimpleNamespace(leader_wait_s=PATIENCE_S), events=lambda: events
         )
@@ -236,6 +237,22 @@ async def test_a_fence_that_is_sent_again_stops_clients_that_have_written_since(
         await trio.sleep(2 * LOOK_ALL_S)
         assert store.queues[1][-1][0] == FENCE
         assert not client.take([b"SET", b"e", b"second"])
+
+
+async def test_a_half_that_opens_here_is_learned_of_at_once(
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    """Other news waits a while after a look. Writes that went to the old group so long might meet a union."""
+    async with queues() as store:
+        await store.division.wait(b"a")
+        await trio.sleep(LOOK_S)  # that look is over
+        half = store.split(b"m")
+        store.told = dict(store.keys)
+        opened = SimpleNamespace(membership=SimpleNamespace(key_range=store.keys[half]))
+        cast("Any", store.host.groups)[half] = opened
+        await store.events.send(GroupCreated(half, 1))
+        await wait_all_tasks_blocked()
+        assert store.place(b"x") == half
 
 
 @pytest.mark.parametrize("other_news", [False, True])
