@@ -10,6 +10,7 @@ import cbor2
 import trio
 
 from multiraft import interfaces
+from multiraft.cluster.pace import PLANS_KEPT, Planned
 from multiraft.cluster.table import LIST, GroupRow, HostState, Refusal, Table
 from multiraft.errors import LaterVersion, ProposalDropped, SnapshotInvalid
 from multiraft.interfaces import MachineFactory, StateMachine
@@ -90,6 +91,8 @@ class Directory(StateMachine):
         """How often it was changed, here."""
         self.changed: set[GroupId] = set()
         """Groups whose row may be another one than when the reconciler emptied this."""
+        self.planned: deque[Planned] = deque(maxlen=PLANS_KEPT)
+        """The last plans that say when their moves begin, since the reconciler emptied this."""
         self.moved = trio.lowlevel.ParkingLot()
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
@@ -129,6 +132,8 @@ class Directory(StateMachine):
         elif name == "plan":
             done = table.follow(arguments[0])
             self.changed.update(done)
+            if arguments[1:]:
+                self.planned.append(Planned(done, *arguments[1][:3]))
             return done
         elif name == "settings":
             table.configure(arguments[0])

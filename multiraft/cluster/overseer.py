@@ -24,7 +24,7 @@ import trio
 from multiraft.cluster.layout import ROOM_MAX
 from multiraft.cluster.loads import Loads
 from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.pace import Brake, pace_of_copies, pace_of_leaders
+from multiraft.cluster.pace import BESIDE_LEADERS, Brake, pace_of_copies, pace_of_leaders
 from multiraft.cluster.planner import Plan, plan
 from multiraft.cluster.presence import (
     BEHIND,
@@ -64,9 +64,7 @@ PLAN_S: Final = 1.0
 PLANNING_SHARE: Final = 100
 """But so many times as long as planning took, up to the time between two reports: it looks at all groups."""
 MOVING_S: Final = 0.2
-"""The same while some are on their way: there may be room for more."""
-PACED_S: Final = 0.5
-"""The same while there are clients. Moves are spread over a long time then, and each plan costs all hosts."""
+"""The same while some are on their way and there are no clients: there may be room for more."""
 MOVING_SHARE: Final = 4
 """But so many times as long as planning took, up to `PLAN_S`."""
 AGAIN_S: Final = 0.25
@@ -169,8 +167,10 @@ class Overseer:
                         raise
                     except MultiraftError as error:
                         log.info("the directory takes no plans now", reason=str(error))
-                    if moved:
-                        pause_s = min(PLAN_S, max(self._round_s, MOVING_SHARE * self._took_s))
+                    if moved and self._presence is not None and self._presence.asked:
+                        pause_s = PLAN_S  # moves have their times until then, and each plan costs all hosts
+                    elif moved:
+                        pause_s = min(PLAN_S, max(MOVING_S, MOVING_SHARE * self._took_s))
                     else:
                         pause_s = min(REPORT_S_MAX, max(PLAN_S, PLANNING_SHARE * self._took_s))
         except* HostClosed:
@@ -333,11 +333,6 @@ class Overseer:
             return False
         return await self._plan(nursery, self._presence, table, table.settings)
 
-    @property
-    def _round_s(self) -> float:
-        """Between two rounds while something moves."""
-        return PACED_S if self._presence is not None and self._presence.asked else MOVING_S
-
     def _heir(self, group: Group, presence: Presence, now: float) -> MemberId | None:
         """Who is to lead the directory, where some hosts cannot reach this one; None: nobody else.
 
@@ -357,6 +352,7 @@ class Overseer:
         self._copies_pace.within_s = settings.spread_s
         moving = self._left[0] or any(table.arriving().values())
         self._brake.look(now, self._copies_pace.per_host if moving else 0.0, report_s(settings))
+        paced = presence.asked
         copies_max, leaders_max, room = self._may_begin(presence, table, now)
         hosts = host_views(table.hosts, presence, now, room)
         rows, places = dict(table.groups), table.places()
@@ -374,18 +370,8 @@ class Overseer:
         if made.hosts:
             self._mends = made.mends
         if made.hosts and copies_max:
-            # What the directory refused before comes last, or it could keep all others waiting.
-            wanted = sorted(made.hosts, key=self._refused.__contains__)[:copies_max]
-            if self._refused.issuperset(wanted):
-                self._refused.clear()
-            done = await propose(
-                self._router, "plan", [(group, rows[group].target, made.hosts[group]) for group in wanted]
-            )
-            taken = done if isinstance(done, list) else []
-            self._refused.update(set(wanted).difference(taken))
-            self._copies_pace.began(len(taken))
-            log.info("planned moves", wanted=dict(made.why), taken=len(taken))
-        handed = 0
+            await self._move(made, rows, copies_max, paced=paced)
+        handed, pace = 0, self._leaders_pace
         for group, host in made.leaders.items():
             # Whatever a plan says: of a group that nobody reports there is no leader to ask.
             member = _voter_on(rows[group], places, host) if group in leaders and group in rows else None
@@ -394,24 +380,42 @@ class Overseer:
                 # Other members may be out of its reach: then only this one can hand it over.
                 if (source := table.hosts.get(leaders[group][0])) is not None:
                     self._router.answered(group, source.address, source.address)
-                nursery.start_soon(self._hand_over, group, member, self._round_s * handed / leaders_max)
+                begins_at = pace.next_at if paced else trio.current_time() + MOVING_S * handed / leaders_max
+                nursery.start_soon(self._hand_over, group, member, begins_at)
                 handed += 1
-        self._leaders_pace.began(handed)
+                if paced:
+                    pace.began(1)
         self._left = made.copies_left if made.hosts else 0, made.leaders_left if made.leaders else 0
         return bool(made.hosts or made.leaders) or any(self._router.table.arriving().values())
+
+    async def _move(self, made: Plan, rows: Mapping[GroupId, GroupRow], most: int, *, paced: bool) -> None:
+        """Give `most` groups of a plan their targets; if `paced`, with the times at which they begin."""
+        # What the directory refused before comes last, or it could keep all others waiting.
+        wanted = sorted(made.hosts, key=self._refused.__contains__)[:most]
+        if self._refused.issuperset(wanted):
+            self._refused.clear()
+        moves, pace = [(group, rows[group].target, made.hosts[group]) for group in wanted], self._copies_pace
+        times = [(trio.current_time(), pace.next_at, pace.apart_s)] if paced else []
+        done = await propose(self._router, "plan", moves, *times)
+        taken = done if isinstance(done, list) else []
+        self._refused.update(set(wanted).difference(taken))
+        if paced:
+            pace.began(len(taken))
+        log.info("planned moves", wanted=dict(made.why), taken=len(taken))
 
     def _may_begin(self, presence: Presence, table: Table, now: float) -> tuple[int, int, int]:
         """How many copies and leaders may begin to move, and how many may be on their way to one host."""
         hosts, late = sum(each.state is HostState.UP for each in table.hosts.values()), presence.late
         brake = inf if self._mends else self._brake.per_host
-        copies = self._copies_pace.look(now, hosts, self._left[0], late=late, brake=brake)
         leaders = self._leaders_pace.look(now, hosts, self._left[1], late=late)
+        share = BESIDE_LEADERS if self._leaders_pace.per_host > self._leaders_pace.least else 1.0
+        copies = self._copies_pace.look(now, hosts, self._left[0], late=late, brake=brake, share=share)
         if presence.asked:
             return min(copies, PLANNED_MAX), leaders, self._copies_pace.room
         return PLANNED_MAX, len(table.groups), ROOM_MAX
 
-    async def _hand_over(self, group: GroupId, member: MemberId, after_s: float) -> None:
-        await trio.sleep(after_s)
+    async def _hand_over(self, group: GroupId, member: MemberId, begins_at: float) -> None:
+        await trio.sleep_until(begins_at)
         async with self._places:
             await self._hand(group, member)
 

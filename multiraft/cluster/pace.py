@@ -10,23 +10,36 @@ only improve the balance have none: they go as fast as clients hardly notice (`B
 
 from __future__ import annotations
 
-from math import inf
-from typing import Final
+from collections import deque
+from collections.abc import Sequence
+from itertools import takewhile
+from math import ceil, floor, inf
+from typing import Final, NamedTuple
 
 import attrs
 
 from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import HostRow, Table
+from multiraft.types import GroupId
 
 ROOM_LEAST: Final = 5
 UNDER_WAY_S: Final = 5.0
 """As many as begin in so long may be under way, or `ROOM_LEAST`. A host that cannot keep up gets no more."""
 FASTER: Final = 0.03
 """By what part the pace grows in a second, beyond what busy hosts get in any case."""
-SAVED_S: Final = 1.0
-"""Moves that did not begin are made up for as far back as that: two rounds of the planner."""
+AHEAD_S: Final = 1.25
+"""Moves are given their times so far ahead: a round of the planner, and what it may be late."""
+HEARD_S: Final = 0.15
+"""By then all hosts have heard of a plan: they learn with the next beat that it is committed."""
+STEP_S: Final = 0.6
+"""Between two jobs of a move, about. Two of them are more than an election timeout is by default."""
+KEPT_S: Final = 10.0
+"""For how long a move keeps to its steps."""
+PLANS_KEPT: Final = 8
+"""So many plans tell how the planner's clock differs from a host's."""
+BESIDE_LEADERS: Final = 1 / 3
+"""The part of their pace that copies keep in the seconds in which many leaders are handed over."""
 APART_S: Final = 0.02
-"""Between the beginnings of what one host does for two groups."""
+"""Between the beginnings of what one host does for two groups, where no plan says when."""
 LEAST: Final = 0.25
 """Copies that begin to move in a second, for each host, however slow the cluster is."""
 FIRST: Final = 1.0
@@ -98,26 +111,62 @@ class Brake:
             self.per_host = max(min(self.per_host, FIRST), SOFTER * min(pace, self.per_host))
 
 
-@attrs.define
-class Turns:
-    """When a host's reconciler begins its jobs.
+class Planned(NamedTuple):
+    """Moves that the directory has taken, and when they begin. Times are by the planner's clock."""
 
-    Each look finds all that has become due meanwhile, and all hosts hear of the table's news at one moment.
-    Clients would wait for all of that. So jobs begin one after the other, and so do hosts where much moves.
+    groups: Sequence[GroupId]
+    sent_at: float
+    first_at: float
+    apart_s: float
+
+
+@attrs.define
+class Timetable:
+    """When a host's reconciler begins its jobs. Nothing but how long clients wait depends on it.
+
+    A move is several jobs, on different hosts, and each keeps most hosts of its group busy. All hosts hear of
+    a plan at one moment, and each look finds all that has become due. So jobs would come in heaps.
+
+    Instead every host knows when each move begins, and works on it only whole steps later. Moves take the
+    same number of steps, so their later jobs are as evenly apart as their first ones. Jobs for other groups
+    begin one after the other.
 
     Attributes:
-        within_s: No job waits for longer.
+        within_s: None of those other jobs waits for longer.
     """
 
     within_s: float
     _next_at: float = 0.0
+    _moves: dict[GroupId, tuple[float, float]] = attrs.field(factory=dict)
+    """When each began by this host's clock, and how long its steps are. The oldest comes first."""
+    _late_s: deque[float] = attrs.field(factory=lambda: deque(maxlen=PLANS_KEPT))
+    """This host's clock less the planner's, as the last plans arrived. The least was hardly under way."""
 
-    def take(self, now: float, table: Table, own: HostRow | None) -> float:
-        """When the next job of the host `own` begins."""
-        first_at, hosts = now, table.hosts
-        if own is not None and table.arriving().total() > len(hosts):
-            first_at += self.within_s * sum(number < own.number for number in hosts) / (len(hosts) + 1)
-        begins_at = min(max(first_at, self._next_at), now + self.within_s)
+    def __contains__(self, group: GroupId) -> bool:
+        return group in self._moves
+
+    def hear(self, planned: Planned, now: float) -> None:
+        """A plan has arrived."""
+        self._late_s.append(now - planned.sent_at)
+        first_at = planned.first_at + min(self._late_s) + HEARD_S
+        # The third step changes the members. It falls halfway between the beginnings of two later moves.
+        slot_s = min(planned.apart_s, STEP_S / 3)
+        step_s = (round(STEP_S / slot_s) + 1 / 6) * slot_s
+        for place, group in enumerate(planned.groups):
+            self._moves.pop(group, None)
+            self._moves[group] = first_at + place * planned.apart_s, step_s
+
+    def forget_old(self, now: float) -> None:
+        """Moves that take so long wait for something else than their turn."""
+        for group in [*takewhile(lambda each: self._moves[each][0] < now - KEPT_S, self._moves)]:
+            del self._moves[group]
+
+    def take(self, group: GroupId, now: float) -> float:
+        """When the next job for a group begins."""
+        if group in self._moves:
+            began_at, step_s = self._moves[group]
+            return began_at + step_s * max(0, floor((now - began_at) / step_s) + 1)
+        begins_at = min(max(now, self._next_at), now + self.within_s)
         self._next_at = begins_at + APART_S
         return begins_at
 
@@ -132,6 +181,8 @@ class Pace:
         enough: More than that begin only as long as all hosts have time for them: beyond it clients go first.
         per_host: How many begin a second now, for each host.
         room: How many may be under way to one host. All may go to the same one.
+        next_at: When the next move begins.
+        apart_s: And how much later each further one.
     """
 
     within_s: float
@@ -139,16 +190,19 @@ class Pace:
     enough: float
     per_host: float = attrs.field(init=False)
     room: int = attrs.field(default=ROOM_LEAST, init=False)
+    next_at: float = attrs.field(default=-inf, init=False)
+    apart_s: float = attrs.field(default=0.0, init=False)
     _left: int = 0
     """The most that were left to be made, since nothing moved."""
     _at: float | None = None
-    _due: float = 0.0
 
     def __attrs_post_init__(self) -> None:
         self.per_host = self.least
 
-    def look(self, now: float, hosts: int, left: int, *, late: bool, brake: float = inf) -> int:
-        """How many may begin now. `began` has to be told of those that do.
+    def look(
+        self, now: float, hosts: int, left: int, *, late: bool, brake: float = inf, share: float = 1.0
+    ) -> int:
+        """How many may begin within `AHEAD_S`. `began` has to be told of those that do.
 
         Args:
             now: In seconds; looks come one after the other.
@@ -156,6 +210,7 @@ class Pace:
             left: How many are to be made, as far as is known. 0: nothing moves.
             late: Whether a host has no time for more.
             brake: No more than so many begin in a second, for each host.
+            share: Only this part of them begins, as other moves take the time.
         """
         since_s = 0.0 if self._at is None else now - self._at
         self._at = now
@@ -165,12 +220,12 @@ class Pace:
         self.per_host = min(max(self.least, self._left / self.within_s / hosts), most, brake)
         a_second = self.per_host * hosts
         self.room = max(ROOM_LEAST, int(a_second * UNDER_WAY_S))
-        self._due = min(self._due + a_second * since_s, 1.0 + a_second * SAVED_S)
-        return int(self._due)
+        self.next_at, self.apart_s = max(self.next_at, now), 1 / (share * a_second)
+        return max(0, ceil((now + AHEAD_S - self.next_at) / self.apart_s))
 
     def began(self, count: int) -> None:
-        """So many have begun; more than were due, where nobody had to wait for them."""
-        self._due = max(0.0, self._due - count)
+        """So many have been given their times."""
+        self.next_at += count * self.apart_s
 
 
 def pace_of_copies() -> Pace:

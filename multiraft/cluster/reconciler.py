@@ -26,7 +26,7 @@ from multiraft.cluster.layout import HostView, crowding
 from multiraft.cluster.machines import DIRECTORY, FORMAT
 from multiraft.cluster.moves import Step, next_step
 from multiraft.cluster.news import News
-from multiraft.cluster.pace import Turns
+from multiraft.cluster.pace import Timetable
 from multiraft.cluster.router import Router
 from multiraft.cluster.standing import (
     Stand,
@@ -121,7 +121,7 @@ class Reconciler:
         self._busy: set[GroupId] = set()
         self._gone: Set[int] = frozenset()
         """Hosts that are gone: their members' votes go to learners, where there are any."""
-        self._turns = Turns(LOOK_S)
+        self._timetable = Timetable(LOOK_S)
         self._news = News()
         self._places = trio.CapacityLimiter(MOVES_MAX)
         self._marks: dict[GroupId, Mark] = {}
@@ -188,6 +188,9 @@ class Reconciler:
                 changed, directory.changed = directory.changed, set()
                 self._due.update(dict.fromkeys(changed, 0.0))
                 now = trio.current_time()
+                self._timetable.forget_old(now)
+                while directory.planned:
+                    self._timetable.hear(directory.planned.popleft(), now)
                 for place, group in enumerate([group for group, at in self._due.items() if at <= now], 1):
                     if group not in self._busy:
                         del self._due[group]
@@ -196,24 +199,22 @@ class Reconciler:
                         await trio.lowlevel.checkpoint()
                 if directory.changed:  # meanwhile
                     continue
-            with trio.move_on_after(LOOK_S if self._due else IDLE_S):
+            with trio.move_on_after(LOOK_S if self._due or self._busy else IDLE_S):
                 # Hosts have to hear soon which groups are to leave them: what is under way there ends first.
                 await (trio.sleep_forever if directory is None else directory.moved.park)()
 
     def _start(self, nursery: trio.Nursery, group_id: GroupId, now: float) -> None:
-        job = self._job(group_id)
-        if job is not None:
+        if self._job(group_id) is not None:
             self._busy.add(group_id)
-            nursery.start_soon(self._run, group_id, job, self._turns.take(now, self._router.table, self.own))
+            nursery.start_soon(self._run, group_id, self._timetable.take(group_id, now))
 
-    async def _run(
-        self, group_id: GroupId, job: Callable[[], Awaitable[str | None]], begins_at: float
-    ) -> None:
+    async def _run(self, group_id: GroupId, begins_at: float) -> None:
         waits: str | None = None
         try:
             await trio.sleep_until(begins_at)
             async with self._places:
-                waits = await job()
+                job = self._job(group_id)  # as things are by now
+                waits = None if job is None else await job()
         except HostClosed:
             return
         except MultiraftError as error:
@@ -229,7 +230,7 @@ class Reconciler:
                 self._waited[group_id] = since, waits
                 log.info("a move waits", group=group_id, reason=waits)
             self.waits[group_id] = waits
-            self._due[group_id] = trio.current_time() + AGAIN_S
+            self._due[group_id] = 0.0 if group_id in self._timetable else trio.current_time() + AGAIN_S
 
     def _job(self, group_id: GroupId) -> Callable[[], Awaitable[str | None]] | None:
         """What this host has to do for a group now. None: nothing."""

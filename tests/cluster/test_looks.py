@@ -12,12 +12,15 @@ from trio.testing import MockClock
 
 from multiraft.cluster import overseer
 from multiraft.cluster.addresses import is_unsure
+from multiraft.cluster.machines import DIRECTORY, Directory
 from multiraft.cluster.moves import Step
+from multiraft.cluster.pace import APART_S, HEARD_S, LEAST
 from multiraft.cluster.planner import Plan
 from multiraft.cluster.presence import Presence, Report
 from multiraft.cluster.reconciler import Reconciler
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import GroupRow, HostState, Table
+from multiraft.host.calls import Later
 from multiraft.types import KeyRange, Member, Role
 
 GROUP = 7
@@ -48,7 +51,8 @@ def first_host(zones: str) -> Any:
         events=lambda: SimpleNamespace(take=list),
         timings=lambda: None,
     )
-    directory = SimpleNamespace(table=table, changed=set(), moved=trio.lowlevel.ParkingLot())
+    directory = Directory()
+    directory.table = table
     return SimpleNamespace(host=host, table=table, directory=directory, leaving=set(), verbs={})
 
 
@@ -125,6 +129,49 @@ async def test_only_a_group_that_has_a_leader_is_handed_over(
     planning = overseer.Overseer(router, unused, unused, unused)
     await planning._plan(nursery, presence, router.table, Settings())
     assert handed == ([(GROUP, 2)] if is_led else [])
+
+
+@pytest.mark.parametrize("clients", [False, True])
+async def test_a_host_begins_the_moves_of_a_plan_at_the_pace_of_the_planner_if_there_are_clients(
+    clients: bool,
+    monkeypatch: pytest.MonkeyPatch,
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    router, presence, joined = first_host("A" * 16), Presence(0.0), dict[int, float]()
+    others = tuple(Member(n, f"h{n}:1", Role.VOTER) for n in (2, 3, 4))
+    for group in range(10, 15):
+        router.table.report(GroupRow(group, KeyRange(b"%d" % group, b"%d" % (group + 1)), (0, 1), others))
+
+    async def propose(data: bytes) -> object:
+        await trio.lowlevel.checkpoint()
+        return router.directory.apply([SimpleNamespace(data=data)])[0]
+
+    class Noting(Reconciler):
+        async def _join(self, row: GroupRow) -> str:
+            joined.setdefault(row.id, trio.current_time())
+            return "nothing is joined on paper"
+
+    router.host.groups.clear()
+    router.host.group = {DIRECTORY: SimpleNamespace(propose=propose)}.get
+    router.host.taken_into = lambda _: None
+    presence.hear(Report(1, None, (), {GROUP: 100.0 * clients}), 0.0)
+    plan = Plan(dict.fromkeys(range(10, 15), (1, 2, 3)), {}, Counter())
+    monkeypatch.setattr(overseer, "_planned", lambda *_: (plan, 0.0))
+    monkeypatch.setattr(overseer, "run_in_thread", lambda work: Later.of(work()))
+    monkeypatch.setattr(overseer, "Loads", lambda _: None)
+    unused: Any = None
+    async with trio.open_nursery() as nursery:
+        await overseer.Overseer(router, unused, unused, unused)._plan(
+            nursery, presence, router.table, Settings()
+        )
+        nursery.start_soon(Noting(router, lambda _: None)._look, nursery)
+        await trio.sleep(5)
+        nursery.cancel_scope.cancel()
+    times = sorted(joined[group] for group in plan.hosts)
+    if clients:
+        assert times == pytest.approx([HEARD_S + place / (16 * LEAST) for place in range(5)])
+    else:
+        assert times[-1] <= 5 * APART_S
 
 
 @pytest.mark.parametrize(

@@ -3,56 +3,75 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import pairwise
 from statistics import mean
 
 import pytest
 
 from multiraft.cluster.pace import (
+    AHEAD_S,
+    APART_S,
     FIRST,
+    HEARD_S,
+    KEPT_S,
     LEAST,
+    PLANS_KEPT,
     ROOM_LEAST,
-    SAVED_S,
     SLOWER_MAX,
     UNDER_WAY_S,
     Brake,
     Pace,
+    Planned,
+    Timetable,
     pace_of_copies,
     pace_of_leaders,
 )
 
-ROUND_S = 0.2
+ROUND_S = 1.0
 
 
-def begun(pace: Pace, count: int, *, hosts: int = 5, late: bool = False, at: float = 0.0) -> list[int]:
-    """How many of `count` moves begin in each round, one round after the other."""
+def begun(pace: Pace, count: int, *, hosts: int = 5, late: bool = False, at: float = 0.0) -> list[float]:
+    """How long after `at` each of `count` moves begins, where the planner's rounds follow each other."""
     pace.look(at, hosts, 0, late=late)
-    rounds: list[int] = []
-    while sum(rounds) < count:
-        at += ROUND_S
-        rounds.append(min(count - sum(rounds), pace.look(at, hosts, count - sum(rounds), late=late)))
-        pace.began(rounds[-1])
-    return rounds
+    now, times = at, list[float]()
+    while left := count - len(times):
+        for _ in range(min(left, pace.look(now, hosts, left, late=late))):
+            times.append(pace.next_at - at)
+            pace.began(1)
+        now += ROUND_S
+    return times
+
+
+def gaps(times: list[float]) -> list[float]:
+    return [later - earlier for earlier, later in pairwise(times)]
 
 
 @pytest.mark.parametrize(("copies", "leaders"), [(60, 20), (500, 167)])
 def test_moves_are_spread_over_the_time_that_they_may_take(copies: int, leaders: int) -> None:
     """Also on busy hosts: all copies are there after a minute, and a drained host leads nothing after ten
     seconds."""
-    rounds = begun(pace_of_copies(), copies, late=True)
-    assert 40 <= len(rounds) * ROUND_S <= 50
-    assert max(rounds) <= 1 + copies / 45 * 2 * ROUND_S, "and never many at a time"
-    rounds = begun(pace_of_leaders(), leaders, late=True)
-    assert len(rounds) * ROUND_S <= 8
-    assert max(rounds) <= 1 + leaders / 7 * 2 * ROUND_S
+    times = begun(pace_of_copies(), copies, late=True)
+    assert 40 <= times[-1] <= 50
+    assert gaps(times) == pytest.approx([45 / copies] * (copies - 1)), "also from one round to the next"
+    times = begun(pace_of_leaders(), leaders, late=True)
+    assert times[-1] <= 8
+    assert gaps(times) == pytest.approx([min(7 / leaders, 1 / 5)] * (leaders - 1))
 
 
 def test_a_few_moves_are_soon_over() -> None:
-    assert len(begun(pace_of_copies(), 5)) * ROUND_S <= 5
+    assert begun(pace_of_copies(), 5)[-1] <= 5
+
+
+def test_copies_may_be_given_a_part_of_their_pace() -> None:
+    whole, part = pace_of_copies(), pace_of_copies()
+    assert whole.look(0, 5, 540, late=False) == 15
+    assert part.look(0, 5, 540, late=False, share=1 / 3) == 5
+    assert part.room == whole.room
 
 
 def test_very_many_moves_get_faster_while_hosts_have_time() -> None:
     pace = pace_of_copies()
-    assert len(begun(pace, 5000)) * ROUND_S < 180
+    assert begun(pace, 5000)[-1] < 180
     assert pace.per_host > pace.enough
     assert pace.room == int(5 * pace.per_host * UNDER_WAY_S)
     pace.look(1000, 5, 5000, late=True)
@@ -65,22 +84,64 @@ def test_very_many_moves_get_faster_while_hosts_have_time() -> None:
 
 def test_no_burst_follows_a_rest() -> None:
     pace = pace_of_leaders()
-    assert pace.look(0, 5, 0, late=False) == 0
-    assert pace.look(1000, 5, 0, late=False) == int(1 + 5 * pace.least * SAVED_S)
-
-
-def test_what_moved_while_there_were_no_clients_is_no_debt() -> None:
-    pace = pace_of_leaders()
-    pace.look(0, 5, 1000, late=False)
-    pace.began(1000)
-    assert sum(begun(pace, 10, at=1)) == 10
-    assert len(begun(pace, 10, at=10)) * ROUND_S < 3
+    assert pace.look(0, 4, 0, late=False) == pace.look(1000, 4, 0, late=False) == 4 * pace.least * AHEAD_S
+    assert pace.next_at == 1000
 
 
 def test_one_host_and_a_slow_pace_still_get_somewhere() -> None:
     pace = Pace(within_s=1000, least=0.1, enough=0.1)
-    assert sum(begun(pace, 10, hosts=0, late=True)) == 10
+    assert begun(pace, 10, hosts=0, late=True)[-1] == pytest.approx(90)
     assert pace.room == ROOM_LEAST
+
+
+def hears(timetable: Timetable, rounds: range, ahead_s: float, late_s: Callable[[int], float]) -> None:
+    """Ten moves in each second, on a host whose clock is `ahead_s` ahead of the planner's."""
+    for now in rounds:
+        timetable.hear(Planned(range(10 * now, 10 * now + 10), now, now, 0.1), now + ahead_s + late_s(now))
+
+
+@pytest.mark.parametrize("ahead_s", [0.0, 1e6, -1e6])
+def test_all_hosts_know_when_a_move_begins_whatever_their_clocks_say(ahead_s: float) -> None:
+    timetable = Timetable(0.25)
+    hears(timetable, range(5), ahead_s, lambda now: 0.0 if now == 1 else 0.09)
+    times = [timetable.take(group, ahead_s + 4.09) - ahead_s for group in range(40, 50)]
+    assert times == pytest.approx([4 + HEARD_S + place / 10 for place in range(10)])
+
+
+@pytest.mark.parametrize("ahead_s", [1e6, -1e6])
+def test_a_planner_with_another_clock_holds_no_move_up_and_is_soon_understood(ahead_s: float) -> None:
+    timetable = Timetable(0.25)
+    hears(timetable, range(5), 0.0, lambda _: 0.0)
+    for now in range(5, 5 + PLANS_KEPT):
+        timetable.hear(Planned([0], now + ahead_s, now + ahead_s + 0.5, 0.1), now)
+        assert now < timetable.take(0, now) < now + 1
+    assert timetable.take(0, now) == pytest.approx(now + 0.5 + HEARD_S)
+
+
+@pytest.mark.parametrize("apart_s", [0.001, 0.07, 0.1, 0.17, 0.2, 4.0])
+def test_the_later_jobs_of_a_move_are_whole_steps_later_whenever_they_are_found(apart_s: float) -> None:
+    timetable = Timetable(0.25)
+    timetable.hear(Planned([7], 0.0, 0.0, apart_s), 0.0)
+    times = [timetable.take(7, 0.0)]
+    for found_after_s in (0.001, 0.25, 0.01):
+        times.append(timetable.take(7, times[-1] + found_after_s))
+    first, *others = gaps(times)
+    assert others == pytest.approx([first, first])
+    assert 0.5 < first < 0.75, "two steps are more than an election timeout"
+    if apart_s <= 0.2:
+        assert (times[3] - times[0]) / apart_s % 1 == pytest.approx(0.5), "between two that begin"
+
+
+def test_other_jobs_begin_one_after_the_other_and_none_waits_long() -> None:
+    timetable = Timetable(0.25)
+    timetable.hear(Planned([1], 0.0, 0.0, 0.1), 0.0)
+    timetable.hear(Planned([2], 5.0, 5.0, 0.1), 5.0)
+    now = KEPT_S + 1
+    timetable.forget_old(now)
+    assert (1 in timetable, 2 in timetable) == (False, True)
+    times = [timetable.take(group, now) - now for group in (1, *range(3, 100))]
+    assert times[:3] == pytest.approx([0, APART_S, 2 * APART_S])
+    assert max(times) == pytest.approx(0.25)
 
 
 def braked(
