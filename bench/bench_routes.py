@@ -3,7 +3,7 @@
     python bench/bench_routes.py [--writes 1000] [--runs 9] [--record]
 
 Six processes of the key-value store on loopback, with one group on three of them. One write of 16 bytes
-after the other, each through another host, so that all have the same moments:
+after the other, through each of these in turn, so that all have the same moments:
 
 leader      the host that leads the group
 follower    one with a copy, which hands the write to the leader
@@ -15,6 +15,8 @@ bare relay  the same with nothing but two blocking sockets: what the machine tak
 
 p5, p50     of the writes, and how much more that is than through the leader's host; p5 is nearest to what it
             costs where others leave the machine alone
+staying     the same for a client that stays with one host for thirty writes, as clients do. Where each write
+            takes another way, the other processes have emptied the processor's caches since the last one
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ import random
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import product
 from pathlib import Path
 
 import attrs
@@ -41,6 +44,8 @@ BEGIN, HOSTS = 3, 6
 RELAY = str(Path(__file__).with_name("relay.py"))
 WARMUP = 100
 """Writes through each host that are not counted."""
+STAY = 30
+"""Writes in a row through one host."""
 
 
 async def placed(cluster: Cluster) -> dict[str, ClusterHost]:
@@ -87,12 +92,13 @@ async def relay_to(host: ClusterHost, kind: str) -> AsyncIterator[ClusterHost]:
         nursery.cancel_scope.cancel()
 
 
-async def measured(hosts: dict[str, ClusterHost], writes: int) -> dict[str, list[float]]:
-    """How long each write took, in milliseconds."""
+async def measured(hosts: dict[str, ClusterHost], writes: int, stay: int = 1) -> dict[str, list[float]]:
+    """How long each write took, in milliseconds. `stay`: so many in a row go through one host."""
     found: dict[str, list[float]] = {name: [] for name in hosts}
-    for number in range(WARMUP + writes):
+    for first in range(0, WARMUP + writes, stay):
         # What a write leaves to be done falls on the next one, so none always comes behind the same.
-        for name, host in random.sample([*hosts.items()], len(hosts)):
+        order = random.sample([*hosts.items()], len(hosts))
+        for (name, host), number in product(order, range(first, first + stay)):
             began = trio.current_time()
             (outcome,) = await write(host, [(b"%s/%d" % (name.encode(), number), b"0123456789abcdef")])
             assert outcome == "ok", f"a write through the {name} failed"
@@ -108,13 +114,14 @@ async def once(writes: int) -> dict[str, dict[str, float]]:
             hosts = await placed(cluster)
             async with relay_to(hosts["leader"], "trio") as relay, relay_to(hosts["leader"], "bare") as bare:
                 others = Others()
-                found = await measured({**hosts, "relay": relay, "bare relay": bare}, writes)
+                ways = {**hosts, "relay": relay, "bare relay": bare}
+                found, staying = await measured(ways, writes), await measured(ways, writes, STAY)
     busy = round(others.percent(), 1)  # now that all hosts have ended, their own time is known
     rows = {name: {"others_percent": busy} for name in found}
     for name, figures in rows.items():
-        for part in (5, 50):
-            figures[f"p{part}_ms"] = percentile(found[name], part / 100)
-            figures[f"p{part}_more_ms"] = figures[f"p{part}_ms"] - percentile(found["leader"], part / 100)
+        for label, took, part in (("p5", found, 0.05), ("p50", found, 0.5), ("staying_p50", staying, 0.5)):
+            figures[f"{label}_ms"] = percentile(took[name], part)
+            figures[f"{label}_more_ms"] = figures[f"{label}_ms"] - percentile(took["leader"], part)
     return rows
 
 

@@ -284,9 +284,10 @@ def ranges(lines: Sequence[Line]) -> str:
 
 
 def routes(lines: Sequence[Line]) -> str:
-    names = ("p5_ms", "p5_more_ms", "p50_ms", "p50_more_ms")
+    names = ("p5_ms", "p5_more_ms", "p50_ms", "p50_more_ms", "staying_p50_ms", "staying_p50_more_ms")
     rows = [[line["row"]["host"], *(spread(line, name) for name in names)] for line in lines]
-    return table(["one write at a time, through", "p5, ms", "more", "p50, ms", "more"], rows)
+    heads = ["p5, ms", "more", "p50, ms", "more", "p50 of a client that stays, ms", "more"]
+    return table(["one write at a time, through", *heads], rows)
 
 
 def ycsb(lines: Sequence[Line]) -> str:
