@@ -136,8 +136,8 @@ class Overseer:
         self._brake = Brake()
         self._mends = False
         """What the last plan that moved copies said of itself."""
-        self._left = 0, 0
-        """Copies and leaders that were left to be moved after the last plan."""
+        self._left = 0
+        """Copies that were left to be moved after the last plan."""
         self.starting = False
         """The program does not answer for its groups yet: others are to lead them."""
         self._loads = Loads(self._host)
@@ -350,10 +350,11 @@ class Overseer:
         now = trio.current_time()
         self._turn += 1
         self._copies_pace.within_s = settings.spread_s
-        moving = self._left[0] or any(table.arriving().values())
+        moving = self._left or any(table.arriving().values())
         self._brake.look(now, self._copies_pace.per_host if moving else 0.0, report_s(settings))
         paced = presence.asked
-        copies_max, leaders_max, room = self._may_begin(presence, table, now)
+        up = sum(each.state is HostState.UP for each in table.hosts.values())
+        copies_max, room = self._may_begin(presence, up, now)
         hosts = host_views(table.hosts, presence, now, room)
         rows, places = dict(table.groups), table.places()
         leaders = presence.leaders()
@@ -371,7 +372,10 @@ class Overseer:
             self._mends = made.mends
         if made.hosts and copies_max:
             await self._move(made, rows, copies_max, paced=paced)
+        # By this plan, and not the last one: a drained host has no round to lose.
         handed, pace = 0, self._leaders_pace
+        due = pace.look(now, up, made.leaders_left if made.leaders else 0, late=presence.late)
+        leaders_max = due if paced else len(rows)
         for group, host in made.leaders.items():
             # Whatever a plan says: of a group that nobody reports there is no leader to ask.
             member = _voter_on(rows[group], places, host) if group in leaders and group in rows else None
@@ -385,7 +389,7 @@ class Overseer:
                 handed += 1
                 if paced:
                     pace.began(1)
-        self._left = made.copies_left if made.hosts else 0, made.leaders_left if made.leaders else 0
+        self._left = made.copies_left if made.hosts else 0
         return bool(made.hosts or made.leaders) or any(self._router.table.arriving().values())
 
     async def _move(self, made: Plan, rows: Mapping[GroupId, GroupRow], most: int, *, paced: bool) -> None:
@@ -403,16 +407,14 @@ class Overseer:
             pace.began(len(taken))
         log.info("planned moves", wanted=dict(made.why), taken=len(taken))
 
-    def _may_begin(self, presence: Presence, table: Table, now: float) -> tuple[int, int, int]:
-        """How many copies and leaders may begin to move, and how many may be on their way to one host."""
-        hosts, late = sum(each.state is HostState.UP for each in table.hosts.values()), presence.late
+    def _may_begin(self, presence: Presence, hosts: int, now: float) -> tuple[int, int]:
+        """How many copies may begin to move, and how many may be on their way to one host."""
         brake = inf if self._mends else self._brake.per_host
-        leaders = self._leaders_pace.look(now, hosts, self._left[1], late=late)
         share = BESIDE_LEADERS if self._leaders_pace.per_host > self._leaders_pace.least else 1.0
-        copies = self._copies_pace.look(now, hosts, self._left[0], late=late, brake=brake, share=share)
+        copies = self._copies_pace.look(now, hosts, self._left, late=presence.late, brake=brake, share=share)
         if presence.asked:
-            return min(copies, PLANNED_MAX), leaders, self._copies_pace.room
-        return PLANNED_MAX, len(table.groups), ROOM_MAX
+            return min(copies, PLANNED_MAX), self._copies_pace.room
+        return PLANNED_MAX, ROOM_MAX
 
     async def _hand_over(self, group: GroupId, member: MemberId, begins_at: float) -> None:
         await trio.sleep_until(begins_at)
