@@ -16,7 +16,7 @@ bare relay  the same with nothing but two blocking sockets: what the machine tak
 p5, p50     of the writes, and how much more that is than through the leader's host; p5 is nearest to what it
             costs where others leave the machine alone
 staying     the same for a client that stays with one host for thirty writes, as clients do. Where each write
-            takes another way, the other processes have emptied the processor's caches since the last one
+            takes another way, all other processes have had the processor since the last one
 """
 
 from __future__ import annotations

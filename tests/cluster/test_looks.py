@@ -129,6 +129,7 @@ async def test_only_a_group_that_has_a_leader_is_handed_over(
     planning = overseer.Overseer(router, unused, unused, unused)
     await planning._plan(nursery, presence, router.table, Settings())
     assert handed == ([(GROUP, 2)] if is_led else [])
+    assert planning._leaders_pace.next_at <= trio.current_time(), "without clients that is no debt"
 
 
 @pytest.mark.parametrize("clients", [False, True])
@@ -161,9 +162,8 @@ async def test_a_host_begins_the_moves_of_a_plan_at_the_pace_of_the_planner_if_t
     monkeypatch.setattr(overseer, "Loads", lambda _: None)
     unused: Any = None
     async with trio.open_nursery() as nursery:
-        await overseer.Overseer(router, unused, unused, unused)._plan(
-            nursery, presence, router.table, Settings()
-        )
+        planning = overseer.Overseer(router, unused, unused, unused)
+        await planning._plan(nursery, presence, router.table, Settings())
         nursery.start_soon(Noting(router, lambda _: None)._look, nursery)
         await trio.sleep(5)
         nursery.cancel_scope.cancel()
@@ -172,6 +172,7 @@ async def test_a_host_begins_the_moves_of_a_plan_at_the_pace_of_the_planner_if_t
         assert times == pytest.approx([HEARD_S + place / (16 * LEAST) for place in range(5)])
     else:
         assert times[-1] <= 5 * APART_S
+        assert planning._copies_pace.next_at == 0, "what moved while there were no clients is no debt"
 
 
 @pytest.mark.parametrize(
