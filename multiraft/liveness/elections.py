@@ -144,8 +144,14 @@ class Elections:
         return True
 
     def leader_changed(self, group: Group) -> None:
-        """The group's leader or role has changed: if it stands no more, another group may."""
-        if group in self._standing and not _stands(group):
+        """The group's leader or role has changed: if it stands no more, another group may.
+
+        One that stands on its leader's order has waited for no place. It gets one, to be looked after.
+        """
+        if _stands(group):
+            if group.raft.is_ordered:
+                self._standing[group] = self._host.ticks
+        elif group in self._standing:
             del self._standing[group]
             self.admit()
 

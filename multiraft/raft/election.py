@@ -68,7 +68,8 @@ def campaign(state: State, kind: Campaign) -> None:
     else:
         _become_candidate(state)
         request, term = MessageType.VOTE, state.term
-    context = TRANSFER_CONTEXT if kind is Campaign.TRANSFER else b""
+    state.is_ordered = kind is Campaign.TRANSFER
+    context = TRANSFER_CONTEXT if state.is_ordered else b""
     index, log_term = state.log.last_index, state.log.last_term
     for member in state.tracker.config.voters:
         if member == state.id:
@@ -88,8 +89,8 @@ def campaign(state: State, kind: Campaign) -> None:
 def ask_again(state: State, only: MemberId | None) -> None:
     """Repeat the requests of the present campaign that were not answered: they may be lost.
 
-    The same words as the first time, so that whoever hears both answers both alike. Only a
-    campaign on a leader's order is repeated without saying so; then a lease may hold it back.
+    The same words as the first time, so that whoever hears both answers both alike. So it is as safe as a
+    request that was long on its way, also on a leader's order: that leader has given its lease up for good.
     """
     if state.role is RaftRole.PRE_CANDIDATE:
         request, term = MessageType.PRE_VOTE, state.term + 1
@@ -97,10 +98,11 @@ def ask_again(state: State, only: MemberId | None) -> None:
         request, term = MessageType.VOTE, state.term
     else:
         return
+    context = TRANSFER_CONTEXT if state.is_ordered else b""
     index, log_term = state.log.last_index, state.log.last_term
     for member in state.tracker.config.voters:
         if member != state.id and member not in state.tracker.votes and only in (None, member):
-            state.messages.append(Message(request, member, state.id, term, log_term, index))
+            state.messages.append(Message(request, member, state.id, term, log_term, index, context=context))
 
 
 def _become_candidate(state: State) -> None:

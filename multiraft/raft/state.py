@@ -47,6 +47,7 @@ class State:
         election_timeout: What `election_elapsed` has to reach; drawn at every reset.
         lead_transferee: Whom leadership is being handed to; 0: nobody.
         transfer_context: What that one is to be told of why.
+        is_ordered: The present campaign is on a leader's order.
         lease_given_up: TimeoutNow was sent in this term: another leader may exist any moment.
         pending_conf_index: A configuration change may be unapplied up to this index.
         uncommitted_bytes: Payload bytes in the log, proposed by this leader and not applied.
@@ -79,6 +80,7 @@ class State:
         "heartbeat_elapsed",
         "id",
         "is_learner",
+        "is_ordered",
         "lead_transferee",
         "leader",
         "lease_given_up",
@@ -136,6 +138,7 @@ class State:
         self.quiet_ticks = config.quiet_ticks
         self.lead_transferee: MemberId = NO_MEMBER
         self.transfer_context = b""
+        self.is_ordered = False
         self.lease_given_up = False
         self.pending_conf_index: Index = 0
         self.uncommitted_bytes = 0

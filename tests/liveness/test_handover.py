@@ -62,6 +62,23 @@ def test_leadership_is_handed_over_at_once() -> None:
     assert answer.told
 
 
+def test_an_heir_whose_requests_for_votes_are_lost_asks_again() -> None:
+    """And says again that it was ordered to, or the others would keep their promise to the leader."""
+    hosts, (leader, _, heir) = led()
+    config, term = leader.host.config, leader.raft.term
+    assert heir.host is hosts.schedulers[-1]
+    hand_over(leader, heir)
+    hosts.deliver()
+    hosts.isolate_last()
+    hosts.turn()
+    assert (heir.raft.role, leader.raft.term) == (RaftRole.CANDIDATE, term)
+    hosts.isolate_last(False)
+    for _ in range(config.election_ticks - 2):
+        hosts.turn(config.tick_interval_s)
+    assert [group.raft.leader for group in hosts.groups()] == [heir.member_id] * 3
+    assert heir.raft.term == term + 1
+
+
 def test_an_order_to_stand_that_was_taken_back_costs_an_election() -> None:
     """The leader went on with proposals, so whoever was to follow it cannot win, but ends its term.
 

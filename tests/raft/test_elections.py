@@ -496,6 +496,20 @@ def test_a_transfer_campaign_says_so_and_uses_no_pre_vote() -> None:
     assert {(m.type, m.context) for m in requests} == {(MessageType.VOTE, TRANSFER_CONTEXT)}
 
 
+def test_requests_that_are_repeated_name_an_order_only_in_the_term_that_it_began() -> None:
+    member = make_member(pre_vote=False)
+    append(member.core, term=1)
+    member.process()
+    member.core.step(Message(MessageType.TIMEOUT_NOW, 1, 2, 1))
+    member.process()
+    member.core.ask_again()
+    assert {(m.term, m.context) for m in member.process()} == {(2, TRANSFER_CONTEXT)}
+    member.core.campaign()
+    member.process()
+    member.core.ask_again()
+    assert {(m.term, m.context) for m in member.process()} == {(3, b"")}
+
+
 def test_a_candidate_ignores_the_order_to_campaign() -> None:
     member = make_member()
     member.core.campaign()

@@ -228,6 +228,10 @@ class Hosts:
                 self._woken |= scheduler.run_pass()
             self._pump.run_for(0.0)
 
+    def deliver(self) -> None:
+        """What is on its way arrives. Nobody acts on it yet."""
+        self._pump.run_for(0.0)
+
     def until_led(self, groups: int, seconds: float) -> None:
         """Turn until every host knows a leader of each of `groups` groups."""
         end_s = self.clock_s + seconds
