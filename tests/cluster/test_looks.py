@@ -14,7 +14,7 @@ from multiraft.cluster import overseer
 from multiraft.cluster.addresses import is_unsure
 from multiraft.cluster.machines import DIRECTORY, Directory
 from multiraft.cluster.moves import Step
-from multiraft.cluster.pace import APART_S, HEARD_S, LEAST
+from multiraft.cluster.pace import APART_S, BESIDE_LEADERS, HEARD_S, LEAST
 from multiraft.cluster.planner import Plan
 from multiraft.cluster.presence import Presence, Report
 from multiraft.cluster.reconciler import Reconciler
@@ -173,6 +173,29 @@ async def test_a_host_begins_the_moves_of_a_plan_at_the_pace_of_the_planner_if_t
     else:
         assert times[-1] <= 5 * APART_S
         assert planning._copies_pace.next_at == 0, "what moved while there were no clients is no debt"
+
+
+@pytest.mark.parametrize(("leaders_left", "share"), [(1, 1.0), (100, BESIDE_LEADERS)])
+async def test_copies_give_way_for_as_long_as_many_leaders_are_handed_over(
+    leaders_left: int,
+    share: float,
+    monkeypatch: pytest.MonkeyPatch,
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    router, presence, apart_s = first_host("AAAA"), Presence(0.0), list[float]()
+    presence.hear(Report(1, None, (), {GROUP: 100.0}), 0.0)
+    handing = Plan({}, {99: 2}, Counter(), leaders_left=leaders_left)
+    plans = [handing, Plan({}, {}, Counter()), Plan({}, {}, Counter())]
+    monkeypatch.setattr(overseer, "_planned", lambda *_: (plans.pop(0), 0.0))
+    monkeypatch.setattr(overseer, "run_in_thread", lambda work: Later.of(work()))
+    monkeypatch.setattr(overseer, "Loads", lambda _: None)
+    unused: Any = None
+    planning = overseer.Overseer(router, unused, unused, unused)
+    while plans:
+        await planning._plan(unused, presence, router.table, Settings())
+        apart_s.append(planning._copies_pace.apart_s)
+        await trio.sleep(1)
+    assert apart_s == pytest.approx([apart_s[0], apart_s[0] / share, apart_s[0]])
 
 
 @pytest.mark.parametrize(
