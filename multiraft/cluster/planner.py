@@ -56,7 +56,7 @@ nobody knows."""
 FULLEST_MAX: Final = 16
 """Hosts whose leaders are looked at in a round, for balance."""
 
-MISSING, STRANDED, ON_LEAVING, CLOSE = range(4)
+MISSING, STRANDED, ON_LEAVING, CLOSE, SURPLUS = range(5)
 """What may be wrong with where a group is; the worst first."""
 WHY: Final = (
     "a copy made anew",
@@ -64,6 +64,7 @@ WHY: Final = (
     "copy off a draining host",
     "copies too close together",
 )
+DROPPED: Final = "a copy that cannot stay, and is not needed"
 
 
 class Plan(NamedTuple):
@@ -81,7 +82,7 @@ class Plan(NamedTuple):
     @property
     def mends(self) -> bool:
         """Whether it is about copies that are missing or in danger. Other moves can wait."""
-        return any(self.why[each] for each in WHY)
+        return any(self.why[each] for each in (*WHY, DROPPED))
 
 
 def plan(
@@ -117,6 +118,7 @@ class _Planner:
     ) -> None:
         self.most = most
         self.hosts, self.groups, self.settings = hosts, groups, settings
+        self.wanted = settings.copies
         self.random = random.Random(turn)
         self.plan = Plan({}, {}, Counter())
         self.up = [number for number, host in hosts.items() if host.state is UP]
@@ -154,7 +156,6 @@ class _Planner:
             self.lacking(self.leaders, self.leaders_mean),
         )
         self.lead_elsewhere()
-        self.thin_out()
         self.adopt()
         copies = max(copies, self.mend())
         self.gather()
@@ -349,26 +350,21 @@ class _Planner:
             or self.is_cut_off(h, row)
         ]
 
-    def thin_out(self) -> None:
-        """Groups with more copies than wanted lose those that are worth least."""
-        wanted = self.settings.copies
-        for group, row in self.groups.items():
-            if len(row.hosts) <= wanted or not row.leader:
-                continue
-            if not (row.settled or self.stranded(row) or any(self.hosts[h].state is GONE for h in row.hosts)):
-                continue  # it will arrive
-            stay = row.hosts
-            while len(stay) > wanted:
-                _, worst = min((self.worth(host, stay, row), host) for host in stay)
-                stay = tuple(host for host in stay if host != worst)
-            self.move(group, stay, "more copies than wanted")
+    def thin_out(self, group: GroupId, why: str) -> None:
+        """A group with more copies than wanted loses those that are worth least."""
+        row = self.groups[group]
+        stay = row.hosts
+        while len(stay) > self.wanted:
+            _, worst = min((self.worth(host, stay, row), host) for host in stay)
+            stay = tuple(host for host in stay if host != worst)
+        self.move(group, stay, why)
 
     def adopt(self) -> None:
         """Groups that need a target get the hosts where they are, and others for members on no known one.
         What else is wrong with them comes next."""
         for group, row in self.groups.items():
             if row.adrift and row.leader and group not in self.plan.hosts:
-                on, least = row.hosts, min(self.settings.copies, row.adrift)
+                on, least = row.hosts, min(self.wanted, row.adrift)
                 targets = [*filter(self.open_to, self.up)]
                 while len(on) < least and (more := self.choose(row._replace(hosts=on), [0], targets)):
                     on = (*on, more[-1])
@@ -384,17 +380,22 @@ class _Planner:
         return *stays, -close, host not in row.coming, host == row.leader, -self.fullness(host)
 
     def mend(self) -> int:
-        """Copies that are missing, cannot arrive, are on draining hosts, or too close together; in this
-        order. Returns how many there are, or were."""
-        least = least_crowding(self.hosts, self.settings.copies)
+        """Copies that are missing, cannot arrive, are on draining hosts, too close together, or too many; in
+        this order. Returns how many there are, or were."""
+        least = least_crowding(self.hosts, self.wanted)
         ready = [h for h in self.up if self.hosts[h].ready and self.stuck[h] < self.settings.arriving_max]
         targets = [h for h in ready if self.open_to(h)]
         refused: set[object] = set()
         faults = self.faults(least)
         for part, _, group in faults:
-            if not targets or len(refused) >= LOOKS_MAX or len(self.plan.hosts) >= self.most:
+            if len(self.plan.hosts) >= self.most:
                 break
             row = self.groups[group]
+            if len(row.hosts) > self.wanted and row.leader:  # it needs no other host
+                self.thin_out(group, "more copies than wanted" if part == SURPLUS else DROPPED)
+                continue
+            if not targets or len(refused) >= LOOKS_MAX:
+                continue
             on, sources = row.hosts, self.sources(part, row)
             case = part, frozenset(on), frozenset(sources)
             # Groups without a place are many, and stay so. They must not keep back those after them.
@@ -435,8 +436,10 @@ class _Planner:
                     found.append((ON_LEAVING, 0, group))
             elif not row.settled:
                 continue
-            elif len(on) < self.settings.copies:
+            elif len(on) < self.wanted:
                 found.append((MISSING, len(on), group))
+            elif len(on) > self.wanted and row.leader:
+                found.append((SURPLUS, 0, group))
             elif shares(on):
                 crowd = close.get(on)
                 if crowd is None:
@@ -517,7 +520,7 @@ class _Planner:
             if source not in carried:
                 carried[source] = [
                     group
-                    for group in self.some(len(self.up) / self.settings.copies)
+                    for group in self.some(len(self.up) / self.wanted)
                     if self.may_go(source, self.groups[group]) and group not in uniting
                 ]
             found = self.look(source, target, carried[source])
@@ -542,7 +545,7 @@ class _Planner:
         # host, copies do not follow them.
         if not self.plan.leaders:
             measures.append((self.load, self.load_mean, LOAD_BAND, 0.0))
-        if self.settings.copies == 2:  # one votes: a leader moves only with its copy
+        if self.wanted == 2:  # one votes: a leader moves only with its copy
             measures.append((self.leaders, self.leaders_mean, LEADERS_BAND, 0.5))
         for amounts, mean, band, half in measures:
             # Shares halfway through a move, as in `benefit`: one copy may be too much for a tiny host.
@@ -567,7 +570,7 @@ class _Planner:
             moved = (1, row.load) if leads else (0, load)
             if moved not in gains:
                 gains[moved] = self.benefit(source, target, 1, *moved)
-            if gains[moved] <= best or len(row.hosts) < min(self.settings.copies, len(self.up)):
+            if gains[moved] <= best or len(row.hosts) < min(self.wanted, len(self.up)):
                 continue
             if not all(self.hosts[h].takes_part or h == full for h in row.hosts):
                 continue  # with a member silent, another one's move is a risk that mere balance is not worth

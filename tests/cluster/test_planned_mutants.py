@@ -31,8 +31,8 @@ BUGS: list[Bug] = [
     (
         "the number of copies follows the hosts that are seen",
         planner,
-        "wanted = self.settings.copies\n",
-        "wanted = min(self.settings.copies, len(self.up))\n",
+        "self.wanted = settings.copies\n",
+        "self.wanted = min(settings.copies, sum(each.state is UP for each in hosts.values()))\n",
         test_planner.test_a_cluster_without_room_keeps_what_it_has,
     ),
     (

@@ -187,3 +187,27 @@ def test_a_single_voter_does_not_move_out_of_reach_of_its_learner() -> None:
     part(hosts, 2, 3)
     groups = {group: GroupView((1, 2), leader=1, learners=(2,)) for group in range(30)}
     assert {*plan(hosts, groups, Settings(copies=2)).hosts.values()} == {(1, 3)}
+
+
+@pytest.mark.parametrize("most", [1, 2, 3, 4])
+def test_copies_that_are_not_needed_hold_back_nothing_that_is_urgent(most: int) -> None:
+    """`copies` was lowered from four. Then a host is lost, and another one drained."""
+    hosts = machines(6)
+    hosts[5] = hosts[5]._replace(state=GONE, ready=False)
+    hosts[6] = hosts[6]._replace(state=DRAINING)
+    on = {1: (1, 2, 3, 4), 2: (1, 2, 3, 6), 3: (1, 2, 3, 5), 4: (1, 2, 5)}
+    groups = {group: GroupView(each, leader=1) for group, each in on.items()}
+    made = plan(hosts, groups, Settings(copies=3), most=most)
+    assert [*made.hosts] == [4, 3, 2, 1][:most]
+    assert all(len(each) == 3 and max(each) < 5 for each in made.hosts.values())
+    assert made.copies_left >= 4
+
+
+def test_a_drain_that_only_drops_copies_is_as_urgent_as_any_and_needs_no_room() -> None:
+    hosts = {number: host._replace(ready=False) for number, host in machines(4).items()}
+    groups = {7: GroupView((1, 2, 3, 4), leader=1)}
+    made = plan(hosts, groups, Settings(copies=3))
+    assert (len(made.hosts[7]), made.mends) == (3, False)
+    hosts[4] = hosts[4]._replace(state=DRAINING)
+    made = plan(hosts, groups, Settings(copies=3))
+    assert (made.hosts, made.mends) == ({7: (1, 2, 3)}, True)
