@@ -389,8 +389,10 @@ class Overseer:
                 handed += 1
                 if paced:
                     pace.began(1)
-        self._left = made.copies_left if made.hosts else 0
-        return bool(made.hosts or made.leaders) or any(self._router.table.arriving().values())
+        # Also where no host has room just now: else the rest would get all of `spread_s` once more.
+        goes_on = bool(made.hosts) or any(self._router.table.arriving().values())
+        self._left = made.copies_left if goes_on else 0
+        return goes_on or bool(made.leaders)
 
     async def _move(self, made: Plan, rows: Mapping[GroupId, GroupRow], most: int, *, paced: bool) -> None:
         """Give `most` groups of a plan their targets; if `paced`, with the times at which they begin."""

@@ -36,6 +36,8 @@ KEPT_S: Final = 10.0
 """For how long a move keeps to its steps."""
 PLANS_KEPT: Final = 8
 """So many plans tell how the planner's clock differs from a host's."""
+OTHER_CLOCK_S: Final = 0.5
+"""A plan that seems to be under way for so much longer than those before comes from another planner."""
 BESIDE_LEADERS: Final = 1 / 3
 """The part of their pace that copies keep in the seconds in which many leaders are handed over."""
 APART_S: Final = 0.02
@@ -147,7 +149,10 @@ class Timetable:
 
     def hear(self, planned: Planned, now: float) -> None:
         """A plan has arrived."""
-        self._late_s.append(now - planned.sent_at)
+        late_s = now - planned.sent_at
+        if late_s > min(self._late_s, default=inf) + OTHER_CLOCK_S:
+            self._late_s.clear()  # if it was only late, the next plan puts that right
+        self._late_s.append(late_s)
         first_at = planned.first_at + min(self._late_s) + HEARD_S
         # The third step changes the members. It falls halfway between the beginnings of two later moves.
         slot_s = min(planned.apart_s, STEP_S / 3)

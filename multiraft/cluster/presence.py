@@ -195,8 +195,8 @@ class Presence:
 
     @property
     def asked(self) -> bool:
-        """Whether there are clients that moves could keep waiting."""
-        return sum(self._asked.values()) >= ASKED_MIN
+        """Whether there are clients that moves could keep waiting. Those of a silent host are no more."""
+        return sum(each for number, each in self._asked.items() if number not in self.silent) >= ASKED_MIN
 
     @property
     def late(self) -> bool:

@@ -357,15 +357,14 @@ class Reconciler:
             before = None  # somebody came since, and has yet to show that it keeps up
         # Who has caught up the leader knows itself, as far as that goes: most moves wait for that, and asking
         # the members costs more than all else here.
-        ready = having(group, before.index) if before else set[MemberId]()
+        ready = having(group, before.index if before else committed(group))
         step = self._next_step(row, present(group), ready)
-        if not isinstance(step, Step):
-            # Also when it is there: then there is nothing to wait for.
+        if before is None or not isinstance(step, Step):
             self._mark(group, before)
-            return step
-        assert before is not None, "nobody is ready before the first look"
-        if trio.current_time() - before.at < election_s:
-            return "the new copies have to stay caught up for an election timeout"
+        if not isinstance(step, Step):
+            return step  # None when it is there: then there is nothing to wait for
+        if before is None or trio.current_time() - before.at < election_s:
+            return "its copies have to stay caught up for an election timeout"
         # The table here may be old, and another target stand in it by now.
         await self._host.group(DIRECTORY).read_barrier()
         if self._router.table.groups.get(row.id) != row:

@@ -47,8 +47,8 @@ class Settings:
     arriving_max: int = attrs.field(default=100, validator=_number(1, 1000))
     """Groups on their way to one host at a time. Default: 100."""
     spread_s: float = attrs.field(default=45.0, validator=_number(1, 3600))
-    """While there are clients, copies that are to move begin one after the other over so long, however many
-    there are. With less time clients wait longer. Default: 45."""
+    """While there are clients, copies that are to move begin one after the other over so long. A few are
+    done sooner, and thousands take longer. With less time clients wait longer. Default: 45."""
     split_bytes: int = attrs.field(default=SPLIT_BYTES, validator=_number(0, 1 << 40))
     """A larger group divides. 0: none does for its size; see `size_limit`. Default: 64 MiB."""
     split_share: float = attrs.field(default=1 / 16, validator=_number(0, 1))

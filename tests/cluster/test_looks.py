@@ -15,7 +15,7 @@ from multiraft.cluster.addresses import is_unsure
 from multiraft.cluster.machines import DIRECTORY, Directory
 from multiraft.cluster.moves import Step
 from multiraft.cluster.pace import APART_S, BESIDE_LEADERS, HEARD_S, LEAST
-from multiraft.cluster.planner import Plan
+from multiraft.cluster.planner import ON_LEAVING, WHY, Plan
 from multiraft.cluster.presence import Presence, Report
 from multiraft.cluster.reconciler import Reconciler
 from multiraft.cluster.settings import Settings
@@ -24,6 +24,7 @@ from multiraft.host.calls import Later
 from multiraft.types import KeyRange, Member, Role
 
 GROUP = 7
+UNUSED: Any = None
 
 
 def first_host(zones: str) -> Any:
@@ -54,6 +55,14 @@ def first_host(zones: str) -> Any:
     directory = Directory()
     directory.table = table
     return SimpleNamespace(host=host, table=table, directory=directory, leaving=set(), verbs={})
+
+
+def planner_of(router: Any, plans: list[Plan], monkeypatch: pytest.MonkeyPatch) -> overseer.Overseer:
+    """An overseer that takes one of `plans` in each round."""
+    monkeypatch.setattr(overseer, "_planned", lambda *_: (plans.pop(0), 0.0))
+    monkeypatch.setattr(overseer, "run_in_thread", lambda work: Later.of(work()))
+    monkeypatch.setattr(overseer, "Loads", lambda _: None)
+    return overseer.Overseer(router, UNUSED, UNUSED, UNUSED)
 
 
 async def look(router: Any, steps: list[object]) -> None:
@@ -122,11 +131,8 @@ async def test_only_a_group_that_has_a_leader_is_handed_over(
     router, presence, handed = first_host("AAAA"), Presence(0.0), list[tuple[int, int]]()
     router.answered = lambda *_: None
     presence.hear(Report(1, None, (), {99: 0.0} | ({GROUP: 0.0} if is_led else {})), trio.current_time())
-    monkeypatch.setattr(overseer, "_planned", lambda *_: (Plan({}, {GROUP: 2, 99: 2}, Counter()), 0.0))
-    monkeypatch.setattr(overseer, "Loads", lambda _: None)
+    planning = planner_of(router, [Plan({}, {GROUP: 2, 99: 2}, Counter())], monkeypatch)
     nursery: Any = SimpleNamespace(start_soon=lambda _, group, member, __: handed.append((group, member)))
-    unused: Any = None
-    planning = overseer.Overseer(router, unused, unused, unused)
     await planning._plan(nursery, presence, router.table, Settings())
     assert handed == ([(GROUP, 2)] if is_led else [])
     assert planning._leaders_pace.next_at <= trio.current_time(), "without clients that is no debt"
@@ -157,12 +163,8 @@ async def test_a_host_begins_the_moves_of_a_plan_at_the_pace_of_the_planner_if_t
     router.host.taken_into = lambda _: None
     presence.hear(Report(1, None, (), {GROUP: 100.0 * clients}), 0.0)
     plan = Plan(dict.fromkeys(range(10, 15), (1, 2, 3)), {}, Counter())
-    monkeypatch.setattr(overseer, "_planned", lambda *_: (plan, 0.0))
-    monkeypatch.setattr(overseer, "run_in_thread", lambda work: Later.of(work()))
-    monkeypatch.setattr(overseer, "Loads", lambda _: None)
-    unused: Any = None
+    planning = planner_of(router, [plan], monkeypatch)
     async with trio.open_nursery() as nursery:
-        planning = overseer.Overseer(router, unused, unused, unused)
         await planning._plan(nursery, presence, router.table, Settings())
         nursery.start_soon(Noting(router, lambda _: None)._look, nursery)
         await trio.sleep(5)
@@ -186,16 +188,42 @@ async def test_copies_give_way_for_as_long_as_many_leaders_are_handed_over(
     presence.hear(Report(1, None, (), {GROUP: 100.0}), 0.0)
     handing = Plan({}, {99: 2}, Counter(), leaders_left=leaders_left)
     plans = [handing, Plan({}, {}, Counter()), Plan({}, {}, Counter())]
-    monkeypatch.setattr(overseer, "_planned", lambda *_: (plans.pop(0), 0.0))
-    monkeypatch.setattr(overseer, "run_in_thread", lambda work: Later.of(work()))
-    monkeypatch.setattr(overseer, "Loads", lambda _: None)
-    unused: Any = None
-    planning = overseer.Overseer(router, unused, unused, unused)
+    planning = planner_of(router, plans, monkeypatch)
     while plans:
-        await planning._plan(unused, presence, router.table, Settings())
+        await planning._plan(UNUSED, presence, router.table, Settings())
         apart_s.append(planning._copies_pace.apart_s)
         await trio.sleep(1)
     assert apart_s == pytest.approx([apart_s[0], apart_s[0] / share, apart_s[0]])
+
+
+async def test_a_round_in_which_no_host_has_room_does_not_slow_the_rest_of_a_drain(
+    monkeypatch: pytest.MonkeyPatch,
+    autojump_clock: MockClock,  # noqa: ARG001 - trio runs on it
+) -> None:
+    router, presence, paces = first_host("AAAAA"), Presence(0.0), list[float]()
+    router.table.report(GroupRow(8, KeyRange(b"a", b"b"), (0, 1), (Member(1, "h1:1", Role.VOTER),)))
+    router.table.aim(8, [1, 2])
+    presence.hear(Report(1, None, (), {GROUP: 100.0}), 0.0)
+    some = Plan({GROUP: (1, 2, 3, 5)}, {}, Counter({WHY[ON_LEAVING]: 1}), copies_left=450)
+    plans = [some, some._replace(hosts={}, copies_left=200), *[some._replace(copies_left=200)] * 2]
+    planning = planner_of(router, plans, monkeypatch)
+    monkeypatch.setattr(overseer, "propose", lambda *_: Later.of([GROUP]))
+    while plans:
+        await planning._plan(UNUSED, presence, router.table, Settings())
+        paces.append(5 * planning._copies_pace.per_host)
+        await trio.sleep(1)
+    assert paces[1:] == pytest.approx([450 / Settings().spread_s] * 3)
+
+
+async def test_a_leader_that_is_to_drop_a_copy_does_not_say_that_it_hears_no_majority() -> None:
+    router = first_host("AAAA")
+    router.table.aim(GROUP, [1, 2, 3])
+    router.host.config = SimpleNamespace(election_ticks=10, tick_interval_s=0.1)
+    group = router.host.groups[GROUP]
+    group.raft = SimpleNamespace(committed=9, progress={n: SimpleNamespace(match=9) for n in group.members})
+    group.meta.former, group.membership.version = (), 1
+    waits = await Reconciler(router, lambda _: None)._lead(router.table.groups[GROUP], group)
+    assert waits == "its copies have to stay caught up for an election timeout"
 
 
 @pytest.mark.parametrize(

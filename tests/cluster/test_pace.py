@@ -109,13 +109,18 @@ def test_all_hosts_know_when_a_move_begins_whatever_their_clocks_say(ahead_s: fl
 
 
 @pytest.mark.parametrize("ahead_s", [1e6, -1e6])
-def test_a_planner_with_another_clock_holds_no_move_up_and_is_soon_understood(ahead_s: float) -> None:
+def test_a_planner_with_another_clock_is_understood_at_once(ahead_s: float) -> None:
     timetable = Timetable(0.25)
     hears(timetable, range(5), 0.0, lambda _: 0.0)
     for now in range(5, 5 + PLANS_KEPT):
         timetable.hear(Planned([0], now + ahead_s, now + ahead_s + 0.5, 0.1), now)
-        assert now < timetable.take(0, now) < now + 1
-    assert timetable.take(0, now) == pytest.approx(now + 0.5 + HEARD_S)
+        assert timetable.take(0, now) == pytest.approx(now + 0.5 + HEARD_S)
+
+
+def test_a_plan_that_comes_very_late_puts_no_later_one_off() -> None:
+    timetable = Timetable(0.25)
+    hears(timetable, range(5), 0.0, lambda now: 0.9 if now == 3 else 0.0)
+    assert timetable.take(40, 4.0) == pytest.approx(4 + HEARD_S)
 
 
 @pytest.mark.parametrize("apart_s", [0.001, 0.07, 0.1, 0.17, 0.2, 4.0])

@@ -258,6 +258,7 @@ def test_a_host_without_time_is_seen_and_so_is_whether_anybody_waits_for_it() ->
     assert (presence.late, presence.asked) == (True, True)
     presence.silent.add(2)
     assert not presence.late, "nobody knows how it is now"
+    assert not presence.asked, "its clients have gone elsewhere, or away"
 
 
 def test_hosts_that_miss_each_other_are_parted_once_that_lasts_and_others_hear_both() -> None:
