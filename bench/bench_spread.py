@@ -1,6 +1,6 @@
 """How do copies, leaders and load spread when hosts come, die and leave, and what do clients notice of it?
 
-    python bench/bench_spread.py [--hosts 6] [--groups 1000] [--rate 100] [--still 60] [--record]
+    python bench/bench_spread.py [--hosts 6] [--groups 1000] [--rate 100] [--still 600] [--record]
 
 Processes of the key-value store on loopback, three copies of each group, a lowered time (a host is gone after
 five seconds). Three hosts begin; others join; nothing happens for a while; the busiest is killed for good;
@@ -12,6 +12,9 @@ seconds   until the cluster had settled again: all copies there, and every host 
 copies    how many were sent to other hosts, and how many had to be at least
 uneven    by how much the host that is furthest from an even share is off, of copies and of leaders
 p50, p99  of the writes, from the moment at which each was due; failed: those without an answer of success
+stolen    the part of the machine that the hypervisor took
+calm p99  of the writes in those seconds in which it took 2 % at most; left out where these are too few
+led for   how long the drained host still led a group, to the second
 
 What the killed host led has no leader until others are elected. Writes to these groups that are due in the
 first second have a row of their own: they cannot but wait. The other rows are of all other traffic.
@@ -34,7 +37,7 @@ from typing import NamedTuple
 import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from bench.measure import RESULTS, Bench, Figure, Figures, Others, Row, arguments, percentile
+from bench.measure import RESULTS, Bench, Figure, Figures, Others, Row, Stolen, arguments, percentile
 from multiraft.cli.changes import SETTINGS, Changes, Found
 from multiraft.cli.checks import busiest_leader
 from multiraft.cli.cluster import Cluster, ClusterHost, divide, open_cluster
@@ -52,7 +55,12 @@ QUIET_S = 10.0
 """Nothing happens to the hosts for so long: what is usual."""
 SETTLE_S = 3.0
 """Before that, as the hosts have just made all the groups."""
+AGAIN_S = 60.0
+"""Nothing happens for the second time, at most."""
 SAMPLE_S = 1.0
+CALM_PERCENT = 2.0
+CALM_WRITES = 500
+"""Fewer say nothing of a p99."""
 LOWERED = {**SETTINGS, "spread_s": Settings().spread_s, "merge_after_s": 0}
 """The groups are small: after ten minutes they would unite."""
 ELECTED_S = 1.0
@@ -90,7 +98,9 @@ class Watch:
         self._changes = changes
         self._rate = rate
         self._keys = [name for name, _ in unicode_names()]
-        self._recent: list[float] = []
+        self._recent: list[Write] = []
+        self._calm: set[Write] = set()
+        """Those that ended in a second of which the hypervisor took next to nothing."""
 
     def begin(self, part: str) -> None:
         self.part = part
@@ -108,16 +118,19 @@ class Watch:
     async def _write(self, key: bytes, due: float) -> None:
         part = self.part
         (outcome,) = await write(self._changes.steady, [(key, b"0123456789abcdef")])
-        took_ms = 1e3 * (trio.current_time() - due)
-        self.parts[part].append(Write(key, due, took_ms, outcome == "ok"))
-        self._recent.append(took_ms)
+        made = Write(key, due, 1e3 * (trio.current_time() - due), outcome == "ok")
+        self.parts[part].append(made)
+        self._recent.append(made)
 
     async def sample(self) -> None:
         while True:
+            stolen = Stolen()
             await trio.sleep(SAMPLE_S)
             found = self._changes.latest or await self._changes.look()
             self._changes.latest = None
-            recent, self._recent = sorted(self._recent), []
+            if stolen.percent() <= CALM_PERCENT:
+                self._calm.update(self._recent)
+            recent, self._recent = sorted(each.took_ms for each in self._recent), []
             if found is not None:
                 self.samples.append(
                     {
@@ -129,6 +142,23 @@ class Watch:
                         "p99_ms": round(percentile(recent, 0.99), 2) if recent else None,
                     }
                 )
+
+    def seen(self, writes: Sequence[Write]) -> Figures:
+        """What clients noticed."""
+        latencies = sorted(each.took_ms for each in writes)
+        calm = sorted(each.took_ms for each in writes if each in self._calm)
+        return {
+            "p50_ms": percentile(latencies, 0.5),
+            "p99_ms": percentile(latencies, 0.99),
+            **({"calm_p99_ms": percentile(calm, 0.99)} if len(calm) >= CALM_WRITES else {}),
+            "failed": sum(not each.done for each in writes),
+        }
+
+    def led_until(self, number: int) -> float:
+        """When a sample first showed that the host led nothing any more, by trio's clock."""
+        samples = self.samples
+        last = max(place for place, each in enumerate(samples) if each["leading"].get(number))
+        return self.began + float(samples[last + 1]["at_s"])
 
 
 def planned(cluster: Cluster) -> int:
@@ -160,7 +190,7 @@ async def run(
     async def part(name: str, work: Callable[[], Awaitable[object]], least: int) -> None:
         before = planned(cluster)
         watch.begin(name)
-        began = trio.current_time()
+        began, stolen = trio.current_time(), Stolen()
         await work()
         seconds = trio.current_time() - began
         figures = {
@@ -169,7 +199,8 @@ async def run(
             "copies_least": least,
             "copies_uneven": await uneven(changes, "copies"),
             "leaders_uneven": await uneven(changes, "leading"),
-            **seen(watch.parts[name]),
+            **watch.seen(watch.parts[name]),
+            "stolen_percent": stolen.percent(),
         }
         rows.append(({"part": name, "hosts": len(hosts), "groups": groups}, figures))
         print(f"{name}: {seconds:.0f} s", file=sys.stderr, flush=True)
@@ -187,7 +218,7 @@ async def run(
         await part("nothing happens", partial(trio.sleep, still_s), 0)
         ranges = await divided(changes)
         victim, led = await busiest_leader(cluster, besides=changes.steady)
-        share = await carried(changes, victim)
+        share = (await described(changes, victim))["copies"]
         await trio.sleep(SAMPLE_S)  # what it took to find that one is over
         until = trio.current_time() + ELECTED_S
         await part("one is killed", partial(changes.lose, victim, ()), share)
@@ -195,30 +226,22 @@ async def run(
         writes = watch.parts["one is killed"]
         waited = [each for each in writes if each.due < until and ranges.group_of(each.key) in led]
         others = [each for each in writes if each not in waited]
-        rows.append((row, {**figures, **seen(others)}))
-        rows.append(({**row, "part": "what it led, in the first second"}, seen(waited)))
+        rows.append((row, {**figures, **watch.seen(others)}))
+        rows.append(({**row, "part": "what it led, in the first second"}, watch.seen(waited)))
 
         async def add() -> None:
             await changes.start([spare], LOWERED)
             await changes.share()
 
         await part("one is added", add, COPIES * groups // len(hosts))
-        await part("nothing happens again", partial(trio.sleep, still_s), 0)
+        await part("nothing happens again", partial(trio.sleep, min(still_s, AGAIN_S)), 0)
         leaving = cluster.up[-2]
-        share = await carried(changes, leaving)
-        await part("one is drained", partial(changes.drain, leaving), share)
+        before, began = await described(changes, leaving), trio.current_time()
+        await part("one is drained", partial(changes.drain, leaving), before["copies"])
+        row, figures = rows.pop()
+        rows.append((row, {**figures, "led_for_s": watch.led_until(before["number"]) - began}))
         nursery.cancel_scope.cancel()
     return rows
-
-
-def seen(writes: Sequence[Write]) -> Figures:
-    """What clients noticed."""
-    latencies = sorted(each.took_ms for each in writes)
-    return {
-        "p50_ms": percentile(latencies, 0.5),
-        "p99_ms": percentile(latencies, 0.99),
-        "failed": sum(not each.done for each in writes),
-    }
 
 
 async def divided(changes: Changes) -> Ranges:
@@ -235,10 +258,11 @@ async def divided(changes: Changes) -> Ranges:
     return ranges
 
 
-async def carried(changes: Changes, host: ClusterHost) -> int:
+async def described(changes: Changes, host: ClusterHost) -> Found:
+    """What the cluster says of a host."""
     found = await changes.look()
-    hosts = [] if found is None else found["hosts"]
-    return next((int(each["copies"]) for each in hosts if each["address"] == host.listen), 0)
+    assert found is not None, "the cluster has settled"
+    return next(each for each in found["hosts"] if each["address"] == host.listen)
 
 
 async def main(options: argparse.Namespace, bench: Bench) -> None:
@@ -255,7 +279,12 @@ async def main(options: argparse.Namespace, bench: Bench) -> None:
                 if options.record:
                     text = json.dumps(samples) + "\n"
                     (RESULTS / "spread.json").write_text(text, encoding="utf-8")
-    busy = round(others.percent(), 1)  # now that all hosts have ended, their own time is known
+    keep(bench, rows, others)
+
+
+def keep(bench: Bench, rows: Sequence[tuple[Row, Figures]], others: Others) -> None:
+    """Call it once all hosts have ended: only then their own time is known."""
+    busy = round(others.percent(), 1)
     for row, figures in rows:
         measured = {**figures, "others_percent": busy}
         bench.keep(row, {name: Figure.of([value]) for name, value in measured.items()})
@@ -265,7 +294,7 @@ if __name__ == "__main__":
     parser = arguments(__doc__, runs=1)
     parser.add_argument("--hosts", type=int, default=6)
     parser.add_argument("--groups", type=int, default=1000)
-    parser.add_argument("--still", type=float, default=60.0, help="seconds; default: 60")
+    parser.add_argument("--still", type=float, default=600.0, help="seconds; default: 600")
     parser.add_argument("--rate", type=float, default=100.0)
     options = parser.parse_args()
     trio.run(main, options, Bench("spread", options))

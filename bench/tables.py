@@ -247,12 +247,29 @@ def hosts_come_and_go(lines: Sequence[Line]) -> str:
             cell(line, "leaders_uneven", " %"),
             cell(line, "p50_ms", " ms"),
             cell(line, "p99_ms", " ms"),
+            cell(line, "stolen_percent", " %"),
+            cell(line, "calm_p99_ms", " ms"),
             cell(line, "failed"),
+            cell(line, "led_for_s", " s"),
         ]
         for line in lines
     ]
     head = ["", "settled after", "copies moved", "at least", "copies uneven", "leaders uneven"]
-    return table([*head, "p50 of writes", "p99", "failed"], rows)
+    return table([*head, "p50 of writes", "p99", "stolen", "calm p99", "failed", "led for"], rows)
+
+
+def uneven(lines: Sequence[Line]) -> str:
+    rows = [
+        [
+            "sigma {sigma:g}: {part}".format_map(line["row"]),
+            *(cell(line, each) for each in ("per_second", "copies_moved")),
+            *(cell(line, f"{each}_uneven", " %") for each in ("copies", "leaders", "load")),
+            cell(line, "failed"),
+        ]
+        for line in lines
+    ]
+    head = ["", "writes/s", "copies moved", "copies uneven", "leaders uneven", "writes led uneven"]
+    return table([*head, "failed"], rows)
 
 
 def ranges(lines: Sequence[Line]) -> str:
@@ -370,6 +387,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "wakeup": wakeup,
     "work": work,
     "spread": hosts_come_and_go,
+    "uneven": uneven,
     "planner": planner,
     "routes": routes,
     "ranges": ranges,

@@ -78,6 +78,11 @@ def _cpu_model() -> str:
 
 def jiffies() -> tuple[int, int]:
     """Busy and all time of all cores (proc(5) stat)."""
-    with open("/proc/stat", encoding="ascii") as file:
-        fields = [int(field) for field in file.readline().split()[1:9]]
+    fields = processor_times()
     return sum(fields) - fields[3] - fields[4], sum(fields)
+
+
+def processor_times() -> list[int]:
+    """Of all cores together, by what they did, in the order of proc(5) stat. The last is "steal"."""
+    with open("/proc/stat", encoding="ascii") as file:
+        return [int(field) for field in file.readline().split()[1:9]]
