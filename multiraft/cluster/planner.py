@@ -34,7 +34,7 @@ from multiraft.cluster.layout import (
     least_crowding,
     shared_by,
 )
-from multiraft.cluster.presence import Burden
+from multiraft.cluster.presence import Burden, report_s
 from multiraft.cluster.settings import Settings
 from multiraft.types import GroupId
 
@@ -42,8 +42,9 @@ COPIES_BAND: Final = 0.05
 """Two hosts whose copies differ by less than this part of an average host's are equal."""
 LEADERS_BAND: Final = 0.08
 LOAD_BAND: Final = 0.20
-LOAD_LEAST: Final = 50.0
-"""Operations a second that an average host counts as having. Below that, chance makes the differences."""
+LOAD_LEAST: Final = 250
+"""Operations between two reports that an average host counts as having. Among fewer, chance makes the
+differences."""
 FOLLOWS: Final = 0.4
 """What a write costs a follower, as a part of what it costs the leader."""
 LOOKS_MAX: Final = 64
@@ -145,7 +146,7 @@ class _Planner:
         room = sum(hosts[number].capacity for number in self.up) or 1.0
         self.copies_mean = max(1.0, len(staying) * settings.copies / room)
         self.leaders_mean = max(1.0, len(groups) / room)
-        self.load_mean = max(LOAD_LEAST, sum(self.load.values()) / room)
+        self.load_mean = max(LOAD_LEAST / report_s(settings), sum(self.load.values()) / room)
         self.ids = list(groups)
 
     def run(self) -> Plan:

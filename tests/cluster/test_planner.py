@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 
 import pytest
 
 from multiraft.cluster.layout import GroupView, HostView, by_average, crowding, least_crowding
+from multiraft.cluster.loads import SMOOTH
 from multiraft.cluster.planner import LOAD_LEAST, plan
+from multiraft.cluster.presence import report_s
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import HostState
 from multiraft.errors import ConfigError
@@ -167,6 +170,19 @@ def test_uneven_loads_are_spread_and_noise_moves_next_to_nothing() -> None:
         paper.step()
     assert paper.copies_moved - moved <= 3
     assert paper.back == back
+
+
+@pytest.mark.parametrize("gone_after_s", [3, 300])
+def test_requests_that_go_to_groups_by_chance_move_nothing(gone_after_s: float) -> None:
+    """All groups are alike. What a report says of one is chance, and the more so the shorter it is."""
+    paper = settled(machines(6), 1000, Settings(gone_after_s=gone_after_s))
+    before, span_s = (paper.copies_moved, paper.leaders_moved), report_s(paper.settings)
+    for _ in range(200):
+        asked = Counter(paper.random.choices([*paper.load], k=round(150 * span_s)))
+        for group, load in paper.load.items():
+            paper.load[group] = (1 - SMOOTH) * load + SMOOTH * asked[group] / span_s
+        paper.step()
+    assert (paper.copies_moved, paper.leaders_moved) == before
 
 
 def test_steps_that_fail_are_done_again() -> None:
@@ -362,7 +378,7 @@ def score(
         means = (
             (len(groups) - len(ending)) * settings.copies / room,
             len(groups) / room,
-            max(LOAD_LEAST, sum(amount.values()) / room),
+            max(LOAD_LEAST / report_s(settings), sum(amount.values()) / room),
         )
         mean = means[measure] if measure == 2 else max(1.0, means[measure])
         uneven += sum(host.capacity * (amount[n] / host.capacity / mean) ** 2 for n, host in up.items())
