@@ -37,7 +37,7 @@ from typing import NamedTuple
 import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from bench.measure import RESULTS, Bench, Figure, Figures, Others, Row, Stolen, arguments, percentile
+from bench.measure import RESULTS, Bench, Figures, Row, Stolen, arguments, percentile
 from multiraft.cli.changes import SETTINGS, Changes, Found
 from multiraft.cli.checks import busiest_leader
 from multiraft.cli.cluster import Cluster, ClusterHost, divide, open_cluster
@@ -216,24 +216,14 @@ async def run(
         await part("hosts start", partial(changes.start, joining, LOWERED), 0)
         await part("they get their share", changes.share, least)
         await part("nothing happens", partial(trio.sleep, still_s), 0)
-        ranges = await divided(changes)
-        victim, led = await busiest_leader(cluster, besides=changes.steady)
-        share = (await described(changes, victim))["copies"]
-        await trio.sleep(SAMPLE_S)  # what it took to find that one is over
-        until = trio.current_time() + ELECTED_S
+        victim, share, waits = await next_victim(changes)
         await part("one is killed", partial(changes.lose, victim, ()), share)
         row, figures = rows.pop()
         writes = watch.parts["one is killed"]
-        waited = [each for each in writes if each.due < until and ranges.group_of(each.key) in led]
-        others = [each for each in writes if each not in waited]
+        waited, others = [*filter(waits, writes)], [each for each in writes if not waits(each)]
         rows.append((row, {**figures, **watch.seen(others)}))
         rows.append(({**row, "part": "what it led, in the first second"}, watch.seen(waited)))
-
-        async def add() -> None:
-            await changes.start([spare], LOWERED)
-            await changes.share()
-
-        await part("one is added", add, COPIES * groups // len(hosts))
+        await part("one is added", partial(add, changes, spare), COPIES * groups // len(hosts))
         await part("nothing happens again", partial(trio.sleep, min(still_s, AGAIN_S)), 0)
         leaving = cluster.up[-2]
         before, began = await described(changes, leaving), trio.current_time()
@@ -242,6 +232,22 @@ async def run(
         rows.append((row, {**figures, "led_for_s": watch.led_until(before["number"]) - began}))
         nursery.cancel_scope.cancel()
     return rows
+
+
+async def next_victim(changes: Changes) -> tuple[ClusterHost, int, Callable[[Write], bool]]:
+    """The host that is to be killed now, how many copies it has, and which writes then cannot but wait."""
+    ranges = await divided(changes)
+    victim, led = await busiest_leader(changes.cluster, besides=changes.steady)
+    share = (await described(changes, victim))["copies"]
+    await trio.sleep(SAMPLE_S)  # what it took to find that one is over
+    until = trio.current_time() + ELECTED_S
+    return victim, share, lambda each: each.due < until and ranges.group_of(each.key) in led
+
+
+async def add(changes: Changes, host: ClusterHost) -> None:
+    """Start a host; return when it has its share."""
+    await changes.start([host], LOWERED)
+    await changes.share()
 
 
 async def divided(changes: Changes) -> Ranges:
@@ -265,29 +271,19 @@ async def described(changes: Changes, host: ClusterHost) -> Found:
     return next(each for each in found["hosts"] if each["address"] == host.listen)
 
 
-async def main(options: argparse.Namespace, bench: Bench) -> None:
+async def once(options: argparse.Namespace) -> list[tuple[Row, Figures]]:
     groups: int = options.groups
-    others = Others()
     with scratch_folder("spread", None) as folder:
         async with open_cluster(folder, options.hosts + 1, begin=BEGIN) as cluster:
             await cluster.wait_leaders(1)
             await divide(cluster.hosts[0].client, (name for name, _ in unicode_names()), groups)
             samples: list[Row] = []
             try:
-                rows = await run(cluster, groups, options.rate, options.still, samples)
+                return await run(cluster, groups, options.rate, options.still, samples)
             finally:
                 if options.record:
                     text = json.dumps(samples) + "\n"
                     (RESULTS / "spread.json").write_text(text, encoding="utf-8")
-    keep(bench, rows, others)
-
-
-def keep(bench: Bench, rows: Sequence[tuple[Row, Figures]], others: Others) -> None:
-    """Call it once all hosts have ended: only then their own time is known."""
-    busy = round(others.percent(), 1)
-    for row, figures in rows:
-        measured = {**figures, "others_percent": busy}
-        bench.keep(row, {name: Figure.of([value]) for name, value in measured.items()})
 
 
 if __name__ == "__main__":
@@ -297,4 +293,4 @@ if __name__ == "__main__":
     parser.add_argument("--still", type=float, default=600.0, help="seconds; default: 600")
     parser.add_argument("--rate", type=float, default=100.0)
     options = parser.parse_args()
-    trio.run(main, options, Bench("spread", options))
+    Bench("spread", options).measure_parts(partial(trio.run, once, options))

@@ -20,14 +20,15 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from itertools import accumulate, cycle
 from pathlib import Path
 
 import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from bench.bench_spread import BEGIN, LOWERED, TIMEOUT_S, keep, planned, uneven
-from bench.measure import Bench, Figures, Others, Row, arguments
+from bench.bench_spread import BEGIN, LOWERED, TIMEOUT_S, planned, uneven
+from bench.measure import Bench, Figures, Row, arguments
 from multiraft.cli.changes import Changes
 from multiraft.cli.cluster import Cluster, ClusterHost, divide, open_cluster
 from multiraft.cli.scratch import scratch_folder
@@ -88,12 +89,10 @@ async def run(cluster: Cluster, options: argparse.Namespace) -> list[tuple[Row, 
     return rows
 
 
-async def main(options: argparse.Namespace, bench: Bench) -> None:
-    others = Others()
+async def once(options: argparse.Namespace) -> list[tuple[Row, Figures]]:
     with scratch_folder("uneven", None) as folder:
         async with open_cluster(folder, options.hosts, begin=BEGIN) as cluster:
-            rows = await run(cluster, options)
-    keep(bench, rows, others)
+            return await run(cluster, options)
 
 
 if __name__ == "__main__":
@@ -103,4 +102,4 @@ if __name__ == "__main__":
     parser.add_argument("--rate", type=float, default=2000.0)
     parser.add_argument("--sigma", type=float, default=1.0)
     options = parser.parse_args()
-    trio.run(main, options, Bench("uneven", options))
+    Bench("uneven", options).measure_parts(partial(trio.run, once, options))

@@ -174,6 +174,17 @@ class Bench:
         if failed:
             sys.exit(f"{failed} of {len(rows)} rows could not be measured")
 
+    def measure_parts(self, once: Callable[[], Sequence[tuple[Row, Figures]]]) -> None:
+        """As `measure`, where one run gives all rows. It has waited for the processes that it started."""
+        seen: list[list[tuple[Row, Figures]]] = []
+        for _ in range(self.runs):
+            others = Others()
+            parts = once()
+            busy = round(others.percent(), 1)
+            seen.append([(row, {**figures, "others_percent": busy}) for row, figures in parts])
+        for same in zip(*seen, strict=True):
+            self.keep(same[0][0], summed_up([figures for _, figures in same]))
+
     def keep(self, row: Row, figures: Mapping[str, Figure]) -> None:
         """Print one row; append it to results/ if that was asked for."""
         print(label(row))

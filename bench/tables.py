@@ -258,6 +258,13 @@ def hosts_come_and_go(lines: Sequence[Line]) -> str:
     return table([*head, "p50 of writes", "p99", "stolen", "calm p99", "failed", "led for"], rows)
 
 
+def moves(lines: Sequence[Line]) -> str:
+    names = ("seconds", "usual_p99_ms", "p99_ms", "p99_times", "usual_stolen_percent", "stolen_percent")
+    rows = [[line["row"]["part"], *(spread(line, each) for each in (*names, "failed"))] for line in lines]
+    head = ["", "settled after, s", "usual p99, ms", "p99 meanwhile", "times", "stolen before, %"]
+    return table([*head, "and meanwhile", "failed"], rows)
+
+
 def uneven(lines: Sequence[Line]) -> str:
     rows = [
         [
@@ -387,6 +394,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "wakeup": wakeup,
     "work": work,
     "spread": hosts_come_and_go,
+    "moves": moves,
     "uneven": uneven,
     "planner": planner,
     "routes": routes,
