@@ -2,9 +2,9 @@
 
     python bench/figures.py [--quick] [--fresh] [--groups-max 1000] [--only throughput]
 
-Everything goes to results/, one line of JSON a row, with the machine and the date. Takes about half an
-hour on an idle machine, `--quick` (one short run of each row) about eight; more with ten thousand
-groups. Close everything else before.
+Everything goes to results/, one line of JSON a row, with the machine and the date. Takes about two
+hours on an idle machine, most of it for `spread` and `moves`; more with ten thousand groups. `--quick`
+makes one short run of each row. Close everything else before.
 """
 
 from __future__ import annotations
