@@ -1,4 +1,4 @@
-"""How much longer than usual do clients wait while a host is replaced, added or drained?
+"""How much longer than usual do clients wait while a host is lost, added or drained?
 
     python bench/bench_moves.py [--runs 5] [--groups 1000] [--rate 100] [--seconds 55] [--record]
 
@@ -8,10 +8,10 @@ each other, and runs are many: a new cluster gets its copies spread, rests under
 then one thing happens to it. A repair and a drain last as long as the rest, so a bad minute of the machine
 falls on the one as often as on the other.
 
+seconds   from the event until the cluster had settled again
 usual     the p99 of the writes during the rest
-p99       of those from then until the cluster had settled again; without the writes that wait for elections
-          in the first second after a kill
-times     the second by the first, of each run
+p99       of those in these seconds; without the writes that wait for elections in the first after a kill
+times     p99 by usual, of each run
 stolen    the part of the machine that the hypervisor took, during the rest and after it
 failed    writes without an answer of success, of those that count for the p99
 """
@@ -71,7 +71,8 @@ async def spread_out(cluster: Cluster, groups: int, hosts: int) -> Looks:
     await divide(cluster.hosts[0].client, (name for name, _ in unicode_names()), groups)
     await changes.join(cluster.hosts[BEGIN:hosts])
     before = None
-    while before != (before := planned(cluster)):  # noqa: ASYNC110 - other processes
+    while (sent := planned(cluster)) != before:
+        before = sent
         await trio.sleep(STILL_S)
     await changes.tell("settings", LOWERED)
     return changes

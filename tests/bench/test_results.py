@@ -111,3 +111,12 @@ def test_every_recorded_line_names_its_machine(question: str) -> None:
     for line in recorded(question):
         assert {"at", "revision", "machine", "runs", "row", "figures"} <= line.keys()
         assert line["machine"].keys() >= MACHINE.keys(), json.dumps(line)
+
+
+def test_a_run_that_gives_all_rows_is_made_as_often_as_asked(bench: Bench) -> None:
+    runs = [[({"part": "one"}, {"us": us}), ({"part": "other"}, {"us": 10 * us})] for us in (3, 1, 2)]
+    bench.measure_parts(runs.pop)
+    assert [(line["row"]["part"], Figure(**line["figures"]["us"])) for line in recorded("work")] == [
+        ("one", Figure(2, 1, 3)),
+        ("other", Figure(20, 10, 30)),
+    ]
