@@ -1,0 +1,53 @@
+"""Arguments and results of functions as CBOR."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import attrs
+import cbor2
+
+REFUSED_TAG: Final = 25501
+SCALARS: Final = frozenset({bytes, int, bool, float, type(None)})
+"""Types that come back from CBOR unchanged, whatever the value."""
+
+
+@attrs.frozen
+class Refused:
+    """A result with which a function reports an error without aborting the rest of its batch."""
+
+    reason: str
+
+
+def dumps(value: object) -> bytes:
+    """Encode a value. Raises: TypeError if CBOR cannot represent it."""
+    try:
+        return cbor2.dumps(value, default=_encode)
+    except (cbor2.CBORError, ValueError) as error:
+        raise TypeError(f"not a CBOR value: {error}") from None
+
+
+def loads(data: bytes) -> Any:
+    """Decode what `dumps` made. Raises: TypeError, for example if it is nested too deeply."""
+    try:
+        return cbor2.loads(data, tag_hook=_decode)
+    except (cbor2.CBORError, ValueError) as error:
+        raise TypeError(f"not a CBOR value: {error}") from None
+
+
+def copied(value: object) -> Any:
+    """Return a value as another host would receive it: a tuple becomes a list, for example."""
+    kind = type(value)
+    if kind in SCALARS or (isinstance(value, str) and kind is str and value.isascii()):
+        return value
+    return loads(dumps(value))
+
+
+def _encode(encoder: cbor2.CBOREncoder, value: object) -> None:
+    if not isinstance(value, Refused):
+        raise TypeError(f"not a CBOR value: an instance of {type(value).__name__}")
+    encoder.encode(cbor2.CBORTag(REFUSED_TAG, value.reason))
+
+
+def _decode(tag: cbor2.CBORTag, _: bool) -> object:
+    return Refused(tag.value) if tag.tag == REFUSED_TAG else tag
