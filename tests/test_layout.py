@@ -2,30 +2,25 @@
 
 The folders `transport/` and `storage/` are installed as `multiraft.transport` and
 `multiraft.storage`: packages of those bare names in site-packages would collide with users' own
-code. setuptools does it with a table; checkers and an uninstalled checkout with two links.
+code. setuptools, checkers and an uninstalled checkout find them through two symbolic links.
 """
 
 from __future__ import annotations
 
 import ast
 import importlib
+import importlib.metadata
+import re
 import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 ROOT = Path(__file__).resolve().parents[1]
 MOVED = {"multiraft.storage": "storage", "multiraft.transport": "transport"}
-
-
-def setuptools_table() -> dict[str, Any]:
-    with (ROOT / "pyproject.toml").open("rb") as file:
-        table: dict[str, Any] = tomllib.load(file)["tool"]["setuptools"]
-    return table
 
 
 def folder_of(package: str) -> Path:
@@ -62,19 +57,10 @@ def imported_names(tree: ast.AST) -> Iterator[str]:
             yield "." * node.level + (node.module or "")
 
 
-def test_every_package_is_installed() -> None:
-    """A folder with Python files that setuptools does not list would be missing from the wheel."""
-    assert packages_on_disk() == set(setuptools_table()["packages"])
-
-
 def test_every_package_is_a_regular_package() -> None:
-    """Without its `__init__.py` a folder is a namespace package, which others can add to."""
+    """Without its `__init__.py` a folder would be missing from the wheel."""
     missing = [p for p in packages_on_disk() if not (folder_of(p) / "__init__.py").is_file()]
     assert not missing
-
-
-def test_moved_packages_are_mapped() -> None:
-    assert setuptools_table()["package-dir"] == {"multiraft": "multiraft", **MOVED}
 
 
 @pytest.mark.parametrize("folder", MOVED.values())
@@ -108,3 +94,23 @@ def test_imports_are_written_in_full() -> None:
         if name.startswith(".") or name.split(".")[0] in MOVED.values()
     ]
     assert not wrong
+
+
+def test_imported_libraries_are_declared_and_declared_ones_are_imported():
+    def names(requirements):
+        return {re.match(r"[\w.-]+", each)[0].lower().replace("_", "-") for each in requirements}
+
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    required = names(project["dependencies"])
+    extras = project["optional-dependencies"]
+    declared = required.union(*(names(extras[name]) for name in extras.keys() - {"test", "bench", "docs"}))
+    modules = {
+        name.split(".")[0]
+        for folder in ("multiraft", *MOVED.values())
+        for path in (ROOT / folder).rglob("*.py")
+        for name in imported_names(ast.parse(path.read_bytes()))
+    } - {"multiraft", "_typeshed", *sys.stdlib_module_names}
+    installed = importlib.metadata.packages_distributions()
+    providers = {module: names(installed.get(module, [module])) for module in modules}
+    assert [module for module in modules if not providers[module] & declared] == []
+    assert required.difference(*providers.values()) == set()

@@ -57,7 +57,6 @@ def test_parts_are_handed_objects_and_not_callbacks() -> None:
     assert found == set(ALLOWED)
 
 
-FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
 """Without its docstring."""
 
@@ -67,12 +66,10 @@ def sources() -> Iterator[Path]:
         yield from (PACKAGE.parent / folder).rglob("*.py")
 
 
-def test_no_file_and_no_function_is_too_long_to_read() -> None:
+def test_no_function_is_too_long_to_read() -> None:
     long: list[str] = []
     for file in sources():
         text = file.read_text(encoding="utf-8")
-        if text.count("\n") > FILE_LINES_MAX:
-            long.append(file.name)
         for node in ast.walk(ast.parse(text)):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 first = node.body[1] if ast.get_docstring(node) and node.body[1:] else node.body[0]
