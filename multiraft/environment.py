@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 import attrs
@@ -92,6 +92,8 @@ class Environment:
     snapshot_executor: Executor
     machines: MachineFactory
     hello: Hello
+    wall_s: Callable[[], float] | None = None
+    """The wall clock, in Unix seconds. None: use `clock`."""
     promised_us: int = 0
     """The longest promise to leaders that members here may have given before this start (identity.py)."""
     tracer: Tracer | None = None

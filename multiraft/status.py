@@ -180,14 +180,17 @@ class HostHealth:
     """Why the host takes no writes: its disk is full; with what to do. None: there is room."""
     serves_nothing: str | None = None
     """Why the host's program answers no requests yet, or no more, however its groups are. None: it does."""
+    clock_outliers: Mapping[str, float] = attrs.field(factory=dict)
+    """Hosts whose wall clock disagrees with the majority: seconds ahead (negative: behind), by address."""
 
     @property
     def verdict(self) -> Literal["healthy", "degraded", "failing"]:
         """In a word: `failing`: groups answer nothing, or are stopped, or the host serves nothing.
-        `degraded`: some lack a copy, or the disk is full."""
+        `degraded`: some lack a copy, the disk is full, or a clock is wrong."""
         if self.without_leader or self.stopped or self.serves_nothing:
             return "failing"
-        return "degraded" if self.under_replicated or self.behind or self.disk else "healthy"
+        degraded = self.under_replicated or self.behind or self.disk or self.clock_outliers
+        return "degraded" if degraded else "healthy"
 
 
 @attrs.frozen

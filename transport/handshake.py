@@ -67,6 +67,7 @@ def hello_row(hello: Hello) -> tuple[Any, ...]:
         hello.newest,
         attrs.astuple(hello.settings),
         hello.starts,
+        *((hello.time_ms,) if hello.time_ms else ()),
     )
 
 
@@ -134,7 +135,14 @@ def read_hello(row: object) -> Hello:
     if not 0 < oldest <= newest:
         raise WireError(f"a hello speaks the versions {oldest} to {newest}")
     starts = _read_starts(row[len(_HELLO_SHAPE) :])
-    return Hello(cluster_id, host_id, epoch, address, _read_settings(settings), oldest, newest, starts)
+    time_ms = _read_time(row[len(_HELLO_SHAPE) + 1 :])
+    return Hello(
+        cluster_id, host_id, epoch, address, _read_settings(settings), oldest, newest, starts, time_ms
+    )
+
+
+def _read_time(more: list[Any]) -> int:
+    return more[0] if more and type(more[0]) is int and 0 < more[0] < 1 << 63 else 0
 
 
 def _read_starts(more: list[Any]) -> tuple[int, ...]:

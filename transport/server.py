@@ -9,11 +9,13 @@ frame of an old session is received after one of a new session.
 from __future__ import annotations
 
 import secrets
+import time
 from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from types import TracebackType
 
+import attrs
 import structlog
 import trio
 
@@ -184,7 +186,8 @@ class Server:
         """Register the session and answer with its events. `close` is called once at its end."""
         self._sessions[session.token] = session
         self._by_key[session.key] = session
-        session.tell(Accepted(self.hello, session.token, session.offset))
+        hello = attrs.evolve(self.hello, time_ms=int(time.time() * 1000))
+        session.tell(Accepted(hello, session.token, session.offset))
 
         async def forget(session: ServerSession) -> None:
             await session.finished.wait()

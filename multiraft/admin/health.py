@@ -78,6 +78,7 @@ HEALTH: Final = Record(
         Field("lag_entries", COUNT, "What all of them lack together."),
         Field("disk", Maybe(Text()), "Why the host takes no writes, and what to do. Null: it has room."),
         Field("serves_nothing", Maybe(Text()), "Why its program answers no requests. Null: it does."),
+        Field("clock_outliers", Open(), "Wrong clocks: seconds ahead of the majority, by host address."),
     ),
 )
 

@@ -170,6 +170,10 @@ def verdict_line(health: dict[str, Any]) -> str:
     told = [text for text in (health.get("serves_nothing"), health.get("disk")) if text]
     told += [f"{number:,} of {count(health['groups'], 'group')} {what}" for number, what in counted if number]
     told += [f"{' and '.join(silent)} not heard"] if silent else []
+    told += [
+        f"the clock of {address} is {duration(abs(ahead_s))} {'ahead' if ahead_s > 0 else 'behind'}"
+        for address, ahead_s in health.get("clock_outliers", {}).items()
+    ]
     told += [] if health["groups"] else ["it carries no groups yet"]
     return f"{health['verdict'].upper()}{': ' if told else ''}{'; '.join(told)}"
 

@@ -92,6 +92,15 @@ class Host(RecoveryCalls):
         """The id of this host: random, kept in its data folder, and never that of another host."""
         return self._calls.own.host_id
 
+    def now_ms(self) -> int:
+        """Return the time in Unix milliseconds, for timestamps that go into proposals.
+
+        This is the local wall clock, unless it is more than 2 s from the median of this host and its peers;
+        then it is that median. Of two hosts that disagree, the earlier clock wins. Before the first contact
+        with a peer it is the local clock. It does no I/O, and may step backwards.
+        """
+        return self._scheduler.clocks.now_ms()
+
     def answer(self, name: str, handler: Handler) -> None:
         """Have `await handler(body)` answer the calls of other hosts, and of this one, that have this name.
 
@@ -217,7 +226,12 @@ class Host(RecoveryCalls):
             each if each.silent_s is None else attrs.evolve(each, refused=self._why_unheard(each.address))
             for each in health.hosts
         ]
-        return attrs.evolve(health, hosts=tuple(hosts), serves_nothing=self._serves_nothing)
+        return attrs.evolve(
+            health,
+            hosts=tuple(hosts),
+            serves_nothing=self._serves_nothing,
+            clock_outliers=self._scheduler.clocks.outliers,
+        )
 
     async def heard(self) -> set[str]:
         """Addresses of the hosts that share a group with this one, and answer. It looks at no group."""

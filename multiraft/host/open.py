@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import random
+import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -150,6 +151,7 @@ class _Opening:
         tracer = None if config.traces_per_s is None else _tracer(clock, config.traces_per_s)
         environment = Environment(
             clock=clock,
+            wall_s=time.time,
             random=self._random,
             store=store,
             snapshots=snapshots,

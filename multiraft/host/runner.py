@@ -150,6 +150,7 @@ class Runner:
                 )
             watch.look()
             disk_watch.look()
+            scheduler.clocks.poll()
             if scheduler.next_wake_at <= clock.now():  # else what woke it meanwhile has seen to that
                 scheduler.need_pass()
             await trio.lowlevel.checkpoint()

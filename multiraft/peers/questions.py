@@ -72,6 +72,10 @@ class Questions:
         """Addresses of the hosts to which there is a link."""
         return [address for address, peer in self._sender.peers.items() if peer.connected]
 
+    def knows(self, address: str) -> bool:
+        """Whether this host has, or is trying to open, a link to that address."""
+        return address in self._sender.peers
+
     def link(self, address: str) -> Peer:
         """The state of the link to that host."""
         return self._sender.peer(address)

@@ -43,6 +43,7 @@ from multiraft.membership.splits import Splits
 from multiraft.membership.staging import Staging
 from multiraft.messages import WELCOME, Envelope, Hello, Lane, has_entries
 from multiraft.peers.bindings import Bindings
+from multiraft.peers.clocks import Clocks
 from multiraft.peers.greetings import Greetings
 from multiraft.peers.questions import Questions
 from multiraft.peers.routes import Routes
@@ -117,6 +118,7 @@ class Scheduler(HostState):
         routes = self._routes = Routes(self, sender, greetings, own.host_id)
         bindings = self._bindings = Bindings(self, sender, routes, inbox, log, own.host_id)
         questions = self.questions = Questions(self, sender, own.epoch)
+        self.clocks = Clocks(own, self.clock, environment.wall_s or self.clock.now, questions)
 
         attachments = self._attachments = Attachments(self, own, sender)
         balance = self._balance = LeaderBalance(config.election_ticks)
@@ -431,6 +433,7 @@ class Scheduler(HostState):
 
     def peer_up(self, peer: Hello, lane: Lane) -> None:
         """Our stream to another host is open (again)."""
+        self.clocks.peer_up(peer)
         self._pulses.peer_up(peer, lane)
         self._routes.peer_up(peer, lane)
         if lane is Lane.LIVENESS:

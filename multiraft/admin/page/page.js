@@ -155,6 +155,9 @@ function drawVerdict(health) {
     [health.under_replicated - health.at_risk, "lacks a member", "lack a member"],
     [health.behind, "has not caught up on this host", "have not caught up on this host"],
   ].filter(([count]) => count > 0).map(([count, does, theyDo]) => `${number(count)} ${of} ${says(count, does, theyDo)}`);
+  for (const [address, ahead] of Object.entries(health.clock_outliers ?? {})) {
+    lines.unshift(`the clock of ${address} is ${Math.round(Math.abs(ahead))} s ${ahead > 0 ? "ahead" : "behind"}`);
+  }
   lines.unshift(...[health.serves_nothing, health.disk].filter(Boolean));
   const names = silent.map((host) => `${host.address} has been silent for ${span(host.silent_s)}`);
   const gone = silent.filter((host) => !host.refused);  // the others run
