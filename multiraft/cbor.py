@@ -1,0 +1,82 @@
+"""The CBOR decoder for data from a socket or a file.
+
+By default cbor2 acts on tags: it expands references, reduces fractions and compiles regular expressions. It
+also builds as many objects as it is sent. Either lets a small input cost seconds and hundreds of megabytes.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NoReturn
+
+import cbor2
+
+DEPTH_MAX: Final = 32
+ITEMS_MAX: Final = 1 << 20
+
+
+class InvalidCBOR(cbor2.CBORDecodeError, ValueError):
+    """The input is malformed, contains a tag or exceeds a limit."""
+
+
+class _RejectTags(dict[int, Any]):
+    """cbor2 looks up every tag here first, including tags that later versions may add."""
+
+    def __missing__(self, tag: int) -> NoReturn:
+        raise ValueError(f"tags are not allowed, found tag {tag}")
+
+
+_REJECT_TAGS: Final = _RejectTags()
+
+
+def loads(
+    data: bytes, *, depth_max: int = DEPTH_MAX, items_max: int = ITEMS_MAX, indefinite: bool = False
+) -> Any:
+    """Decode one item that has no tags, and only distinct strings as map keys.
+
+    Args:
+        data: The encoded item.
+        depth_max: Maximum nesting depth.
+        items_max: Maximum number of values, counting containers and map keys.
+        indefinite: Accept items of indefinite length, which streaming encoders produce.
+
+    Raises:
+        InvalidCBOR: With the reason.
+    """
+    if len(data) > items_max:  # an item takes at least one byte
+        _check_item_count(data, items_max)
+    try:
+        return cbor2.loads(
+            data,
+            max_depth=depth_max,
+            allow_indefinite=indefinite,
+            allow_duplicate_keys=False,
+            strict_hashable_types=True,
+            semantic_decoders=_REJECT_TAGS,
+        )
+    except (cbor2.CBORDecodeError, ValueError, TypeError, OverflowError, MemoryError) as error:
+        raise InvalidCBOR(f"{error} ({error.__cause__})" if error.__cause__ else str(error)) from None
+
+
+def _item_size(initial: int) -> int:
+    """Bytes from this initial byte to the next (RFC 8949 §3). Negative: the size of a string's length."""
+    string, info = initial >> 5 in (2, 3), initial & 31
+    if 24 <= info <= 27:
+        width = 1 << (info - 24)
+        return -width if string else 1 + width
+    return 1 + info if string and info < 24 else 1
+
+
+_ITEM_SIZES: Final = [_item_size(initial) for initial in range(256)]
+
+
+def _check_item_count(data: bytes, items_max: int) -> None:
+    """Skip from item to item without building any. Syntax errors are left to the decoder."""
+    offset, end = 0, len(data)
+    for _ in range(items_max):
+        size = _ITEM_SIZES[data[offset]]
+        if size < 0:
+            size = 1 - size + int.from_bytes(data[offset + 1 : offset + 1 - size])
+        offset += size
+        if offset >= end:
+            return
+    raise InvalidCBOR(f"more than {items_max} items")
