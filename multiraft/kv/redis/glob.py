@@ -6,8 +6,8 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from multiraft.kv.commands import KEY_BYTES_MAX
 from multiraft.kv.redis.words import Wrong
+from multiraft.ranges import KEY_BYTES_MAX
 
 PATTERN_BYTES_MAX: Final = 2 * KEY_BYTES_MAX + 2
 """The longest key with a backslash before each byte, between stars. The host does nothing else while it makes

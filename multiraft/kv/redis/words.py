@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from multiraft.kv.operations import INTEGER_MAX, NOT_AN_INTEGER, integer
-from multiraft.kv.pages import SUMS
-from multiraft.kv.rows import HASH, STRING
+from multiraft.kv.types.hashed import CURSOR_END
+from multiraft.kv.types.numbers import INTEGER_MAX, NOT_AN_INTEGER, integer
+from multiraft.kv.types.tags import NAMES
 
 SYNTAX: Final = "ERR syntax error"
 
@@ -16,7 +16,7 @@ Words = Sequence[bytes]
 COUNT: Final = 10
 COUNT_MAX: Final = 10_000
 """Keys that one SCAN looks at."""
-KINDS: Final = {b"string": STRING, b"hash": HASH}
+KINDS: Final = {name.encode(): tag for tag, name in NAMES.items()}
 OTHER_KIND: Final = -1
 
 
@@ -36,7 +36,7 @@ def read_cursor(word: bytes) -> int:
     """Where to go on. Raises: Wrong."""
     if not word.isdigit() or len(word) > 20 or int(word) > 2 * INTEGER_MAX + 1:
         raise Wrong("ERR invalid cursor")
-    return min(int(word), SUMS)
+    return min(int(word), CURSOR_END)
 
 
 def read_options(words: Words, *, kinds: bool) -> tuple[bytes, int, int | None]:

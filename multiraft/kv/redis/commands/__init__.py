@@ -1,0 +1,13 @@
+"""Redis commands on keys, one module per data type: a command's words go in, and a plan comes out.
+
+Whatever depends on time or chance is decided here, before it enters a log. plan.py describes the plans and
+reply.py the replies. Commands about connections, scripts or the whole keyspace belong to the session.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from multiraft.kv.redis.commands import hashes, keys, strings
+from multiraft.kv.redis.commands.plan import Command
+
+COMMANDS: Final[Mapping[bytes, Command]] = {**strings.COMMANDS, **keys.COMMANDS, **hashes.COMMANDS}

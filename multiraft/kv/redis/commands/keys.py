@@ -1,0 +1,87 @@
+"""Commands on keys of any type."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from multiraft.kv.redis.commands.plan import (
+    Command,
+    Plan,
+    Planner,
+    for_each,
+    one,
+    plain,
+    refusal_in,
+)
+from multiraft.kv.redis.commands.reply import Reply
+from multiraft.kv.redis.words import Words, Wrong, number
+from multiraft.kv.types import keys
+from multiraft.kv.types.numbers import INTEGER_MAX
+
+
+def _expire(name: str, size: int, relative: bool) -> Planner:
+    """EXPIRE and its variants, which accept times in the past."""
+
+    def plan(words: Words, now: int) -> Plan:
+        key, amount, *options = words
+        chosen = {option.upper() for option in options}
+        for option in options:
+            if option.upper() not in {b"NX", b"XX", b"GT", b"LT"}:
+                raise Wrong(f"ERR Unsupported option {option.decode(errors='replace')}")
+        if b"NX" in chosen and len(chosen) > 1:
+            raise Wrong("ERR NX and XX, GT or LT options at the same time are not compatible")
+        if chosen >= {b"GT", b"LT"}:
+            raise Wrong("ERR GT and LT options at the same time are not compatible")
+        at = number(amount) * size + (now if relative else 0)
+        if not -INTEGER_MAX <= at <= INTEGER_MAX:
+            raise Wrong(f"ERR invalid expire time in '{name}' command")
+        condition = "".join(sorted(option.decode().lower() for option in chosen))
+        return one(keys.expire, key, max(at, 1), condition)
+
+    return plan
+
+
+def _left(size: int) -> Planner:
+    """TTL and PTTL: how long from now."""
+
+    def plan(words: Words, now: int) -> Plan:
+        def shape(expires: int | None) -> Reply:
+            if expires is None:
+                return -2
+            return (max(expires - now, 0) + size // 2) // size if expires else -1
+
+        return one(keys.expiry, words[0], shape=shape)
+
+    return plan
+
+
+def _when(size: int) -> Planner:
+    """EXPIRETIME and PEXPIRETIME."""
+
+    def shape(expires: int | None) -> Reply:
+        return -2 if expires is None else (expires + size // 2) // size if expires else -1
+
+    return lambda words, _: one(keys.expiry, words[0], shape=shape)
+
+
+def _total(results: Sequence[Any]) -> Reply:
+    return refusal_in(results) or sum(results)
+
+
+COMMANDS: Final = {
+    b"DEL": Command(lambda words, _: for_each(keys.delete, words, _total), 1, None, True, last_key=-1),
+    b"UNLINK": Command(lambda words, _: for_each(keys.delete, words, _total), 1, None, True, last_key=-1),
+    b"EXISTS": Command(lambda words, _: for_each(keys.exists, words, _total), 1, None, False, last_key=-1),
+    b"TOUCH": Command(lambda words, _: for_each(keys.exists, words, _total), 1, None, False, last_key=-1),
+    b"TYPE": plain(keys.kind, 1, 1),
+    b"EXPIRE": Command(_expire("expire", 1000, True), 2, None, True),
+    b"PEXPIRE": Command(_expire("pexpire", 1, True), 2, None, True),
+    b"EXPIREAT": Command(_expire("expireat", 1000, False), 2, None, True),
+    b"PEXPIREAT": Command(_expire("pexpireat", 1, False), 2, None, True),
+    b"TTL": Command(_left(1000), 1, 1, False),
+    b"PTTL": Command(_left(1), 1, 1, False),
+    b"EXPIRETIME": Command(_when(1000), 1, 1, False),
+    b"PEXPIRETIME": Command(_when(1), 1, 1, False),
+    b"PERSIST": Command(lambda words, _: one(keys.expire, words[0], 0, ""), 1, 1, True),
+}

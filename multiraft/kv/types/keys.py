@@ -1,0 +1,76 @@
+"""Functions for keys of any type."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from multiraft.kv.types.tags import HASH, NAMES, STRING, WRONG_TYPE
+from multiraft.ranges import Item, Refused, function
+
+_CONTENTS_FIELDS_MAX: Final = 1000
+
+
+@function("delete", frees_space=True)
+def delete(item: Item) -> int:
+    existed = item.value is not None
+    item.delete()
+    return int(existed)
+
+
+@function("exists", read_only=True, frees_space=True)
+def exists(item: Item) -> int:
+    return int(item.value is not None)
+
+
+@function("kind", read_only=True, frees_space=True)
+def kind(item: Item) -> str:
+    return "none" if item.value is None else NAMES[item.tag]
+
+
+@function("version", read_only=True, frees_space=True)
+def version(item: Item) -> int:
+    return 0 if item.value is None else item.version
+
+
+@function("expiry", read_only=True, frees_space=True)
+def expiry(item: Item) -> int | None:
+    """Return when the key expires: 0 for never, None if it is missing."""
+    return None if item.value is None else item.expires_ms
+
+
+@function("expire", frees_space=True)
+def expire(item: Item, when_ms: int, condition: str) -> int:
+    """Set the expiry, or remove it with 0, and return whether that was done.
+
+    `condition` is EXPIRE's options in lower case, sorted and joined.
+    """
+    if item.value is None:
+        return 0
+    old = item.expires_ms
+    allowed = {
+        "": True,
+        "nx": not old,
+        "xx": old > 0,
+        "gt": 0 < old < when_ms,
+        "lt": not old or when_ms < old,
+        "gtxx": 0 < old < when_ms,
+        "ltxx": when_ms < old,
+    }[condition if when_ms else "xx"]
+    if allowed:
+        item.expires_ms = when_ms
+    return int(allowed)
+
+
+@function("contents", read_only=True, frees_space=True)
+def contents(item: Item) -> list[object] | Refused | None:
+    """Return version, expiry and data of a string or hash. Hosts before protocol 8 run scripts on this."""
+    if item.value is None:
+        return None
+    if item.tag == STRING:
+        return [item.version, item.expires_ms, item.value]
+    if item.tag != HASH:
+        return WRONG_TYPE
+    if len(item.fields) > _CONTENTS_FIELDS_MAX:
+        return Refused(f"ERR a script may have hashes of up to {_CONTENTS_FIELDS_MAX} fields")
+    pairs = [each for name, value in item.fields.scan() for each in (name[4:], value)]
+    return [item.version, item.expires_ms, pairs]
