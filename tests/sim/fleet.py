@@ -64,6 +64,7 @@ class Fleet(Cluster):
     """Everything that is simulated."""
 
     option = "--clusters "
+    host_type = FleetHost
     plan: FleetPlan
     hosts: list[FleetHost]  # type: ignore[assignment]  # all of them are
     invariants: FleetInvariants
@@ -84,7 +85,7 @@ class Fleet(Cluster):
     def _found(self) -> None:
         self.invariants = FleetInvariants(self)
         self.network = FleetNetwork(self.world, self.plan, self.invariants.sent)
-        self.hosts = [FleetHost(self, number) for number in range(1, self.plan.hosts + 1)]
+        self.hosts = [self.host_type(self, number) for number in range(1, self.plan.hosts + 1)]
         for host in self.hosts:
             self.network.add(host)
         group_ids, self.group_ids = self.group_ids, []
@@ -139,7 +140,7 @@ class Fleet(Cluster):
         self.world.log(host.name, "lost its disk")
         host.lost = host.journal.durable
         number = max(each.number for each in self.hosts) + 1
-        new = FleetHost(self, number)
+        new = self.host_type(self, number)
         new.address = new.first_address = host.address
         new.join = self._named(new)
         self.hosts[self.hosts.index(host)] = new

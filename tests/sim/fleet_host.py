@@ -125,7 +125,7 @@ class FleetHost(SimHost):
                 )
                 try:
                     host = self._host(scheduler, nursery)
-                    async with on_host(host, config, Cluster(host)) as self.node:
+                    async with self._running(host, config) as self.node:
                         self.world.log(self.name, "in the cluster")
                         async with trio.open_nursery() as self.tasks:
                             await trio.sleep_forever()
@@ -133,6 +133,9 @@ class FleetHost(SimHost):
                     if not (scheduler.closing or scheduler.failure):
                         raise
                     await trio.sleep_forever()
+
+    def _running(self, host: Host, config: ClusterConfig):
+        return on_host(host, config, Cluster(host))
 
     def _host(self, scheduler: Scheduler, nursery: trio.Nursery) -> Host:
         """As `open_host` makes it."""

@@ -148,7 +148,8 @@ class Splits:
         invariants.groups[new] = history
         for id_ in members:
             invariants.place(before.places[id_], new, id_)
-        cluster.generations[new] = self._generations[new]
+        if new in self._generations:  # otherwise the cluster chose it
+            cluster.generations[new] = self._generations[new]
         self._parents[new] = parent
         cluster.group_ids.append(new)
         cluster.members.outcomes["split"] += 1
