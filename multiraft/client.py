@@ -11,6 +11,7 @@ is told, and knows whether a second time does harm.
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Iterable, Sequence
 from types import TracebackType
 from typing import Any, Final
@@ -21,7 +22,7 @@ import attrs
 import cbor2
 import httpx
 
-from multiraft.config import TlsConfig, normalize_address
+from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
 from multiraft.counts import count
 from multiraft.errors import ConfigError, MultiraftError, NoLeader, OutcomeUnknown
 from multiraft.transport.tls import load_tls
@@ -53,6 +54,8 @@ class Client:
     Args:
         hosts: `http` addresses of any hosts of the cluster, one at least.
         tls: Files of a certificate for hosts with `http_tls`. Default: cleartext.
+        http_token: The hosts' `kv.http_token`. Default: none.
+        http_token_file: A file that contains the token, instead of `http_token`. Default: none.
         patience_s: How long a call goes on trying. Default: 10 s.
         attempt_s: How long one host may take for one request. Default: 5 s.
 
@@ -65,6 +68,8 @@ class Client:
         hosts: Sequence[str],
         *,
         tls: TlsConfig | None = None,
+        http_token: str | None = None,
+        http_token_file: str | os.PathLike[str] | None = None,
         patience_s: float = 10.0,
         attempt_s: float = 5.0,
     ) -> None:
@@ -72,10 +77,16 @@ class Client:
             raise ConfigError("hosts", f"{hosts!r} is not a list of http addresses")
         if tls is None and any(str(host).startswith("https://") for host in hosts):
             raise ConfigError("tls", "is required: hosts that speak HTTPS ask for a certificate")
+        check_token_format(http_token, "http_token")
+        if http_token_file is not None:
+            if http_token is not None:
+                raise ConfigError("http_token_file", "cannot be given together with http_token")
+            http_token = read_token(http_token_file, "http_token_file")
         scheme = "http" if tls is None else "https"
         self._hosts = [f"{scheme}://{normalize_address(host, 'hosts')}" for host in hosts]
         self._patience_s = patience_s
         self._http = httpx.AsyncClient(
+            headers=None if http_token is None else {"Authorization": f"Bearer {http_token}"},
             timeout=attempt_s,
             trust_env=False,
             verify=False if tls is None else load_tls(tls, "tls").client,
@@ -215,4 +226,5 @@ def _told(answer: httpx.Response) -> dict[str, Any]:
 
 
 def _quoted(data: bytes) -> str:
-    return quote_from_bytes(data, safe="")
+    # httpx would remove the path segments "." and ".." (RFC 3986, 5.2.4).
+    return quote_from_bytes(data, safe="").replace(".", "%2E")

@@ -15,6 +15,7 @@ from typing import Any
 import attrs
 
 from multiraft.errors import ConfigError
+from multiraft.text_files import read_text
 from multiraft.types import ReadMode, RecoveryMode
 
 MIB = 1 << 20
@@ -161,12 +162,17 @@ def _cluster_id(_: Any, attribute: attrs.Attribute[Any], value: Any) -> None:
 
 
 def _token(_: Any, attribute: attrs.Attribute[Any], value: Any) -> None:
+    check_token_format(value, attribute.name)
+
+
+def check_token_format(value: object, field: str) -> None:
+    """Raises: ConfigError unless `value` is None or usable as a bearer token."""
     if value is None:
         return
     # Never the value itself: error messages end up in logs.
     if not isinstance(value, str) or _TOKEN.fullmatch(value) is None:
         raise ConfigError(
-            attribute.name,
+            field,
             f"must have {TOKEN_CHARS_MIN} to {TOKEN_CHARS_MAX} characters out of A-Z a-z 0-9 - . _ ~ + / =",
         )
 
@@ -211,8 +217,8 @@ def _recovery_mode(value: Any) -> Any:
 class TlsConfig:
     """Paths of PEM files for mutual TLS: between hosts (`tls`), or with their clients (`http_tls`).
 
-    They are read when the host opens. Links need TLS 1.2 or later and a certificate on both sides, and never
-    fall back to cleartext.
+    They are read when the host opens and again when they change. Links need TLS 1.2 or later and a
+    certificate on both sides, and never fall back to cleartext.
     """
 
     cert: str = attrs.field(converter=_file, validator=_not_empty)
@@ -333,6 +339,9 @@ class HostConfig:
         default=None, validator=attrs.validators.optional(_kind(TlsConfig))
     )
     """Mutual TLS on `http`: only who has a certificate of its `ca` gets in. Default: cleartext."""
+    http_idle_timeout_s: float = attrs.field(default=620.0, validator=_at_least(1, finite=True))
+    """Idle connections to `http` are closed after this time. Keep it above the idle timeout of any load
+    balancer, which could otherwise reuse a connection just as it closes. Default: 620 s. Minimum: 1 s."""
 
     traces_per_s: float | None = attrs.field(
         default=None, validator=attrs.validators.optional(_at_least(0, finite=True))
@@ -396,13 +405,7 @@ def read_token(path: str | os.PathLike[str], field: str = "admin_token_file") ->
     Raises:
         ConfigError: The file cannot be read, or what it holds is no token. Names `field`, and the file.
     """
-    try:
-        with open(path, "rb") as file:
-            token = file.read(TOKEN_CHARS_MAX + 1024).decode("ascii", "replace").strip()
-    except OSError as error:
-        raise ConfigError(field, f"cannot read {os.fspath(path)}: {error.strerror}") from None
-    except ValueError as error:  # a NUL in the path
-        raise ConfigError(field, f"cannot read {path!r}: {error}") from None
+    token = read_text(path, field, errors="replace").strip()
     if _TOKEN.fullmatch(token) is None:
         raise ConfigError(
             field,
@@ -426,16 +429,10 @@ def read_toml(path: str | os.PathLike[str]) -> dict[str, Any]:
 
     Raises: ConfigError when `path` cannot be read or is not TOML.
     """
-    path = os.fspath(path)  # open() takes a number for a descriptor, reads from it and closes it
     try:
-        with open(path, "rb") as file:
-            values = tomllib.load(file)
-    except OSError as error:
-        raise ConfigError("config", f"cannot read {path}: {error.strerror}") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise ConfigError("config", f"{path} is not TOML: {error}") from None
-    except ValueError as error:  # a NUL in the path
-        raise ConfigError("config", f"cannot read {path!r}: {error}") from None
+        values = tomllib.loads(read_text(path, "config"))
+    except (tomllib.TOMLDecodeError, RecursionError) as error:
+        raise ConfigError("config", f"{os.fspath(path)} is not TOML: {error}") from None
     folder = os.path.dirname(os.path.abspath(path))
     _place(values, ("data_dir", "admin_token_file"), folder)
     for name in _TABLES:
@@ -458,6 +455,12 @@ def setting_of(text: str) -> Any:
         return text
 
 
+def _variable(name: str, text: str) -> Any:
+    """A secret stays a string even if it consists of digits."""
+    value = setting_of(text)
+    return text if name.endswith(("_token", "_password")) and not isinstance(value, str) else value
+
+
 def overridden(
     values: dict[str, Any], environ: Mapping[str, str], tables: Mapping[str, type[attrs.AttrsInstance]]
 ) -> dict[str, Any]:
@@ -473,10 +476,10 @@ def overridden(
     for field in attrs.fields(HostConfig):
         text = environ.get(f"MULTIRAFT_{field.name.upper()}")
         if text is not None and field.name not in _TABLES:
-            found[field.name] = setting_of(text)
+            found[field.name] = _variable(field.name, text)
     for table, kind in (*((name, TlsConfig) for name in _TABLES), *tables.items()):
         given = {
-            field.name: setting_of(environ[name])
+            field.name: _variable(field.name, environ[name])
             for field in attrs.fields(kind)
             if (name := f"MULTIRAFT_{table.upper()}_{field.name.upper()}") in environ
         }

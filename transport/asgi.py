@@ -22,7 +22,7 @@ import h2.settings
 import structlog
 import trio
 from hypercorn.config import Config
-from hypercorn.events import RawData
+from hypercorn.events import Event, RawData
 from hypercorn.protocol.h2 import H2Protocol
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
@@ -64,6 +64,36 @@ class ErrorLog:
     critical = error = warning = info = debug = log = _nothing
 
 
+class _Connection(TCPServer):
+    """Ends as soon as its client is gone.
+
+    hypercorn would keep a closed connection until its idle timeout, and one that breaks in the middle of
+    pipelined requests forever.
+    """
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._reading = trio.CancelScope()
+
+    async def _read_data(self) -> None:
+        with self._reading:
+            await super()._read_data()
+        self._reading.cancel()
+        await self.idle_task.stop()
+
+    async def _idle_timeout(self) -> None:
+        if not self._reading.cancel_called:
+            await super()._idle_timeout()
+
+    async def protocol_send(self, event: Event) -> None:
+        request = getattr(self.protocol.protocol, "stream", None)  # only HTTP/1.1 has it
+        try:
+            await super().protocol_send(event)
+        finally:
+            if isinstance(event, RawData) and request is not None and request.closed:
+                self._reading.cancel()
+
+
 class HttpServer:
     """Serves an app on listeners that are bound already, until its task is cancelled.
 
@@ -72,6 +102,7 @@ class HttpServer:
             where the process may not open enough files.
         ssl_context: None: cleartext HTTP/2 (and HTTP/1.1).
         handshake_timeout_s: For a connection's first bytes, and TLS. Default: 5 s.
+        idle_timeout_s: A connection without a request is closed after this time. Default: 5 s.
         lanes: Whether handlers may read a body as a `LaneBody`. Default: no.
     """
 
@@ -83,11 +114,13 @@ class HttpServer:
         max_connections: int,
         ssl_context: ssl.SSLContext | None = None,
         handshake_timeout_s: float = 5.0,
+        idle_timeout_s: float = 5.0,
         lanes: bool = False,
     ) -> None:
         self._config = Config()
         self._config.logger_class = cast("Any", ErrorLog)
         self._config.keep_alive_max_requests = 1 << 62
+        self._config.keep_alive_timeout = self.idle_timeout_s = idle_timeout_s
         self._config.include_server_header = False
         self._config.h2_max_inbound_frame_size = FRAME_BYTES
         self._app = wrap_app(cast("Framework", app), self._config.wsgi_max_body_size, "asgi")
@@ -189,7 +222,7 @@ class HttpServer:
                 return
         # hypercorn tells cleartext and TLS apart by what they can do
         secure = cast("trio.SSLStream[trio.SocketStream]", accepted)
-        server = TCPServer(self._app, self._config, self._context, ConnectionState({}), secure)
+        server = _Connection(self._app, self._config, self._context, ConnectionState({}), secure)
         _connection.set(server)
         await server
 

@@ -16,6 +16,7 @@ from multiraft.admin.calls import Call
 from multiraft.admin.events import Streams
 from multiraft.admin.failures import Failure, Refused, bad_request, failure_of, timed_out
 from multiraft.admin.guard import Guard
+from multiraft.admin.json_body import load_json
 from multiraft.admin.kinds import BadRequest, Integer
 from multiraft.admin.live import Recorder, Spans, Viewers, by_id, with_text_ids
 from multiraft.admin.openapi import ALL_ROUTES, JSON
@@ -153,8 +154,8 @@ def _parsed(body: bytes) -> object:
     if not body:
         return {}
     try:
-        return json.loads(body, object_pairs_hook=_object)
-    except (ValueError, RecursionError) as error:
+        return load_json(body, _object)
+    except ValueError as error:
         raise BadRequest("body", f"is not JSON: {error}") from None
 
 

@@ -24,6 +24,13 @@ OPEN_ADDRESS: Final = (
     "the admin API needs admin_token, admin_token_file or http_tls where http is not a loopback address"
 )
 
+PROXY_HEADERS: Final = (
+    *("forwarded", "via", "x-real-ip", "x-client-ip", "true-client-ip", "cf-connecting-ip"),
+    *(f"x-forwarded-{part}" for part in ("for", "host", "proto", "port", "server", "scheme", "prefix")),
+    "x-envoy-external-address",
+)
+"""A request with one of these reached the loopback address through a proxy, so it may come from anywhere."""
+
 Header = Callable[[str], str | None]
 """A request's header by its name in small letters."""
 
@@ -56,7 +63,7 @@ class Guard:
 
     @classmethod
     def of(cls, config: HostConfig, token: str | None, *, loopback: bool) -> Guard:
-        name = _host_of(config.http or "")
+        name = host_of(config.http or "")
         return cls(token, config.http_tls is not None, loopback, name)
 
     @property
@@ -74,7 +81,7 @@ class Guard:
         if self.closed:
             return Failure(403, "Forbidden", OPEN_ADDRESS)
         if self.token is not None:
-            refused = _check_token(self.token, header("authorization"))
+            refused = check_token(self.token, header("authorization"))
         elif not self.certificates and not self._is_named(header("host")):
             refused = Failure(
                 403,
@@ -83,17 +90,25 @@ class Guard:
                 "use localhost or its loopback address",
             )
         else:
-            refused = None
+            refused = None if self.certificates else _check_direct(header)
         if refused is None and changes:
             refused = check_origin(header("origin"), header("host")) or _check_type(header("content-type"))
         return refused
 
     def _is_named(self, host: str | None) -> bool:
-        name = _host_of(host or "")
+        name = host_of(host or "")
         return name == self.name or name == "localhost" or name.endswith(".localhost") or is_loopback(name)
 
 
-def _check_token(token: str, authorization: str | None) -> Failure | None:
+def _check_direct(header: Header) -> Failure | None:
+    for name in PROXY_HEADERS:
+        if header(name) is not None:
+            reason = f"the request came through a proxy ({name}); that needs admin_token or admin_token_file"
+            return Failure(403, "Forbidden", reason)
+    return None
+
+
+def check_token(token: str, authorization: str | None) -> Failure | None:
     if authorization is None:
         return Failure(401, "Unauthorized", "this host asks for a token: send Authorization: Bearer <token>")
     scheme, _, given = authorization.partition(" ")
@@ -122,7 +137,7 @@ def _check_type(content_type: str | None) -> Failure | None:
     )
 
 
-def _host_of(address: str) -> str:
+def host_of(address: str) -> str:
     """Without scheme and port."""
     rest = address.lower().removeprefix("http://").removeprefix("https://").rstrip("/")
     name, separator, port = rest.rpartition(":")

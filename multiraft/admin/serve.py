@@ -105,6 +105,7 @@ async def open_door(config: HostConfig, shared: str | None = None) -> AsyncItera
             front,
             listeners,
             max_connections=CONNECTIONS_MAX,
+            idle_timeout_s=config.http_idle_timeout_s,
             ssl_context=None if tls is None else tls.server,
         )
         async with trio.open_nursery() as nursery:
@@ -127,12 +128,18 @@ async def open_door(config: HostConfig, shared: str | None = None) -> AsyncItera
 
 @asynccontextmanager
 async def serving(
-    host: Host, app: HttpApp, door: Door, *, not_ready: Callable[[], str | None] = lambda: None
+    host: Host,
+    app: HttpApp,
+    door: Door,
+    *,
+    not_ready: Callable[[], str | None] = lambda: None,
+    warnings: tuple[str, ...] = (),
 ) -> AsyncIterator[None]:
     """Serve `app` while the block runs; then what is under way may finish, for a while.
 
     Args:
         not_ready: Why nothing can be served although the host could; None: it can.
+        warnings: Risks in the configuration, for the log and `multiraft status`.
     """
 
     def notes() -> tuple[str, ...]:
@@ -140,6 +147,8 @@ async def serving(
 
     host.http_address, host.why_closed = door.address, not_ready
     log.info("http open", address=door.address, tls=door.server.secure, admin=not door.guard.closed)
+    for warning in warnings:
+        log.warning("insecure configuration", reason=warning)
     door.front.open(app, host.not_ready, partial(metrics.answer, host), notes)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(app.run_beside)

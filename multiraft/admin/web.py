@@ -17,7 +17,8 @@ from quart_trio.wrappers import TrioRequest
 from quart_trio.wrappers.request import TrioBody
 from werkzeug.exceptions import RequestEntityTooLarge, ServiceUnavailable
 
-from multiraft.transport.visits import kept
+from multiraft.admin.reply_budget import ReplyBudget, Reservation
+from multiraft.transport.visits import kept, present
 
 BYTES_MAX: Final = 256 << 20
 """Memory that all requests and answers of a process may hold together. Clients may send large bodies, or read
@@ -100,6 +101,28 @@ def _no_address(*_: object, **__: object) -> tuple[str, str]:
     raise NotImplementedError("addresses of these apps are matched, not built")
 
 
+class _Exchange:
+    """Holds back `http.disconnect` while the end of the reply is being sent.
+
+    hypercorn reports it from within that send, and Quart would cancel the send before it has restarted the
+    connection's idle timer.
+    """
+
+    def __init__(self, receive: Any, send: Any) -> None:
+        self._receive, self._send = receive, send
+        self._ending = False
+
+    async def send(self, message: Any) -> None:
+        self._ending = message["type"] == "http.response.body" and not message.get("more_body")
+        await self._send(message)
+
+    async def receive(self) -> Any:
+        message = await self._receive()
+        if self._ending and message["type"] == "http.disconnect":
+            await trio.sleep(1)  # Quart cancels this as soon as the send returns
+        return message
+
+
 class HttpApp(QuartTrio):
     """Quart with bounded bodies, that knows when it has answered everything.
 
@@ -121,6 +144,7 @@ class HttpApp(QuartTrio):
         self.config["RESPONSE_TIMEOUT"] = None
         self.before_request(_take_body)
         self.after_request(_hold_answer)
+        self.replies = ReplyBudget()
         self._under_way = 0
         self._idle = trio.lowlevel.ParkingLot()
         self._at_close: list[Callable[[], None]] = []
@@ -133,6 +157,19 @@ class HttpApp(QuartTrio):
     def beside(self, task: Callable[[], Awaitable[None]]) -> None:
         """Have `task` run for as long as the app is served."""
         self._beside.append(task)
+
+    async def bounded(self, read: Callable[[], Awaitable[Response]]) -> Response:
+        """Return the reply of `read` once it fits the reply budget. `read` may be called again for that."""
+        visit = present()
+        reservation = Reservation(visit, (lambda: None) if visit is None else visit.stream.socket.close)
+        _stay.get().callback(self.replies.release, reservation)
+        while True:
+            reply = await read()
+            size = reply.content_length or 0
+            if self.replies.try_reserve(reservation, size):
+                return reply
+            del reply
+            await self.replies.reserve(reservation, size)
 
     async def run_beside(self) -> None:
         """Run what is to run, until cancelled."""
@@ -147,7 +184,8 @@ class HttpApp(QuartTrio):
         try:
             with ExitStack() as stay:
                 _stay.set(stay)
-                await super().__call__(scope, receive, send)
+                exchange = _Exchange(receive, send)
+                await super().__call__(scope, exchange.receive, exchange.send)
         finally:
             share.give_back()
             self._under_way -= 1
@@ -178,5 +216,5 @@ async def _take_body() -> None:
 async def _hold_answer(answer: Response) -> Response:
     if _share.get().take(answer.content_length or 0):
         return answer
-    refusal = {"error": "busy", "reason": BUSY, "applied": "no"}  # only what is read is that long
+    refusal = {"error": "busy", "reason": BUSY, "applied": "no" if request.method == "GET" else "maybe"}
     return Response(json.dumps(refusal), 503, content_type="application/json")

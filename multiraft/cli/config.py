@@ -17,9 +17,11 @@ from typing import Final
 import attrs
 import click
 
+from multiraft.admin.guard import host_of, is_loopback
 from multiraft.cli.output import print_facts, print_json
 from multiraft.config import HostConfig, TlsConfig, normalize_address, read_token
 from multiraft.errors import ConfigError
+from multiraft.kv.access import access_warnings
 from multiraft.kv.config import KvTable, ServeConfig, load_serve_config, misspelled, read_tables
 from multiraft.transport.tls import load_tls, own_fault
 
@@ -30,7 +32,7 @@ EXAMPLES: Final = {
     "http": "127.0.0.1:8001",
 }
 """Example values of fields that a host of the store needs and nobody can guess."""
-SECRETS: Final = {"admin_token", "redis_password"}
+SECRETS: Final = {"admin_token", "http_token", "redis_password"}
 
 file_argument = click.argument("path", metavar="FILE", type=click.Path(dir_okay=False))
 
@@ -73,9 +75,18 @@ def check(path: str) -> None:
     """
     found = load_serve_config(path, os.environ)
     notes = [*misspelled(os.environ), *_notes(found)]
-    print(f"{path} {'has no mistake in it' if notes else 'is fine'}")
+    warnings = [*_warnings(found)]
+    print(f"{path} {'has no mistake in it' if notes or warnings else 'is fine'}")
     for note in notes:
         print(f"note: {note}")
+    for warning in warnings:
+        print(f"warning: {warning}")
+
+
+def _warnings(found: ServeConfig) -> Iterator[str]:
+    name = host_of(found.host.http or "")
+    loopback = name == "localhost" or is_loopback(name)
+    yield from access_warnings(found.host, found.access, found.redis, loopback=loopback)
 
 
 def _notes(found: ServeConfig) -> Iterator[str]:

@@ -163,6 +163,7 @@ async def _serve(wanted: ServeConfig, shared_http: str | None, shares_late: bool
             join=wanted.join,
             redis=wanted.redis,
             site=wanted.site,
+            access=wanted.access,
             shared_http=shared_http,
             shares_late=shares_late,
         )

@@ -15,6 +15,8 @@ from typing import Any, Final
 import attrs
 import cbor2
 
+from multiraft import cbor
+from multiraft.admin.json_body import load_json
 from multiraft.kv.commands import Write, check_key
 from multiraft.kv.ranges import decode_key, encode_key
 
@@ -48,8 +50,10 @@ class Format:
     def loads(self, body: bytes) -> Any:
         """Raises: BadRequest."""
         try:
-            return json.loads(body) if self.content_type == JSON else cbor2.loads(body)
-        except (ValueError, RecursionError, cbor2.CBORDecodeError) as error:
+            if self.content_type == JSON:
+                return load_json(body)
+            return cbor.loads(body, depth_max=3, items_max=8 * WRITES_MAX + 2, indefinite=True)
+        except ValueError as error:
             raise BadRequest(f"the body is not {self.content_type}: {error}") from None
 
     def dumps(self, value: object) -> bytes:

@@ -13,6 +13,7 @@ In TOML the host's fields stand at the top and these in a table of their own:
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from difflib import get_close_matches
 from typing import Any, Final
@@ -24,15 +25,18 @@ from multiraft.config import (
     HostConfig,
     TlsConfig,
     check_apart,
+    check_token_format,
     config_from,
     dialable,
     no_such_field,
     normalize_address,
     overridden,
+    read_token,
     read_toml,
 )
 from multiraft.errors import ConfigError
 from multiraft.kv.ranges import Ranges, decode_key
+from multiraft.text_files import read_text
 from multiraft.types import Member
 
 DEFAULT_GROUPS = 1
@@ -65,6 +69,28 @@ def _one(kind: type, what: str) -> Callable[[Any, attrs.Attribute[Any], Any], No
 def _strings(_: Any, attribute: attrs.Attribute[Any], value: Any) -> None:
     if value is not None and not (isinstance(value, list) and all(isinstance(each, str) for each in value)):
         raise ConfigError(f"kv.{attribute.name}", "must be a list of strings")
+
+
+def _http_token(_: Any, __: attrs.Attribute[Any], value: Any) -> None:
+    check_token_format(value, "kv.http_token")
+
+
+def _host_names(names: Iterable[str]) -> tuple[str, ...]:
+    if isinstance(names, str):
+        raise ConfigError("kv.http_allowed_hosts", "must be a list of strings")
+    listed = tuple(names)
+    for name in listed:
+        if not re.fullmatch(r"\*|(\*\.)?[\w.-]+(:\d+)?", name, re.ASCII):
+            raise ConfigError("kv.http_allowed_hosts", f"{name!r} is not a host name, *.domain or *")
+    return listed
+
+
+@attrs.frozen(kw_only=True)
+class HttpAccess:
+    """Who may use `/kv`: the settings `kv.http_token` and `kv.http_allowed_hosts`."""
+
+    token: str | None = attrs.field(default=None, validator=_http_token, repr=False)
+    allowed_hosts: tuple[str, ...] = attrs.field(default=(), converter=_host_names)
 
 
 def _joined(_: Any, attribute: attrs.Attribute[Any], value: Any) -> None:
@@ -100,6 +126,16 @@ class KvTable:
     """The same on all hosts of a machine. Default: the kernel says which it is."""
     capacity: float = 1.0
     """What this host takes, compared with others: with 2 it gets twice as much. Default: 1."""
+    http_token: str | None = attrs.field(default=None, validator=_http_token, repr=False)
+    """Token that clients of `/kv` must send as `Authorization: Bearer <token>`; at least 16 characters.
+    Default: none, so any client that reaches `http` can read and write keys."""
+    http_token_file: str | None = attrs.field(default=None, validator=_one(str, "not a path"))
+    """File that contains the token, instead of `http_token`. Relative to the directory of the configuration
+    file. Default: none."""
+    http_allowed_hosts: list[str] | None = attrs.field(default=None, validator=_strings)
+    """Names that `/kv` accepts in the Host header besides IP literals and this machine's names; `*.domain`
+    and `*` are wildcards. Default: none, and the header is checked only on a loopback address without
+    credentials."""
     redis: str | None = attrs.field(default=None, validator=_one(str, "not an address"))
     """`host:port` for clients that speak Redis' protocol. Without a password and without `http_tls` it is for
     programs on this machine alone. Default: none."""
@@ -123,6 +159,15 @@ class KvTable:
             return Site(self.zone or "", self.machine, self.capacity)
         except ConfigError as error:
             raise ConfigError(f"kv.{error.field}", error.reason) from None
+
+    def http_access(self, folder: str) -> HttpAccess:
+        """Blocks on the disk. Raises: ConfigError."""
+        token = self.http_token
+        if self.http_token_file is not None:
+            if token is not None:
+                raise ConfigError("kv.http_token_file", "cannot be given together with http_token")
+            token = read_token(os.path.join(folder, self.http_token_file), "kv.http_token_file")
+        return HttpAccess(token=token, allowed_hosts=self.http_allowed_hosts or ())
 
     def redis_port(self, folder: str) -> RedisPort | None:
         """Raises: ConfigError."""
@@ -177,12 +222,7 @@ class RedisPort:
 
 def read_password(path: str) -> str:
     """The first line of the file at `path`. Blocks on the disk. Raises: ConfigError."""
-    try:
-        with open(path, encoding="utf-8") as file:
-            password = file.readline(4096).rstrip("\r\n")
-    except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else error
-        raise ConfigError("kv.redis_password_file", f"cannot read {path}: {reason}") from None
+    password = read_text(path, "kv.redis_password_file")[:4096].partition("\n")[0]
     if not password:
         raise ConfigError("kv.redis_password_file", f"the first line of {path} is empty")
     return password
@@ -198,6 +238,7 @@ class ServeConfig:
     join: bool | list[str] = False
     redis: RedisPort | None = None
     site: Site = attrs.field(factory=Site)
+    access: HttpAccess = attrs.field(factory=HttpAccess)
 
     def __attrs_post_init__(self) -> None:
         if self.redis is not None:
@@ -229,6 +270,7 @@ def serve_config(host: HostConfig, kv: KvTable, folder: str) -> ServeConfig:
         join=kv.join,
         redis=kv.redis_port(folder),
         site=kv.site,
+        access=kv.http_access(folder),
     )
 
 

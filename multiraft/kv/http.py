@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from functools import lru_cache, wraps
+from functools import lru_cache, partial
 from typing import Any, Final, cast
 
 import trio
@@ -29,6 +29,7 @@ from multiraft.admin.live import Span
 from multiraft.admin.web import HttpApp
 from multiraft.cluster.admin import install as install_cluster
 from multiraft.errors import MultiraftError, ProposalDropped
+from multiraft.kv.access import OPEN, KeyGuard
 from multiraft.kv.answers import NO_SUCH_KEY, Failure, failure_of, starting, timed_out, wrong_type
 from multiraft.kv.bodies import JSON, BadRequest, Format, page_body, read_writes
 from multiraft.kv.commands import (
@@ -56,10 +57,14 @@ from multiraft.kv.store import LocalStore, now_ms
 from multiraft.types import GroupId
 
 POST_BYTES_MAX: Final = 4 << 20
-"""Body of one POST. It is decoded on the host's own thread, which must not be held up for long."""
+"""Body of one POST."""
 PAGE_BYTES_MAX: Final = 1 << 20
 """Bytes of a page. Another thread makes it, in steps that each hold Python's lock: with this size for a few
 milliseconds."""
+SCANS_MAX: Final = 16
+"""Pages that are built at a time; further scans wait."""
+INLINE_BYTES_MAX: Final = 1 << 16
+"""A longer POST body is decoded in a thread, so that heartbeats continue."""
 PAGE_ROWS: Final = 100
 PAGE_ROWS_MAX: Final = 10_000
 REQUEST_TIMEOUT_S: Final = 30.0
@@ -84,6 +89,7 @@ def make_app(
     keys: LocalStore,
     guard: Guard,
     *,
+    key_guard: KeyGuard = OPEN,
     not_ready: Callable[[], str | None] = lambda: None,
     request_timeout_s: float = REQUEST_TIMEOUT_S,
 ) -> HttpApp:
@@ -92,6 +98,7 @@ def make_app(
     Args:
         keys: The store, on an open host.
         guard: Who may use the admin API.
+        key_guard: Who may use `/kv`. Default: any client.
         not_ready: Says why keys cannot be served yet; None: they can.
         request_timeout_s: A write without an outcome by then is answered 503, `timeout`. Large ones get
             two seconds more for each MiB. Default: 30 s.
@@ -108,13 +115,13 @@ def make_app(
     app.url_map.converters["key"] = KeyConverter
     store = _Store(keys, not_ready, request_timeout_s)
     for rule, method, handler in (
-        ("/kv/<key:_>", "GET", store.get),
+        ("/kv/<key:_>", "GET", partial(store.bounded, app, store.get)),
         ("/kv/<key:_>", "PUT", store.put),
         ("/kv/<key:_>", "DELETE", store.delete),
-        ("/kv", "GET", store.scan),
+        ("/kv", "GET", partial(store.bounded, app, store.scan)),
         ("/kv", "POST", store.write_many),
     ):
-        app.add_url_rule(rule, f"{method} {rule}", _answering(handler), methods=[method])
+        app.add_url_rule(rule, f"{method} {rule}", _answering(handler, key_guard), methods=[method])
     if isinstance(keys, WideStore):
         install_cluster(app, keys.cluster, guard)
     admin.install(app, host, guard, lambda _: spans(keys.ranges))
@@ -139,6 +146,11 @@ class _Store:
         self.store = store
         self.not_ready = not_ready
         self.timeout_s = timeout_s
+        self._scans = trio.CapacityLimiter(SCANS_MAX)
+
+    async def bounded(self, app: HttpApp, read: Callable[[], Awaitable[Answer]]) -> Answer:
+        with self._time_limit():
+            return await app.bounded(read)
 
     # --- one key -----------------------------------------------------------------------------
 
@@ -146,12 +158,11 @@ class _Store:
         key = read_key(request.scope["raw_path"])
         stale = wants_stale(read_arguments(request.query_string, "consistency"))
         self._check_ready()
-        with self._time_limit():
-            try:
-                value = await self.store.ask(key, ("get", key), stale=stale)
-            except OperationError:
-                kind = await self.store.ask(key, ("kind", key), stale=stale)
-                return _failed(wrong_type(kind))
+        try:
+            value = await self.store.ask(key, ("get", key), stale=stale)
+        except OperationError:
+            kind = await self.store.ask(key, ("kind", key), stale=stale)
+            return _failed(wrong_type(kind))
         if value is None:
             return _failed(NO_SUCH_KEY)
         return Response(
@@ -183,6 +194,10 @@ class _Store:
     # --- ranges ------------------------------------------------------------------------------
 
     async def scan(self) -> Answer:
+        async with self._scans:
+            return await self._page()
+
+    async def _page(self) -> Answer:
         """Group after group, as each needs a barrier of its own, until the page is full."""
         form = accepted_format(request.headers.get("Accept"))
         arguments = read_arguments(request.query_string, "start", "end", "limit", "consistency")
@@ -194,25 +209,24 @@ class _Store:
         items: list[tuple[bytes, bytes]] = []
         room = PAGE_BYTES_MAX
         following: bytes | None = None
-        with self._time_limit():
-            at: bytes | None = start
-            while at is not None and (part := next(self.store.ranges.parts(at, end), None)) is not None:
-                if len(items) == limit or room <= 0:
-                    following = part.start
-                    break
-                wanted = Scan(part.start, part.end, limit - len(items), room, 1 if stale else now_ms())
-                try:
-                    page = await self.store.scan(wanted, part.group, stale=stale)
-                except OtherGroup:
-                    # A group keeps its first key. Its last one leaves with a split, and with a merge.
-                    await self.store.division.wait(last_key(part.end))
-                    continue
-                items += page.items
-                room -= sum(len(key) + len(value) for key, value in page.items)
-                if not page.complete:
-                    following = items[-1][0] + b"\0"  # the smallest key above the last one
-                    break
-                at = part.end
+        at: bytes | None = start
+        while at is not None and (part := next(self.store.ranges.parts(at, end), None)) is not None:
+            if len(items) == limit or room <= 0:
+                following = part.start
+                break
+            wanted = Scan(part.start, part.end, limit - len(items), room, 1 if stale else now_ms())
+            try:
+                page = await self.store.scan(wanted, part.group, stale=stale)
+            except OtherGroup:
+                # A group keeps its first key. Its last one leaves with a split, and with a merge.
+                await self.store.division.wait(last_key(part.end))
+                continue
+            items += page.items
+            room -= sum(len(key) + len(value) for key, value in page.items)
+            if not page.complete:
+                following = items[-1][0] + b"\0"  # the smallest key above the last one
+                break
+            at = part.end
         body = await self.store.in_thread(lambda: page_body(items, following, form))
         return Response(body, content_type=form.content_type)
 
@@ -224,7 +238,9 @@ class _Store:
         if foreign is not None:
             raise _Failed(Failure(foreign.status, "forbidden", foreign.reason, "no"))
         form = Format.named(request.headers.get("Content-Type"), field="Content-Type")
-        writes = read_writes(await _body(), form)
+        body = await _body()
+        decode = partial(read_writes, body, form)
+        writes = decode() if len(body) <= INLINE_BYTES_MAX else await self.store.in_thread(decode)
         self._check_ready()
         outcomes: list[Failure | None] = [None] * len(writes)
         await self._write_places(range(len(writes)), writes, outcomes)
@@ -324,11 +340,12 @@ class _Failed(Exception):
         self.failure = failure
 
 
-def _answering(handler: Callable[[], Awaitable[Answer]]) -> Handler:
-    """Turn what `handler` raises into an answer."""
+def _answering(handler: Callable[[], Awaitable[Answer]], guard: KeyGuard) -> Handler:
+    """Check access, and turn what `handler` raises into an answer."""
 
-    @wraps(handler)
     async def answer(**_: str) -> Answer:
+        if refused := guard.refusal(request.headers.get("Host"), request.headers.get("Authorization")):
+            return _failed(refused)
         try:
             return await handler()
         except BadRequest as error:
@@ -342,7 +359,8 @@ def _answering(handler: Callable[[], Awaitable[Answer]]) -> Handler:
 
 
 def _failed(failure: Failure) -> Answer:
-    return Response(Format(JSON).dumps(failure.body()), failure.status, content_type=JSON)
+    headers = {"WWW-Authenticate": 'Bearer realm="multiraft-kv"'} if failure.status == 401 else None
+    return Response(Format(JSON).dumps(failure.body()), failure.status, headers, content_type=JSON)
 
 
 async def _http_error(error: HTTPException) -> Answer:

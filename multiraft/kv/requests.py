@@ -13,7 +13,7 @@ from multiraft.kv.bodies import JSON, BadRequest, Format
 from multiraft.kv.commands import check_key
 from multiraft.kv.ranges import decode_key
 
-_MEANT_OTHERWISE: Final = frozenset({b"if-match", b"if-none-match", b"if-unmodified-since", b"content-range"})
+CONDITIONAL: Final = frozenset({b"if-match", b"if-none-match", b"if-unmodified-since", b"content-range"})
 
 
 def read_key(raw_path: bytes) -> bytes:
@@ -31,7 +31,7 @@ def check_headers(headers: Iterable[tuple[bytes, bytes]]) -> None:
     """Refuse a write that is meant for a part of a value, or on a condition: it would be done as a whole, and
     in any case. Raises: BadRequest."""
     for name, _ in headers:
-        if name in _MEANT_OTHERWISE:
+        if name in CONDITIONAL:
             raise BadRequest(
                 f"{name.decode()}: a value is written as a whole, and without conditions; for these there "
                 "are Redis' commands, as SET with NX"

@@ -32,8 +32,9 @@ from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.host.open import open_host
 from multiraft.interfaces import StateMachine
+from multiraft.kv.access import access_warnings, key_guard
 from multiraft.kv.commands import GetClaim, List, encode_claim
-from multiraft.kv.config import DEFAULT_GROUPS, RedisPort
+from multiraft.kv.config import DEFAULT_GROUPS, HttpAccess, RedisPort
 from multiraft.kv.earlier import begun_with, claimed, keyless, tell_keys
 from multiraft.kv.far import open_store
 from multiraft.kv.founding import DirectoryFounding, say_address
@@ -45,6 +46,7 @@ from multiraft.kv.rocks import FOLDER, TABLE_BYTES
 from multiraft.kv.single import open_singles
 from multiraft.kv.stopping import Stopping
 from multiraft.kv.store import LocalStore
+from multiraft.threads import run_in_thread
 from multiraft.types import GroupId, KeyRange, Member
 
 CLAIM_RETRY_S = 1.0
@@ -79,6 +81,7 @@ async def serve_kv(
     ranges: Ranges | None = None,
     join: bool | Sequence[str] = False,
     redis: RedisPort | None = None,
+    access: HttpAccess | None = None,
     site: Site | None = None,
     shared_http: str | None = None,
     shares_late: bool = False,
@@ -99,6 +102,7 @@ async def serve_kv(
             groups here, for somebody has this host join those of others one by one. Default: make what is
             missing.
         redis: Where to serve clients of Redis, too. Default: nowhere.
+        access: Who may use `/kv`. Default: any client that reaches `http`.
         site: Where this host stands, for a cluster that others join. Default: no zone, this machine.
         shared_http: Where the store is served as well, together with other processes of this machine, which
             then share the port for Redis' clients, too. The host stops when it is removed from its cluster.
@@ -119,6 +123,7 @@ async def serve_kv(
             ranges=ranges,
             join=join,
             redis=redis,
+            access=access,
             site=site,
             shared_http=shared_http,
             shares_late=shares_late,
@@ -143,6 +148,7 @@ async def open_kv(
     ranges: Ranges | None = None,
     join: bool | Sequence[str] = False,
     redis: RedisPort | None = None,
+    access: HttpAccess | None = None,
     site: Site | None = None,
     shared_http: str | None = None,
     shares_late: bool = False,
@@ -204,7 +210,7 @@ async def open_kv(
                 await claim.begin_alone(door.front)
                 async with (
                     open_store(cluster, Ranges() if join is True else division, machines) as store,
-                    _serving(store, claim, door, redis, shared=shared_http is not None) as served,
+                    _serving(store, claim, door, redis, access, shared=shared_http is not None) as served,
                 ):
                     cluster.overseer.starting = False
                     if shares_late and shared_http is not None:
@@ -235,20 +241,31 @@ async def _join(cluster: Cluster, addresses: Sequence[str], site: Site, front: F
 
 @asynccontextmanager
 async def _serving(
-    store: LocalStore, claim: _Claim, door: Door, redis: RedisPort | None, *, shared: bool
+    store: LocalStore,
+    claim: _Claim,
+    door: Door,
+    redis: RedisPort | None,
+    access: HttpAccess | None,
+    *,
+    shared: bool,
 ) -> AsyncIterator[Served]:
     host = store.host
-    app = make_app(store, door.guard, not_ready=claim.not_ready)
+    access = access or HttpAccess()
+    guard = await run_in_thread(key_guard, host.config, access, door.guard)
+    warnings = access_warnings(host.config, access, redis, loopback=door.guard.loopback)
+    app = make_app(store, door.guard, key_guard=guard, not_ready=claim.not_ready)
     if door.guard.closed:
         log.warning("the admin API is closed", http=door.address, reason=OPEN_ADDRESS)
     async with (
-        serving(host, app, door, not_ready=claim.lacking),
+        serving(host, app, door, not_ready=claim.lacking, warnings=warnings),
         open_singles(
             store,
             door.server,
             not_ready=claim.not_ready,
             timeout_s=REQUEST_TIMEOUT_S,
             follow_trace=host.follow_trace,
+            guard=guard,
+            replies=app.replies,
         ),
         trio.open_nursery() as nursery,
     ):

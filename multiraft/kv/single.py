@@ -23,11 +23,13 @@ import httptools
 import outcome
 import trio
 
+from multiraft.admin.reply_budget import SMALL_BYTES, ReplyBudget, Reservation
 from multiraft.errors import MultiraftError
+from multiraft.kv.access import OPEN, KeyGuard
 from multiraft.kv.answers import NO_SUCH_KEY, Failure, failure_of, timed_out, wrong_type
 from multiraft.kv.bodies import JSON, BadRequest, Format
 from multiraft.kv.commands import Moved, Refused, encode_delete, encode_put, undone
-from multiraft.kv.requests import read_key
+from multiraft.kv.requests import CONDITIONAL, read_key
 from multiraft.kv.store import Store
 from multiraft.transport.accepted import UnreadStream
 from multiraft.transport.asgi import HttpServer
@@ -38,8 +40,6 @@ FollowTrace = Callable[[Mapping[str, str]], AbstractContextManager[None]]
 READ_BYTES: Final = 1 << 16
 REQUEST_BYTES_MAX: Final = 1 << 16
 """A longer request is the HTTP server's, which takes it in piece by piece."""
-IDLE_S: Final = 5
-"""Seconds after which an idle connection is closed, as by the HTTP server."""
 SLOW_S: Final = 30
 """Seconds after which a connection is closed whose client does not read its answer."""
 DRAIN_S: Final = 5.0
@@ -50,13 +50,10 @@ just when its connection is closed."""
 
 BEGINNINGS: Final = (b"GET /kv/", b"PUT /kv/", b"DELETE /kv/")
 TRACE: Final = (b"traceparent", b"tracestate")
-PLAIN: Final = frozenset(
-    (
-        *(b"host", b"content-length", b"content-type", b"accept", b"accept-encoding", b"user-agent"),
-        *(b"connection", *TRACE),
-    )
-)
-"""Headers that change nothing here. With any other one the request is the HTTP server's."""
+USED: Final = frozenset((b"host", b"authorization", b"content-length", b"connection", *TRACE))
+UNSUPPORTED: Final = CONDITIONAL | {b"expect", b"transfer-encoding", b"upgrade"}
+"""A request with one of these headers, or with a USED one twice, goes to the HTTP server. Both ignore all
+other headers, such as those that proxies add."""
 
 DONE: Final = b""
 VALUE: Final = b"cache-control: no-store\r\ncontent-type: application/octet-stream\r\n"
@@ -74,14 +71,21 @@ class Singles:
         timeout_s: float,
         nursery: trio.Nursery,
         follow_trace: FollowTrace = lambda _: nullcontext(),
+        *,
+        guard: KeyGuard = OPEN,
+        replies: ReplyBudget | None = None,
+        idle_s: float = SLOW_S,
     ) -> None:
+        self.guard = guard
+        self.replies = replies or ReplyBudget()
+        self._idle_s = idle_s
         self.store = store
         self.follow_trace = follow_trace
         self.not_ready = not_ready
         self.tick = 0
         """Seconds."""
         self._timeout_s = timeout_s
-        self._nursery = nursery
+        self.nursery = nursery
         self._clients: set[_Client] = set()
         self.closing = False
         self._answered: list[_Client] = []
@@ -100,7 +104,7 @@ class Singles:
             return await client.serve()
         finally:
             self._clients.discard(client)
-            client.reply = None
+            client.finish()
 
     def answered(self, client: _Client) -> None:
         """It has an answer to send."""
@@ -127,7 +131,7 @@ class Singles:
             answered, self._answered = self._answered, []
             for client in answered:
                 if not client.send():
-                    self._nursery.start_soon(client.send_rest)
+                    self.nursery.start_soon(client.send_rest)
                 elif client.ends:
                     client.close()
             await trio.lowlevel.checkpoint()
@@ -140,7 +144,7 @@ class Singles:
             for client in [*self._clients]:
                 waits_s = self.tick - client.since
                 if client.reply is None or client.sending:
-                    if waits_s > (SLOW_S if client.sending else IDLE_S):
+                    if waits_s > (SLOW_S if client.sending else self._idle_s):
                         client.close()
                 elif waits_s > self._timeout_s:
                     client.reply.failed(timed_out(self._timeout_s))
@@ -185,7 +189,8 @@ class _Client:
         """It has its answer, or a part of it."""
         self.ends = False
         """The answer says that the connection ends with it."""
-        self._answer = b""
+        self._answer: bytes | memoryview = b""
+        self.reservation: Reservation | None = None
         self._stream = stream
         self._socket = stream.socket
         self.number = stream.socket.fileno()
@@ -239,7 +244,7 @@ class _Client:
     def close(self) -> None:
         """Its task ends, too, whatever it waits for."""
         self._socket.close()
-        self._done()
+        self.finish()
 
     # --- requests -----------------------------------------------------------------------------
 
@@ -279,15 +284,19 @@ class _Client:
     def on_header(self, name: bytes, value: bytes) -> None:
         """Called by the parser."""
         name = name.lower()
-        if name not in PLAIN or name in self._headers:
+        if name in UNSUPPORTED or name in self._headers:
             self._plain = False
-        self._headers[name] = value
+        elif name in USED:
+            self._headers[name] = value
 
     def _take(self, size: int) -> bool:
         """Carry out the request, which is here as a whole. False: it is not for us."""
         singles, method = self.singles, self._parser.get_method()
         body = self._unread[self._head_bytes : size]
         if b"?" in self._url or (body and method != b"PUT") or singles.not_ready() is not None:
+            return False
+        host, authorization = self._headers[b"host"], self._headers.get(b"authorization", b"")
+        if singles.guard.refusal(host.decode("latin-1"), authorization.decode("latin-1")) is not None:
             return False
         try:
             key = read_key(self._url)
@@ -300,7 +309,7 @@ class _Client:
         self._visit.kept = 1
         try:
             if method == b"GET":
-                singles.store.read(key, [("get", key)], reply)
+                reply.read()
             else:
                 reply.writes = True
                 command = encode_put(key, body) if method == b"PUT" else encode_delete(key)
@@ -329,12 +338,12 @@ class _Client:
         except BlockingIOError:
             sent = 0
         except OSError:
-            self._done()  # nobody reads it
+            self.finish()  # nobody reads it
             return True
         if sent < len(self._answer):
-            self._answer = self._answer[sent:]
+            self._answer = memoryview(self._answer)[sent:]
             return False
-        self._done()
+        self.finish()
         return True
 
     async def send_rest(self) -> None:
@@ -345,7 +354,12 @@ class _Client:
             if self.ends:
                 self.close()
 
-    def _done(self) -> None:
+    def finish(self) -> None:
+        """End the current request and free its reply."""
+        if self.reservation is not None:
+            self.singles.replies.release(self.reservation)
+            self.reservation = None
+        self._answer = b""
         self.reply = None
         self._visit.kept = 0
         self.sending = False
@@ -353,6 +367,25 @@ class _Client:
         if (task := self._parked) is not None:
             self._parked = None
             trio.lowlevel.reschedule(task, outcome.Value(None))
+
+    def reserve(self, size: int) -> bool:
+        """Reserve space for a large reply. False: the key is read again when there is space."""
+        if self.reservation is None:
+            self.reservation = Reservation(self._visit, self.close)
+        if self.singles.replies.try_reserve(self.reservation, size):
+            return True
+        assert self.reply is not None
+        self.singles.nursery.start_soon(self._read_later, self.reply, self.reservation, size)
+        return False
+
+    async def _read_later(self, reply: _Reply, reservation: Reservation, size: int) -> None:
+        if reply.is_awaited():  # otherwise nothing would release the reservation
+            await self.singles.replies.reserve(reservation, size)
+        if reply.is_awaited():
+            try:
+                reply.read()
+            except MultiraftError as error:
+                reply.fail(error)
 
     def answer(self, status: int, fields: bytes, body: bytes) -> None:
         """Have an answer sent."""
@@ -374,6 +407,10 @@ class _Reply:
         self.writes = False
         self.listening = True
 
+    def read(self) -> None:
+        """Start reading the value. Raises: MultiraftError."""
+        self._client.singles.store.read(self._key, [("get", self._key)], self)
+
     def resolve(self, value: object) -> None:
         """See `Waiter`."""
         if not self.is_awaited():
@@ -393,7 +430,8 @@ class _Reply:
             self.failed(NO_SUCH_KEY)
         else:
             assert isinstance(value, bytes)
-            self._client.answer(200, VALUE, value)
+            if len(value) <= SMALL_BYTES or self._client.reserve(len(value)):
+                self._client.answer(200, VALUE, value)
 
     def fail(self, error: Exception) -> None:
         """See `Waiter`."""
@@ -441,6 +479,8 @@ async def open_singles(
     not_ready: Callable[[], str | None],
     timeout_s: float,
     follow_trace: FollowTrace,
+    guard: KeyGuard,
+    replies: ReplyBudget,
 ) -> AsyncIterator[None]:
     """Read the connections of `server` first, as long as the block runs.
 
@@ -448,9 +488,20 @@ async def open_singles(
         not_ready: Says why keys cannot be served; None: they can.
         timeout_s: A request without an outcome by then is answered 503, `timeout`.
         follow_trace: As `Host.follow_trace`.
+        guard: Requests that it refuses go to the HTTP server, which sends the refusal.
+        replies: The budget that is shared with the HTTP server.
     """
     async with trio.open_nursery() as nursery:
-        singles = Singles(store, not_ready, timeout_s, nursery, follow_trace)
+        singles = Singles(
+            store,
+            not_ready,
+            timeout_s,
+            nursery,
+            follow_trace,
+            guard=guard,
+            replies=replies,
+            idle_s=server.idle_timeout_s,
+        )
         nursery.start_soon(singles.write)
         nursery.start_soon(singles.watch)
         server.first = singles

@@ -156,6 +156,8 @@ def test_files_that_are_not_here_are_noted(capsys: pytest.CaptureFixture[str], m
             f"note: admin_token_file: cannot read {folder}/token: No such file or directory, {why}",
             f"note: tls.cert: cannot read {folder}/a.pem: No such file or directory, {why}",
             f"note: data_dir: {made} is no folder, {why}",
+            "warning: any client that reaches 127.0.0.1:8001 can read and delete all keys over HTTP; "
+            "set kv.http_token or kv.http_token_file",
         ],
     )
 

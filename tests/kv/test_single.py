@@ -19,8 +19,8 @@ from multiraft.kv.single import Singles
 from multiraft.kv.store import Store, Waiter, now_ms
 from tests.kv.hosts import open_one, wait_ready
 
-ELSEWHERE = b"X-Other: 1\r\n"
-"""With a header that single.py does not know, a request is the HTTP server's."""
+ELSEWHERE = b"Connection: keep-alive, TE\r\n"
+"""With a connection option that single.py does not know, a request is the HTTP server's."""
 
 
 @asynccontextmanager
@@ -65,7 +65,7 @@ class Client:
 
 def request(method: str, path: str, body: bytes = b"", headers: bytes = b"") -> bytes:
     length = b"Content-Length: %d\r\n" % len(body) if body or method == "PUT" else b""
-    return f"{method} {path} HTTP/1.1\r\nHost: a\r\n".encode() + length + headers + b"\r\n" + body
+    return f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n".encode() + length + headers + b"\r\n" + body
 
 
 REQUESTS = [
