@@ -223,9 +223,7 @@ def open_store(
         try:
             # This comes before any write: on a full disk it provides the room.
             reserve = Reserve(files, data_dir, segment_bytes)
-            found = _read_log(
-                files, data_dir, cache_bytes, segment_bytes, recovery, reached, random, progress
-            )
+            found = read_log(files, data_dir, cache_bytes, segment_bytes, recovery, reached, random, progress)
             shelf, groups, recovered, repaired = found
             if before_first is not None and recovered.report.segments == 0:
                 before_first()
@@ -250,7 +248,7 @@ def open_store(
     return Store(wal, appender, collector, recovered.report, repaired, reserve, unlock)
 
 
-def _read_log(
+def read_log(
     files: Files,
     data_dir: str,
     cache_bytes: int,

@@ -326,7 +326,9 @@ class ClientSession:
     ) -> None:
         if self._ended is not None:
             return
-        if isinstance(event, Ended):
+        if isinstance(event, Ended) and event.reason == handshake.MALFORMED_HELLO:
+            self.end(handshake.runs_first_release(self._address), retry=False)
+        elif isinstance(event, Ended):
             self.end(event.reason, retry=event.retry, stale_folder=event.stale_folder)
         elif isinstance(event, StreamOpen):
             if self._accepted is None:

@@ -30,6 +30,9 @@ CONTENT_TYPE: Final = "application/vnd.multiraft+cbor"
 REPLACED: Final = "a newer session took its place"
 """Said to a host that opens a lane once more while an earlier one lasts."""
 
+MALFORMED_HELLO: Final = "a hello has fields of the wrong number or types"
+"""Also how release 4801187 answers the hello of every later release."""
+
 MAX_REQUEST_BYTES: Final = 1 << 20
 """A snapshot offer carries its group's membership; hellos are far smaller."""
 MAX_EVENT_BYTES: Final = 1 << 16
@@ -39,6 +42,8 @@ STARTS_MAX: Final = 64
 """Earlier starts that a host remembers and names."""
 
 _HELLO_SHAPE: Final = (str, int, int, str, int, int, list)
+_FIRST_RELEASE_SHAPE: Final = (str, int, int, str, int)
+"""The hello of release 4801187. It is read as protocol 0, only to be refused with a useful reason."""
 _SETTINGS_SHAPE: Final = (int, int, int, bool, bool, int)
 _OFFER_SHAPE: Final = (int, int, int, int, int, list, int, bytes)
 
@@ -120,8 +125,11 @@ def read_offer(offer: object) -> SnapshotOffer:
 
 def read_hello(row: object) -> Hello:
     """Raises: WireError."""
+    if type(row) is list and tuple(map(type, row)) == _FIRST_RELEASE_SHAPE:
+        hello = read_hello([*row, row[-1], list(attrs.astuple(HostSettings()))])
+        return attrs.evolve(hello, oldest=0, newest=0)
     if type(row) is not list or tuple(map(type, row[: len(_HELLO_SHAPE)])) != _HELLO_SHAPE:
-        raise WireError("a hello has fields of the wrong number or types")
+        raise WireError(MALFORMED_HELLO)
     cluster_id, host_id, epoch, address, oldest, newest, settings = row[: len(_HELLO_SHAPE)]
     if len(cluster_id) > MAX_TEXT or len(address) > MAX_TEXT:
         raise WireError(f"a hello has a text of more than {MAX_TEXT} characters")
@@ -163,8 +171,18 @@ def _read_settings(row: list[Any]) -> HostSettings:
     return HostSettings(*row)
 
 
+def runs_first_release(address: str) -> str:
+    """The reason for refusing a host of release 4801187."""
+    return (
+        f"{address} runs multiraft release 4801187, which cannot share a cluster with later releases: "
+        "stop all hosts and upgrade them together"
+    )
+
+
 def mismatch(ours: Hello, theirs: Hello) -> str | None:
     """Why these two hosts must not talk, or None. The same words serve both sides' logs."""
+    if theirs.newest == 0:
+        return runs_first_release(theirs.address)
     if ours.common_version(theirs) is None:
         return (
             f"{ours.address} speaks {_versions(ours)} of the protocol, {theirs.address} {_versions(theirs)}: "
@@ -225,7 +243,8 @@ def encode_event(event: Event) -> bytes:
     if isinstance(event, StreamOpen):
         return framed(cbor2.dumps((2,)))
     reason = event.reason[:MAX_TEXT].encode(errors="replace").decode()
-    return framed(cbor2.dumps((3, reason, event.retry, event.stale_folder)))
+    stale = [True] if event.stale_folder else []  # release 4801187 cannot read a refusal with this field
+    return framed(cbor2.dumps((3, reason, event.retry, *stale)))
 
 
 def decode_event(body: bytes) -> Event:

@@ -52,6 +52,8 @@ from multiraft.host.replace import read_values, replace_values
 from multiraft.host.runner import Receiver, Runner
 from multiraft.host.sync_watch import SyncWatch
 from multiraft.host.tombstones import Tombstones
+from multiraft.host.upgrade.directory import upgrade_directory
+from multiraft.host.upgrade.snapshots import ConvertingImporter
 from multiraft.host.workers import RightOfWay, ThreadExecutor
 from multiraft.interfaces import Executor, Files, MachineFactory, Tracer
 from multiraft.logs import default_to_stdlib
@@ -60,7 +62,6 @@ from multiraft.peers.peer import FRAME_BYTES_MAX
 from multiraft.poller import current_poller
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.files import OsFiles
-from multiraft.storage.importer import Importer
 from multiraft.storage.repair import Repair
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import Store, open_store
@@ -185,7 +186,7 @@ class _Opening:
             store,
             transport,
             tombstones,
-            Importer(files, snapshots),
+            ConvertingImporter(files, snapshots),
             Leftovers(snapshots, unknown),
             young,
             calls,
@@ -193,6 +194,7 @@ class _Opening:
 
     async def _open_log(self) -> Store:
         config, files, data_dir = self._config, self._files, self._data_dir
+        await run_in_thread(upgrade_directory, files, data_dir, config)
         reached = await run_in_thread(known_log_end, files, data_dir)
         store = await run_in_thread(
             partial(
