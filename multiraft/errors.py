@@ -174,8 +174,8 @@ class StateMachineFailed(MultiraftError):
 
     everywhere = False
 
-    def __init__(self, reason: str, *, everywhere: bool = False) -> None:
-        super().__init__(reason)
+    def __init__(self, reason: object = "", *args: object, everywhere: bool = False) -> None:
+        super().__init__(reason, *args)
         self.everywhere = everywhere
 
 

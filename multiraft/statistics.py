@@ -76,19 +76,26 @@ class SchedulerStatistics:
     """Room on the disk of the data folder, the reserve left out."""
     holding_log: tuple[GroupId, ...] = ()
     """Groups that hold the log's collector back: their next snapshots free its oldest segment."""
+    pass_cpu_ms_max: float = 0.0
+    """The most CPU time that a sampled pass took. One pass in 17 is sampled."""
+    pass_cpu_histogram_ms: Mapping[float, int] = attrs.field(factory=dict)
+    """Sampled passes by upper bound of their CPU time."""
+
+
+_UNMEASURED = Histogram().durations()
 
 
 @attrs.frozen
 class Timings:
     """How long things take on a host."""
 
-    writes: Durations
+    writes: Durations = _UNMEASURED
     """From a proposal made here to its result. Up to eight at a time are measured, of all groups."""
-    reads: Durations
+    reads: Durations = _UNMEASURED
     """The barriers of linearizable reads, likewise."""
-    passes: Durations
+    passes: Durations = _UNMEASURED
     """Of the scheduler."""
-    syncs: Durations
+    syncs: Durations = _UNMEASURED
     """A write of the log and its fdatasync."""
-    applies: Durations
+    applies: Durations = _UNMEASURED
     """Feeding all state machines that had something, once."""

@@ -65,21 +65,21 @@ class GroupStatus:
     members: Mapping[MemberId, Member]
     version: Index
     """Of the members: the index of the last configuration change applied here; 0: none was."""
-    frozen: GroupId | None
+    frozen: GroupId | None = None
     """The group that this one is about to be taken into: until that is decided, calls wait. None: no merge is
     under way."""
-    progress: Mapping[MemberId, PeerStatus]
+    progress: Mapping[MemberId, PeerStatus] = attrs.field(factory=dict)
     """Empty unless this host leads the group."""
-    staging: Mapping[MemberId, StagingStatus]
+    staging: Mapping[MemberId, StagingStatus] = attrs.field(factory=dict)
     """Staging members; empty unless this host leads the group."""
-    at_rest: bool
+    at_rest: bool = False
     """It has no business here and costs nothing: its leader's host vouches for it, or it leads with nothing
     under way."""
-    failed: str | None
+    failed: str | None = None
     """Why the group is stopped here; None: it runs."""
-    generation: int
+    generation: int = 0
     """0, or a random number since `force_new_group` or `restore_group`; the same on all members."""
-    warnings: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
     """What was seen since the host was opened that somebody should look after, up to 16; newest last."""
 
 

@@ -19,7 +19,9 @@ CHUNKS_AT_ONCE_PER_HOST = 3
 RETRY_S = 0.2
 
 
-async def busiest_leader(cluster: Cluster, besides: ClusterHost) -> tuple[ClusterHost, list[int]]:
+async def busiest_leader(
+    cluster: Cluster, besides: ClusterHost | None = None
+) -> tuple[ClusterHost, list[int]]:
     """The host that leads most groups, `besides` left out, and these groups."""
     led: list[tuple[ClusterHost, list[int]]] = []
     for host in [host for host in cluster.up if host is not besides]:
@@ -50,6 +52,15 @@ async def measure_failover(cluster: Cluster, groups: Sequence[int], killed_at: f
                 nursery.start_soon(ask, host)
         await trio.sleep(POLL_S)
     return gaps
+
+
+async def wait_caught_up(cluster: Cluster, host: ClusterHost) -> None:
+    """Return when `host` has applied what the other hosts had committed at the call."""
+    wanted = [row for other in cluster.up if other is not host for row in _rows(await cluster.status(other))]
+    while wanted:
+        await trio.sleep(POLL_S)
+        applied = {row["id"]: row["applied"] for row in _rows(await cluster.status(host))}
+        wanted = [row for row in wanted if applied.get(row["id"], 0) < row["commit"]]
 
 
 async def verify(cluster: Cluster, ledger: Ledger, say: Callable[[int], None]) -> int:

@@ -128,15 +128,18 @@ def _complete(status: Mapping[str, Any] | None, groups: int) -> bool:
 
 
 @asynccontextmanager
-async def open_cluster(folder: str, count: int, *, begin: int) -> AsyncIterator[Cluster]:
+async def open_cluster(
+    folder: str, count: int, *, begin: int, options: Sequence[str] = ()
+) -> AsyncIterator[Cluster]:
     """Hosts with folders below `folder`, of which the first `begin` are started; all are killed at the end.
 
     Args:
         count: Of hosts. Those that are started later join the others.
+        options: More options of `serve` for the hosts that are started first.
     """
     ports = free_ports(3 * count)
     listen = [f"127.0.0.1:{ports.pop()}" for _ in range(count)]
-    founding = ["--peers", ",".join(listen[:begin])]
+    founding = ["--peers", ",".join(listen[:begin]), *options]
     hosts = [
         ClusterHost(
             name=f"host {number}",

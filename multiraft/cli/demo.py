@@ -13,7 +13,7 @@ import click
 import trio
 
 from multiraft.cli.changes import SETTINGS, STEP_TIMEOUT_S, Changes, timed
-from multiraft.cli.checks import busiest_leader, verify
+from multiraft.cli.checks import busiest_leader, measure_failover, verify, wait_caught_up
 from multiraft.cli.cluster import Cluster, open_cluster
 from multiraft.cli.deadline import deadline
 from multiraft.cli.demo_view import View, viewing
@@ -29,6 +29,15 @@ JOIN: Final = 2
 START_TIMEOUT_S: Final = 60.0
 COMPLAINTS_SHOWN: Final = 10
 TICK_S: Final = 0.5
+
+
+@attrs.frozen
+class Failover:
+    """The shorter scenario: fixed hosts and groups, and a host that is killed and restarted."""
+
+    hosts: int
+    seconds: float
+    kill: bool
 
 
 @attrs.define
@@ -47,6 +56,8 @@ class Report:
     gaps: list[float] = attrs.field(factory=list)
     repaired_s: float = 0.0
     """From the kill until every group had three copies again."""
+    caught_up_s: float | None = None
+    """From the restart of the killed host until it had caught up; only in a `Failover`."""
     drained: str | None = None
     drained_s: float = 0.0
     run_s: float = 0.0
@@ -67,9 +78,28 @@ class Report:
     help="Ranges that the first one becomes, at least.",
 )
 @click.option("--payload", type=click.IntRange(1), default=16, show_default=True, help="Bytes of a value.")
+@click.option("--hosts", type=click.IntRange(1, 9), help="Failover scenario: host processes. Default: 3.")
+@click.option(
+    "--seconds",
+    type=click.FloatRange(0, min_open=True),
+    help="Failover scenario: duration of the load. Default: 10.",
+)
+@click.option(
+    "--kill-leader/--no-kill-leader",
+    default=None,
+    help="Failover scenario: kill and restart the busiest leader. Default: yes, with 3 or more hosts.",
+)
 @click.option("--data-dir", help="Where the hosts' folders go. Default: a temporary folder, on a disk.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object as the last line.")
-def command(groups: int, payload: int, data_dir: str | None, as_json: bool) -> int:
+def command(
+    groups: int,
+    payload: int,
+    hosts: int | None,
+    seconds: float | None,
+    kill_leader: bool | None,
+    data_dir: str | None,
+    as_json: bool,
+) -> int:
     """Watch a cluster run itself, and check every write.
 
     Three hosts of the key-value store begin with one range of keys, are loaded with the names of Unicode's
@@ -80,16 +110,28 @@ def command(groups: int, payload: int, data_dir: str | None, as_json: bool) -> i
 
     A terminal shows all that live, and the address of a page with a heat map of the ranges.
 
+    --hosts, --seconds or --[no-]kill-leader select a shorter failover scenario instead: hosts and groups
+    are fixed, and the busiest leader is killed halfway through the load and restarted.
+
     \b
       multiraft demo --groups 500
+      multiraft demo --hosts 5 --seconds 20
     """
-    report = run_async(lambda: _demo(groups, payload, data_dir))
+    failover = None
+    if (hosts, seconds, kill_leader) != (None, None, None):
+        hosts = hosts or BEGIN
+        if kill_leader and hosts < 3:
+            raise click.UsageError("--kill-leader needs three hosts: with fewer, no majority is left")
+        failover = Failover(hosts, seconds or 10.0, hosts >= 3 and kill_leader is not False)
+    report = run_async(lambda: _demo(groups, payload, data_dir, failover))
     for complaint in report.complaints[:COMPLAINTS_SHOWN]:
         print(f"multiraft: {complaint}", file=sys.stderr)
     if as_json:
-        print_json({"groups": groups, "payload": payload} | _object(report))
+        print_json({"hosts": hosts or BEGIN + JOIN, "groups": groups, "payload": payload} | _object(report))
     else:
-        print_facts(f"multiraft demo, {count(groups, 'group')}, three copies of each", _facts(report))
+        replicas = count(failover.hosts, "host") if failover else "three copies of each"
+        facts = _failover_facts(report) if failover else _facts(report)
+        print_facts(f"multiraft demo, {count(groups, 'group')}, {replicas}", facts)
         print(f"verified {report.verified} of {report.acknowledged} acknowledged writes")
     return 0 if _is_good(report) else 1
 
@@ -98,11 +140,16 @@ def _is_good(report: Report) -> bool:
     return report.verified == report.acknowledged and not report.complaints
 
 
-async def _demo(groups: int, payload: int, data_dir: str | None) -> Report:
+async def _demo(groups: int, payload: int, data_dir: str | None, failover: Failover | None) -> Report:
     pairs = unicode_names()
     with scratch_folder("demo", data_dir) as folder, viewing() as view:
-        async with open_cluster(folder, BEGIN + JOIN, begin=BEGIN) as cluster:
-            return await _Run(cluster, Ledger(), Report(), view).run(pairs, groups, payload)
+        hosts, begin, options = BEGIN + JOIN, BEGIN, []
+        if failover:
+            hosts = begin = failover.hosts
+            await trio.Path(folder, "keys.txt").write_bytes(b"\n".join(key for key, _ in pairs))
+            options = ["--groups", str(groups), "--sample", f"{folder}/keys.txt"]
+        async with open_cluster(folder, hosts, begin=begin, options=options) as cluster:
+            return await _Run(cluster, Ledger(), Report(), view).run(pairs, groups, payload, failover)
 
 
 class _Run:
@@ -116,12 +163,17 @@ class _Run:
         view.names = {host.listen: host.name for host in cluster.hosts}
         self._changes = Changes(cluster)
 
-    async def run(self, pairs: list[tuple[bytes, bytes]], groups: int, payload: int) -> Report:
+    async def run(
+        self, pairs: list[tuple[bytes, bytes]], groups: int, payload: int, failover: Failover | None
+    ) -> Report:
         report, ledger, view = self._report, self._ledger, self._view
         workload = Workload(self._cluster, ledger)
-        view.step(f"{BEGIN} hosts begin a cluster with one range of keys")
-        with deadline(START_TIMEOUT_S, "the range to have a leader"):
-            report.started_s = await timed(lambda: self._cluster.wait_leaders(1))
+        initial = groups if failover else 1
+        view.step(
+            f"a cluster starts with {count(len(self._cluster.up), 'host')} and {count(initial, 'range')}"
+        )
+        with deadline(START_TIMEOUT_S + initial / 50, "every range to have a leader"):
+            report.started_s = await timed(lambda: self._cluster.wait_leaders(initial))
         view.page = f"http://{self._changes.steady.http}/"
         async with self._watching():
             view.step("the names of Unicode's characters are loaded")
@@ -131,7 +183,9 @@ class _Run:
             size = sum(len(key) + len(value) for key, value in pairs)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(workload.run, [key for key, _ in pairs], payload)
-                report.run_s = await timed(lambda: self._happen(groups, size))
+                report.run_s = await timed(
+                    lambda: self._fail_over(failover) if failover else self._happen(groups, size)
+                )
                 workload.stop()
             report.written = len(ledger.acknowledged) - report.loaded
             report.reads = ledger.reads
@@ -164,6 +218,24 @@ class _Run:
         report.drained = leaving.name
         view.step(f"{leaving.name} is drained, and leaves")
         report.drained_s = await timed(lambda: changes.drain(leaving))
+
+    async def _fail_over(self, failover: Failover) -> None:
+        """Return when the time is up and the killed host, if any, has caught up."""
+        report, cluster, end = self._report, self._cluster, trio.current_time() + failover.seconds
+        self._view.step("clients read and write")
+        if failover.kill:
+            await trio.sleep(failover.seconds / 2)
+            victim, led = await busiest_leader(cluster)
+            report.killed, report.led_by_killed = victim.name, len(led)
+            self._view.step(f"{victim.name}, which leads {count(len(led), 'group')}, is killed and restarted")
+            killed_at = trio.current_time()
+            await cluster.kill(victim)
+            with deadline(STEP_TIMEOUT_S, f"other hosts to lead the groups of {victim.name}"):
+                report.gaps = await measure_failover(cluster, led, killed_at)
+            await cluster.start(victim)
+            with deadline(STEP_TIMEOUT_S, f"{victim.name} to catch up"):
+                report.caught_up_s = round(await timed(lambda: wait_caught_up(cluster, victim)), 3)
+        await trio.sleep_until(end)
 
     @asynccontextmanager
     async def _watching(self) -> AsyncIterator[None]:
@@ -206,12 +278,24 @@ def _object(report: Report) -> dict[str, Any]:
             "max": round(max(report.gaps), 3) if report.gaps else None,
         },
         "repaired_s": round(report.repaired_s, 3),
+        "caught_up_s": report.caught_up_s,
         "drained": report.drained,
         "drained_s": round(report.drained_s, 3),
         "verified": report.verified,
         "acknowledged": report.acknowledged,
         "ok": _is_good(report),
     }
+
+
+def _failover_facts(report: Report) -> dict[str, object]:
+    facts = _facts(report) | {"start": f"all groups had leaders after {report.started_s:.1f} s"}
+    for step in ("join", "divide", "repair", "drain"):
+        del facts[step]
+    if report.killed is None:
+        del facts["kill"]
+    else:
+        facts["restart"] = f"{report.killed} caught up {report.caught_up_s:.1f} s after its restart"
+    return facts
 
 
 def _facts(report: Report) -> dict[str, object]:

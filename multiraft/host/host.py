@@ -54,7 +54,7 @@ class HostStatistics:
     collections: int
     """How often garbage was looked for among young objects, which happens between passes (process.py)."""
     collection_ms_max: float
-    timings: Timings
+    timings: Timings = attrs.field(factory=Timings)
 
 
 class Host(RecoveryCalls):

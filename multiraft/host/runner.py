@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from time import thread_time
 from typing import Final, Protocol
 
 import structlog
@@ -22,6 +23,9 @@ from multiraft.scheduler.scheduler import Scheduler
 
 STILL_S: Final = 1.0
 """From which on it is told: the process was stopped or swapped out, or its program held it up."""
+
+CPU_SAMPLE_PASSES: Final = 17
+"""Reading the CPU clock is a system call. A prime, so that samples do not follow the cycle of a write."""
 
 log = structlog.get_logger("multiraft")
 
@@ -93,6 +97,7 @@ class Runner:
         self._receiver = receiver
         self._standby: Standby | None = None
         self._failure: MultiraftError | None = None
+        self._passes = 0
         self.idle = trio.Event()
         """Set once the scheduler is closing and nobody waits for anything."""
 
@@ -123,7 +128,13 @@ class Runner:
     @trio.lowlevel.disable_ki_protection  # as in any task: Ctrl-C ends a state machine that never returns
     def _run_pass(self, scheduler: Scheduler, log: Log, young: Young) -> bool:
         """True: there is more."""
-        more = scheduler.run_pass()
+        if self._passes % CPU_SAMPLE_PASSES:
+            more = scheduler.run_pass()
+        else:
+            began = thread_time()
+            more = scheduler.run_pass()
+            scheduler.pass_cpu.add(thread_time() - began)
+        self._passes += 1
         young.look(log.records)
         if self._failure is not None:
             raise self._failure

@@ -91,6 +91,8 @@ class Scheduler(HostState):
         store, transport, files = environment.store, environment.transport, environment.snapshots
         self._store = store
         self._plan = PassPlan(config.max_pass_s)
+        self.pass_cpu = Histogram()
+        """CPU time of sampled passes, measured by the caller of `run_pass`."""
         now, leases = self.clock.now(), config.read_mode is ReadMode.LEASE
         ticker = self._ticker = Ticker(now, config.tick_interval_s, config.election_ticks, leases=leases)
         interval_s = config.heartbeat_ticks * config.tick_interval_s
@@ -586,6 +588,8 @@ class Scheduler(HostState):
             passes=self._plan.histogram.count,
             pass_ms_max=self._plan.histogram.max_ms,
             pass_histogram_ms=self._plan.histogram.buckets(),
+            pass_cpu_ms_max=self.pass_cpu.max_ms,
+            pass_cpu_histogram_ms=self.pass_cpu.buckets(),
             applied_entries=self._applied.entries,
             proposed_runs=self._requests.proposed_runs,
             snapshots_taken=self._snapshots.taken,
