@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import hmac
 import os
-from fnmatch import fnmatchcase
-from functools import partial
 from resource import getpagesize
 from time import monotonic, time_ns
 from typing import Final
 
+from multiraft.kv.redis.glob import matcher
 from multiraft.kv.redis.listing import FLUSHES, LISTINGS
 from multiraft.kv.redis.scripts import SCRIPTS
 from multiraft.kv.redis.table import COMMANDS
@@ -41,6 +40,16 @@ _KEYLESS: Final = {
     b"CONFIG": -2,
     b"INFO": -1,
 }
+_SUBCOMMANDS: Final = {
+    b"COMMAND": {b"COUNT": 2, b"LIST": 2, b"INFO": -2, b"GETKEYS": -3},  # without DOCS redis-cli uses its own
+    b"CONFIG": {b"GET": -3},
+}
+_UNSUPPORTED: Final = {
+    b"COMMAND": "ERR unknown subcommand '{}'. COMMAND has COUNT, LIST, INFO and GETKEYS here",
+    b"CONFIG": "ERR CONFIG {} is not possible: settings are in the host's configuration",
+}
+ARGUMENT_BYTES_MAX: Final = 8192
+"""For COMMAND and CONFIG, which build a description or compile a pattern for each argument."""
 _CONNECTION: Final = {
     b"AUTH": -2,
     b"HELLO": -1,
@@ -86,8 +95,21 @@ class About:
         same = hmac.compare_digest(password, self._password.encode())
         return same and user == b"default"
 
-    def knows(self, name: bytes) -> bool:
-        return name in _KEYLESS
+    def malformed(self, name: bytes, words: Words) -> str | None:
+        """The error for an unknown command or subcommand, or a wrong arity. These abort a transaction."""
+        arity = _KEYLESS.get(name)
+        if arity is None:
+            return self.unknown(words)
+        if name in _SUBCOMMANDS and len(words) > 1:
+            if len(words) + sum(map(len, words)) > ARGUMENT_BYTES_MAX:
+                return f"ERR the arguments of {name.decode()} are limited to {ARGUMENT_BYTES_MAX} bytes"
+            arity = _SUBCOMMANDS[name].get(words[1].upper())
+            if arity is None:
+                return _UNSUPPORTED[name].format(words[1].decode(errors="replace"))
+            name += b"|" + words[1]
+        if len(words) != arity if arity > 0 else len(words) < -arity:
+            return f"ERR wrong number of arguments for '{name.decode().lower()}' command"
+        return None
 
     @staticmethod
     def unknown(words: Words) -> str:
@@ -100,14 +122,11 @@ class About:
 
     def answer(self, name: bytes, words: Words, client: int) -> object:
         """Raises: Wrong."""
-        arity = _KEYLESS.get(name)
-        if arity is None:
-            raise Wrong(self.unknown(words))
-        if (len(words) != arity if arity > 0 else len(words) < -arity) or (
-            name == b"PING" and len(words) > 2
-        ):
-            raise Wrong(f"ERR wrong number of arguments for '{name.decode().lower()}' command")
+        if (reason := self.malformed(name, words)) is not None:
+            raise Wrong(reason)
         match name:
+            case b"PING" if len(words) > 2:
+                raise Wrong("ERR wrong number of arguments for 'ping' command")
             case b"PING":
                 return words[1] if len(words) == 2 else "PONG"
             case b"ECHO":
@@ -177,16 +196,11 @@ def _memory_bytes() -> int:
 
 
 def _config(words: Words) -> object:
-    if words[0].upper() == b"GET" and len(words) == 1:
-        raise Wrong("ERR wrong number of arguments for 'config|get' command")
-    if words[0].upper() != b"GET":
-        what = words[0].decode(errors="replace")
-        raise Wrong(f"ERR CONFIG {what} is not possible: settings are in the host's configuration")
-    patterns = [word.decode(errors="replace").lower() for word in words[1:]]
+    patterns = [matcher(word.lower()) for word in words[1:]]
     return {
         name.encode(): value.encode()
         for name, value in SETTINGS.items()
-        if any(map(partial(fnmatchcase, name), patterns))
+        if any(matches(name.encode()) for matches in patterns)
     }
 
 
@@ -205,12 +219,7 @@ def _describe(words: Words) -> object:
         case [b"GETKEYS", name, *rest] if name.upper() in COMMANDS:
             last = COMMANDS[name.upper()].last_key
             return list(rest[: last if last > 0 else None : COMMANDS[name.upper()].step])
-        case [b"GETKEYS", *_]:
-            raise Wrong("ERR Invalid command specified, or it has no keys")
-    raise Wrong(
-        f"ERR unknown subcommand '{words[0].decode(errors='replace')}'. "
-        "COMMAND has COUNT, LIST, INFO and GETKEYS here"  # without DOCS redis-cli helps with its own
-    )
+    raise Wrong("ERR Invalid command specified, or it has no keys")
 
 
 def _entry(name: bytes) -> object:

@@ -2,41 +2,23 @@
 
 from __future__ import annotations
 
-import re
 import socket
 import ssl
 from collections import deque
 from contextlib import suppress
 from typing import Final
 
-import hiredis
 import trio
 
+from multiraft.kv.redis.limits import GUARANTEED_BYTES, TOTAL_REQUEST_BYTES_MAX
+from multiraft.kv.redis.parser import ProtocolError, RequestParser
 from multiraft.kv.redis.session import Session
-from multiraft.kv.redis.wire import ARRAY_LENGTH, split_inline
 
 RECEIVE_BYTES: Final = 64 * 1024
-COMMAND_BYTES_MAX: Final = 32 << 20
-"""Of one command, as it comes."""
-INLINE_BYTES_MAX: Final = 64 * 1024
-"""Of one that somebody typed."""
-ARRAY_HEAD_BYTES: Final = 9
-"""Of the length that a command begins with: longer ones announce ten million words."""
-HTTP_WORDS: Final = frozenset({b"post", b"host:"})
-"""What a browser's request begins with. Any web page may have one sent to this machine, with commands for a
-body; so nothing more is read behind these, as in Redis."""
 PART_BYTES: Final = 1 << 30
 """Taken from a client that is told why its connection ends."""
 PART_S: Final = 30.0
 """How long that may take, however it sends: it holds one of the host's files meanwhile."""
-UNSENT_BYTES_MAX: Final = 256 << 20
-"""Replies that a client does not read; more, and it is cut off."""
-UNSENT_BYTES_HIGH: Final = 1 << 20
-"""Above this it gets nothing more to do."""
-
-_EMPTY_LINE: Final = re.compile(rb"\n(?=\r(\n\*|\n?\Z))")
-"""The end of a command that an empty line may follow, as at the end of what `redis-cli --pipe` sends. hiredis
-knows none. A value may have the same bytes."""
 
 
 class Broken(Exception):
@@ -53,16 +35,11 @@ class Connection:
     """
 
     __slots__ = (
-        "_head",
-        "_line",
+        "_parser",
         "_pieces",
-        "_reader",
-        "_rest",
+        "_request_bytes",
         "_sent",
-        "_size",
-        "_start",
         "_tls",
-        "_within",
         "ended",
         "events",
         "held",
@@ -80,19 +57,9 @@ class Connection:
         self.number = sock.fileno()
         self.session = session
         self._tls = None if tls is None else _Tls(tls)
-        self._reader = hiredis.Reader()
-        self._line = b""
-        self._rest = b""
-        """What came behind places where an empty line may stand. A piece is read once all before it was."""
-        self._start = 0
-        """Of the next piece in it."""
-        self._head = b""
-        """What the command that is not whole yet begins with, if it came after all others were."""
-        self._size = 0
-        """Bytes of the command that is not whole yet."""
-        self._within = False
-        """The reader has a part of a command. Its buffer may be empty all the same: it takes a `$` out before
-        the length behind it has come."""
+        self._parser = RequestParser()
+        self._request_bytes = 0
+        """This client's share of `Buffered.requests`."""
         self.held: list[bytes] | None = None
         """A command that has to wait."""
         self.more = False
@@ -131,80 +98,36 @@ class Connection:
             self.send(b"")  # its own words, if any
             if not data:
                 return
-        if b"\n\r" in data:
-            self._rest = data
-            data = self._piece()
-        self._feed(data)
-
-    def _piece(self) -> bytes:
-        """Take the next one of `_rest`."""
-        rest, start = self._rest, self._start
-        found = _EMPTY_LINE.search(rest, start)
-        if found is None:
-            self._rest, self._start = b"", 0
-            return rest[start:]
-        self._start = found.end()
-        return rest[start : self._start]
-
-    def _feed(self, data: bytes) -> None:
-        reader = self._reader
-        self.more = True
-        within = self._within or reader.has_data()
-        if not self._line and (within or data[:1] in b"*$"):
-            if not within:
-                self._head = data[:ARRAY_HEAD_BYTES]
-            elif self._head:  # else this is the middle of a command, which may have any bytes
-                self._head += data[: ARRAY_HEAD_BYTES - len(self._head)]
-            if self._head[:1] == b"*" and len(self._head) == ARRAY_HEAD_BYTES and b"\r" not in self._head:
-                raise Broken("Protocol error: invalid multibulk length")
-            if not self.session.allowed and ARRAY_LENGTH.search(data):
-                raise Broken("Protocol error: unauthenticated multibulk length")
-            self._size += len(data)
-            reader.feed(data)
-        else:
-            self._line += data
+        self._parser.feed(data)
+        self.more = self._parser.more
 
     def next(self) -> list[bytes] | None:
-        """The next command; None: it is not whole yet. Raises: Broken.
-
-        Empty: ask again, but not thousands of times in one turn. A client may send so many empty commands, or
-        places where an empty line may stand.
-        """
-        while self._line:
-            if self._line[:1] == b"*":
-                self._reader.feed(self._line)
-                self._line = b""
-                break
-            line, found, rest = self._line.partition(b"\n")
-            if not found:
-                break
-            self._line = rest
-            words = split_inline(line)
-            if words is None:
-                raise Broken("Protocol error: unbalanced quotes in request")
-            if words and words[0].lower() in HTTP_WORDS:
-                raise Broken("this port is for Redis' clients, and does not speak HTTP")
-            return words
-        self._within = self._within or self._reader.has_data()
+        """Return the next command, which may be empty, or None if it is incomplete. Raises: Broken."""
         try:
-            found_words = self._reader.gets()
-        except hiredis.ProtocolError as error:
+            words = self._parser.next(self.session.allowed)
+        except ProtocolError as error:
             raise Broken(str(error)) from None
-        if found_words is False:
-            if self._rest:
-                self._feed(self._piece())
-                return []
-            self.more = False
-            if self._size > COMMAND_BYTES_MAX or len(self._line) > INLINE_BYTES_MAX:
-                raise Broken("Protocol error: the command is too large")
-            return None
-        self._size, self._head, self._within = 0, b"", False
-        self.more = bool(self._line or self._rest) or self._reader.has_data()
-        if type(found_words) is not list or not set(map(type, found_words)) <= {bytes}:
-            if found_words is None:
-                return []
-            raise Broken("Protocol error: expected an array of strings")
-        return found_words
+        self.more = self._parser.more
+        return words
+
+    def count_requests(self) -> None:
+        """Update the total size of commands that have not started. Raises: Broken above the limit."""
+        size = self._parser.pending_bytes() + self.session.queued_bytes
+        if self.held is not None:
+            size += sum(map(len, self.held))
+        if growth := size - self._request_bytes:
+            self._request_bytes = size
+            total = self.session.total
+            total.requests += growth
+            if growth > 0 and size > GUARANTEED_BYTES and total.requests > TOTAL_REQUEST_BYTES_MAX:
+                raise Broken(f"pending commands of all clients exceed {TOTAL_REQUEST_BYTES_MAX >> 20} MiB")
+
+    def release(self) -> None:
+        """Free the buffers of a client that is no longer served. Its commands may still be in flight."""
+        self.session.total.requests -= self._request_bytes
+        self._parser, self.held = RequestParser(), None
+        self._pieces.clear()
+        self.session.left()
 
     # --- out ----------------------------------------------------------------------------------
 
@@ -216,13 +139,13 @@ class Connection:
             sent = self._send(data)
             if sent == len(data):
                 return
-            data = data[sent:]
+            self._sent = sent
+            self.unsent -= sent
             self.progress = self.session.server.tick
         if data:
             self._pieces.append(data)
             self.unsent += len(data)
-            if self.unsent > UNSENT_BYTES_MAX:
-                raise Broken("")
+            self.session.charge(len(data))
         while self._pieces:
             first = self._pieces[0]
             sent = self._send(memoryview(first)[self._sent :])
@@ -232,7 +155,7 @@ class Connection:
             self.unsent -= sent
             self._sent += sent
             if self._sent == len(first):
-                self._pieces.popleft()
+                self.session.charge(-len(self._pieces.popleft()))
                 self._sent = 0
 
     def _send(self, data: bytes | memoryview) -> int:

@@ -12,6 +12,11 @@ from multiraft.kv.answers import failure_of
 NOT_HERE = {"host_closed", "group_not_here", "not_a_member", "restoring"}
 
 
+def may_be_applied(trouble: Exception) -> bool:
+    """Whether a write that failed with `trouble` may have taken effect."""
+    return not isinstance(trouble, MultiraftError) or failure_of(trouble).applied != "no"
+
+
 def failure_text(trouble: Exception, *, write: bool) -> str:
     """The reply for what raised `trouble`; a `write` may have been applied, unless that is excluded."""
     if not isinstance(trouble, MultiraftError):

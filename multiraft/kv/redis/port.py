@@ -23,7 +23,8 @@ import trio
 
 from multiraft.admin.guard import is_loopback
 from multiraft.kv.redis.about import About
-from multiraft.kv.redis.connection import UNSENT_BYTES_HIGH, Broken, Connection
+from multiraft.kv.redis.connection import Broken, Connection
+from multiraft.kv.redis.limits import TOTAL_REPLY_BYTES_HIGH, Buffered
 from multiraft.kv.redis.session import Session
 from multiraft.kv.redis.together import Gathered
 from multiraft.kv.redis.wire import error
@@ -31,8 +32,6 @@ from multiraft.kv.store import Store
 from multiraft.poller import Standby
 
 CLIENTS_MAX: Final = 10_000
-OPEN_MAX: Final = 256
-"""Commands of one client under way; it gets more to do as they end."""
 COMMANDS_AT_ONCE: Final = 256
 """Commands of one client, empty ones too, before it is the next one's turn."""
 EVENTS_MAX: Final = 128
@@ -45,6 +44,8 @@ ENDED_S: Final = 5
 nothing is answered they come again and again."""
 SLOW_S: Final = 60
 """A client that reads nothing of its replies for so long is cut off."""
+SLOW_UNDER_PRESSURE_S: Final = 5
+"""Replaces `SLOW_S` while other clients wait for reply memory."""
 DRAIN_S: Final = 5.0
 """How long closing waits for outcomes."""
 LAST_REPLY_S: Final = 0.1
@@ -79,6 +80,9 @@ class Port:
         self.split_transactions = split_transactions
         self.not_ready = not_ready
         self.tick = 0
+        self.buffered = Buffered()
+        self._starved: dict[Connection, None] = {}
+        """Clients whose deferred reads wait for reply memory, oldest first."""
         self._tls = tls
         self._nursery = nursery
         self._open_to_all = password is not None or tls is not None
@@ -166,12 +170,14 @@ class Port:
         while True:
             await trio.sleep(1)
             self.tick += 1
+            slow_s = SLOW_UNDER_PRESSURE_S if self._starved else SLOW_S
             for client in [*self._clients.values()]:
-                if client.session.open:
+                waits = client.session.open and not (client.session.deferred and client.unsent)
+                if waits:
                     client.session.expire(self.tick - REPLY_S)
-                if client.session.open and client.ended and client.ended < self.tick - ENDED_S:
+                if waits and client.ended and max(client.ended, client.progress) < self.tick - ENDED_S:
                     self._drop(client, "")
-                elif client.unsent and client.progress < self.tick - SLOW_S:
+                elif client.unsent and client.progress < self.tick - slow_s:
                     log.warning("a client does not read its replies", client=client.session.number)
                     self._drop(client, "")
 
@@ -247,20 +253,22 @@ class Port:
     def _go_on(self, client: Connection) -> None:
         """Begin commands of a client, as many as may go on."""
         session = client.session
+        end = perf_counter() + TURN_S
         for _ in range(COMMANDS_AT_ONCE):
-            if session.closing or session.open >= OPEN_MAX or client.unsent > UNSENT_BYTES_HIGH:
+            if session.closing or not session.has_capacity():
                 break
             words = client.next() if client.held is None else client.held
             if words is None:
                 break
             if words:
                 client.held = None if session.take(words) else words
-            if client.held is not None or not client.more:
+            if client.held is not None or not client.more or perf_counter() > end:
                 break
-        else:
-            self._queue(client)
+        client.count_requests()
         if len(session.replies) > session.open:  # else none is ready
             self._answer(client)
+        if client.more and client.held is None and not session.closing and session.has_capacity():
+            self._queue(client)
         if session.closing:
             self._watch(client, client.events & ~select.EPOLLIN)
         elif not client.more and client.held is None:
@@ -269,15 +277,28 @@ class Port:
     def _answer(self, client: Connection) -> None:
         """Send the replies that are ready. Raises: Broken."""
         client.send(client.session.ready())
+        if self._starved:
+            self._wake_starved()
         if client.unsent:
             self._watch(client, client.events | select.EPOLLOUT)
             return
         self._watch(client, client.events & ~select.EPOLLOUT)
         session = client.session
+        if session.deferred:
+            if self.buffered.replies - session.reply_bytes > TOTAL_REPLY_BYTES_HIGH:
+                self._starved[client] = None
+            else:
+                session.repeat_deferred()
         if not session.replies and (
             session.closing or (self._closing and client.held is None and not client.more)
         ):
             raise Broken("")
+
+    def _wake_starved(self) -> None:
+        if self.buffered.replies <= TOTAL_REPLY_BYTES_HIGH:
+            for client in self._starved:
+                self._queue(client)
+            self._starved.clear()
 
     def _watch(self, client: Connection, events: int) -> None:
         if events != client.events:
@@ -303,7 +324,9 @@ class Port:
             self._nursery.start_soon(self._part, client)
         else:
             client.close()
-        client.session.left()  # whose commands may still be under way
+        client.release()
+        self._starved.pop(client, None)
+        self._wake_starved()
 
     async def _part(self, client: Connection) -> None:
         try:

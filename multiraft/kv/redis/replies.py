@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from multiraft.kv.commands import TWO_GROUPS, Moved, Operation, Refused, undone
-from multiraft.kv.redis.failures import failure_text
-from multiraft.kv.redis.wire import OK, encode, error
+from multiraft.kv.redis.failures import failure_text, may_be_applied
+from multiraft.kv.redis.limits import GUARANTEED_BYTES, TOTAL_REPLY_BYTES_MAX
+from multiraft.kv.redis.wire import OK, Raw, ReplyTooLarge, encode, error
 
 if TYPE_CHECKING:
     from multiraft.kv.redis.session import Session
@@ -19,13 +20,15 @@ if TYPE_CHECKING:
 class Reply:
     """A reply that is to come. Whoever has its result calls one of the two, once."""
 
-    __slots__ = ("_session", "_shape", "_write", "data", "since")
+    __slots__ = ("_session", "_shape", "_write", "data", "read", "since")
 
     def __init__(self, session: Session, shape: Callable[[Any], object], write: bool) -> None:
         self._session = session
         self._shape = shape
         self._write = write
         self.data: bytes | None = None
+        self.read: Plan | bytes | None = None
+        """How to repeat a read: its plan, or the key of a GET."""
         self.since = session.server.tick
         session.begin(self)
 
@@ -34,7 +37,25 @@ class Reply:
             self.moved(value, self)
         elif self.data is None:
             shaped = value if type(value) is Refused else self._shape(value)
-            self.end(shaped if type(shaped) is Raw else encode(shaped, self._session.resp3))
+            try:
+                self.deliver(encode(shaped, self._session.resp3))
+            except ReplyTooLarge as reason:
+                self._discard("ERR", str(reason))
+
+    def deliver(self, data: bytes) -> None:
+        """Keep an encoded result if the memory limits allow it."""
+        session = self._session
+        if self.read is not None and session.defers(self, len(data)):
+            return
+        if len(data) > GUARANTEED_BYTES and session.total.replies + len(data) > TOTAL_REPLY_BYTES_MAX:
+            self._discard(
+                "TRYAGAIN", f"unread replies of all clients exceed {TOTAL_REPLY_BYTES_MAX >> 20} MiB"
+            )
+        else:
+            self.end(data)
+
+    def _discard(self, code: str, reason: str) -> None:
+        self.end(error(f"UNKNOWN the command ran, but {reason}" if self._write else f"{code} {reason}"))
 
     def fail(self, trouble: Exception) -> None:
         if (moved := undone(trouble)) is not None:
@@ -48,13 +69,7 @@ class Reply:
 
     def end(self, data: bytes) -> None:
         self.data = data
-        self._session.ended()
-
-
-class Raw(bytes):
-    """A reply that is written already."""
-
-    __slots__ = ()
+        self._session.ended(self, len(data))
 
 
 class Written(Reply):
@@ -78,9 +93,9 @@ class Found(Reply):
         if self.data is None:
             found = value[0] if type(value) is list else value
             if type(found) is bytes:
-                self.end(b"$%d\r\n%b\r\n" % (len(found), found))
+                self.deliver(b"$%d\r\n%b\r\n" % (len(found), found))
             else:
-                self.end(encode(found, self._session.resp3))
+                self.deliver(encode(found, self._session.resp3))
 
 
 class Only(Reply):
@@ -121,8 +136,8 @@ class Joined:
             self._results[place] = result
         if trouble is None:
             self._done += 1
-        else:
-            self._trouble = trouble
+        elif not (isinstance(self._trouble, Exception) and may_be_applied(self._trouble)):
+            self._trouble = trouble  # never replaces "may be applied": the client would retry
         self._left -= 1
         if self._left:
             return
@@ -191,16 +206,16 @@ class WrittenPart(Part):
         super().end(results, trouble)
 
 
-def replies_of(plans: Sequence[Plan | bytes], results: Sequence[object], resp3: bool) -> bytes:
+def replies_of(plans: Sequence[Plan | bytes], results: Sequence[object]) -> list[object]:
     """What EXEC answers: an array of the commands' replies."""
-    parts = [b"*%d\r\n" % len(plans)]
+    parts: list[object] = []
     at = 0
     for plan in plans:
         if isinstance(plan, bytes):
-            parts.append(plan)
+            parts.append(Raw(plan))
             continue
         mine = results[at : at + len(plan.operations)]
         at += len(plan.operations)
         result: object = mine if plan.several else mine[0]
-        parts.append(encode(result if isinstance(result, Refused) else plan.shape(result), resp3))
-    return b"".join(parts)
+        parts.append(result if isinstance(result, Refused) else plan.shape(result))
+    return parts

@@ -21,6 +21,7 @@ from multiraft.kv.redis.words import Words, Wrong, number
 from multiraft.kv.store import Outcome, Store, now_ms
 
 SCRIPTS_MAX: Final = 1000
+SCRIPTS_BYTES_MAX: Final = 32 << 20
 """Remembered by their sums; the oldest are forgotten first, and clients send them again."""
 RUNS_MAX: Final = 100
 """Of one script, whose keys others change again and again."""
@@ -44,9 +45,9 @@ Job = Callable[[Store], Awaitable[object]]
 def _remember(source: bytes) -> bytes:
     """Its sum."""
     total = sha1(source, usedforsecurity=False).hexdigest().encode()
-    _known.pop(total, None)
+    new = _known.pop(total, None) is None
     _known[total] = source
-    if len(_known) > SCRIPTS_MAX:
+    while new and (len(_known) > SCRIPTS_MAX or sum(map(len, _known.values())) > SCRIPTS_BYTES_MAX):
         del _known[next(iter(_known))]
     return total
 

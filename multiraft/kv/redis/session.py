@@ -18,12 +18,24 @@ import attrs
 from multiraft.errors import MultiraftError
 from multiraft.kv.commands import KEY_BYTES_MAX, Operation, check_key, encode_operations
 from multiraft.kv.redis.about import About
+from multiraft.kv.redis.limits import (
+    CLIENT_REPLY_BYTES_HIGH,
+    COMMAND_BYTES_MAX,
+    COMMAND_WORDS_MAX,
+    GUARANTEED_BYTES,
+    IN_FLIGHT_MAX,
+    TOTAL_REPLY_BYTES_HIGH,
+    VALUE_WRITES_IN_FLIGHT_MAX,
+    WINDOW_BYTES,
+    WORD_OVERHEAD_BYTES,
+    Buffered,
+)
 from multiraft.kv.redis.listing import FLUSHES, LISTINGS
-from multiraft.kv.redis.replies import Found, Joined, Only, Part, Raw, Reply, WrittenPart, replies_of
+from multiraft.kv.redis.replies import Found, Joined, Only, Part, Reply, WrittenPart, replies_of
 from multiraft.kv.redis.scripts import SCRIPTS
 from multiraft.kv.redis.table import COMMANDS, Command, Plan, refusal_in
 from multiraft.kv.redis.together import Gathered, Together
-from multiraft.kv.redis.wire import OK, encode, error, null_array
+from multiraft.kv.redis.wire import OK, Raw, encode, error, null_array
 from multiraft.kv.redis.words import Words, Wrong
 from multiraft.kv.store import Store, now_ms
 
@@ -45,6 +57,7 @@ class Server(Protocol):
     gathered: Gathered
     """Plain SETs of this turn. Whoever calls `Session.take` submits them before it waits for anything."""
     about: About
+    buffered: Buffered
     password: str | None
     split_transactions: bool
     """Those over several groups are done group by group."""
@@ -60,6 +73,11 @@ class Server(Protocol):
 
 def _is_name(name: bytes) -> bool:
     return all(33 <= each <= 126 for each in name)
+
+
+def _returns_value(name: bytes, words: Words) -> bool:
+    """Whether a write replies with a stored value."""
+    return name.startswith(b"GET") or (name == b"SET" and b"GET" in map(bytes.upper, words[2:]))
 
 
 def _nobody() -> None:
@@ -86,6 +104,16 @@ class Session:
         self.replies: deque[Reply | bytes] = deque()
         self.open = 0
         """Replies that are still to come."""
+        self.total = server.buffered
+        self.reply_bytes = 0
+        """In `replies` and in the connection's send buffer."""
+        self._expected_bytes = WINDOW_BYTES // 32
+        """The size of the next reply: a decaying maximum of the previous ones."""
+        self.deferred: set[Reply] = set()
+        """Reads whose results did not fit. They count as open, so later writes still wait for them."""
+        self._repeating: Reply | None = None
+        self.queued_bytes = 0
+        self._queued_words = 0
         self._under_way: dict[Hashable, bool | Together | WrittenPart] = {}
         """Places where something of this client is under way, and whether it writes. SETs that share an
         entry, and other writes of several keys, let nothing else begin there."""
@@ -106,7 +134,70 @@ class Session:
         self.replies.append(reply)
         self.open += 1
 
-    def ended(self) -> None:
+    def charge(self, size: int) -> None:
+        self.reply_bytes += size
+        self.total.replies += size
+
+    def has_capacity(self) -> bool:
+        """Whether another command may start."""
+        if self.deferred or len(self.replies) >= IN_FLIGHT_MAX:
+            return False
+        window = WINDOW_BYTES if self.total.replies <= TOTAL_REPLY_BYTES_HIGH else GUARANTEED_BYTES
+        return self.reply_bytes + self.open * self._expected_bytes <= window
+
+    def defers(self, reply: Reply, size: int) -> bool:
+        """Defer a read if its result of `size` bytes cannot be kept now; return whether it was deferred."""
+        if reply is self._repeating:
+            # This client's other replies cannot be sent before this one, so they must not hold it back.
+            self._repeating = None
+            fits = self.total.replies - self.reply_bytes <= TOTAL_REPLY_BYTES_HIGH
+        elif self.deferred:
+            fits = False
+        elif self.total.replies > TOTAL_REPLY_BYTES_HIGH:
+            fits = self.reply_bytes + size <= GUARANTEED_BYTES
+        else:
+            fits = self.reply_bytes <= CLIENT_REPLY_BYTES_HIGH
+        if fits or not self.replies:
+            return False
+        # Later reads are repeated too, or they would show an older state than this one.
+        for later in reversed(self.replies):
+            if later is reply:
+                break
+            if isinstance(later, Reply) and later.read is not None and later.data is not None:
+                self.charge(-len(later.data))
+                self.open += 1
+                self.deferred.add(later)
+                later.data = None
+        self.deferred.add(reply)
+        self.wake()
+        return True
+
+    def repeat_deferred(self) -> None:
+        """Repeat the oldest deferred read if it is next in line. Call when all earlier replies are sent."""
+        reply = self.replies[0]
+        if not isinstance(reply, Reply) or reply not in self.deferred or reply is self._repeating:
+            return
+        self._repeating = reply
+        for each in self.deferred:
+            each.since = self.server.tick
+        read = reply.read
+        assert read is not None
+        if isinstance(read, bytes):
+            self.submit((("get", read),), False, reply)
+        elif read.several:
+            self._submit_parts(read, self._by_place(read), reply)
+        else:
+            self.submit(read.operations, False, reply)
+
+    def ended(self, reply: Reply, size: int) -> None:
+        self.reply_bytes += size
+        self.total.replies += size
+        decayed = self._expected_bytes * 7 >> 3
+        self._expected_bytes = max(decayed, size)
+        if self.deferred:
+            self.deferred.discard(reply)
+            if reply is self._repeating:
+                self._repeating = None
         self.open -= 1
         if not self.open:
             self._under_way.clear()
@@ -115,12 +206,13 @@ class Session:
 
     def answer(self, data: bytes) -> None:
         self.replies.append(data)
+        self.charge(len(data))
 
     def say(self, value: object) -> None:
-        self.replies.append(encode(value, self.resp3))
+        self.answer(encode(value, self.resp3))
 
     def refuse(self, text: str) -> None:
-        self.replies.append(error(text))
+        self.answer(error(text))
 
     def ready(self) -> bytes:
         """Take the replies that can leave."""
@@ -134,7 +226,9 @@ class Session:
             parts.append(data)
             replies.popleft()
         self.server.about.replies += len(parts)
-        return b"".join(parts)
+        ready = b"".join(parts)
+        self.charge(-len(ready))
+        return ready
 
     def expire(self, before: int) -> None:
         """Give up on replies that were begun before `before`: what they are about goes on all the same."""
@@ -151,6 +245,10 @@ class Session:
         self.wake = _nobody
         self.closing = True
         self.replies.clear()
+        self.deferred.clear()
+        self._queued = self._repeating = None
+        self.charge(-self.reply_bytes)
+        self.total = Buffered()  # late results are dropped, so they must not count
 
     # --- commands -----------------------------------------------------------------------------
 
@@ -208,6 +306,7 @@ class Session:
             return self._operate(b"GET", COMMANDS[b"GET"], words[1:])  # which says so
         self._under_way[place] = False
         reply = Found(self, bytes, False)
+        reply.read = key
         try:
             store.read(key, (("get", key),), reply)
         except MultiraftError as trouble:
@@ -220,6 +319,8 @@ class Session:
             self.refuse(plan)
         elif (reason := self.server.not_ready()) is not None:
             self.refuse(f"LOADING {reason}")
+        elif self.open >= VALUE_WRITES_IN_FLIGHT_MAX and plan.write and _returns_value(name, words):
+            return False
         else:
             return self.carry_out(plan)
         return True
@@ -250,15 +351,27 @@ class Session:
             place = store.place(plan.operations[0][1])
             if self._under_way.setdefault(place, write) is not write:
                 return False
-            self.submit(plan.operations, write, Only(self, plan.shape, write))
+            reply: Reply = Only(self, plan.shape, write)
+            reply.read = None if write else plan
+            self.submit(plan.operations, write, reply)
             return True
-        by_place: dict[Hashable, list[int]] = {}
-        for number, operation in enumerate(plan.operations):
-            by_place.setdefault(store.place(operation[1]), []).append(number)
+        by_place = self._by_place(plan)
         if any(self._under_way.get(place, write) is not write for place in by_place):
             return False
         self._under_way.update(dict.fromkeys(by_place, write))
         reply = Reply(self, plan.shape, write)
+        reply.read = None if write else plan
+        self._submit_parts(plan, by_place, reply)
+        return True
+
+    def _by_place(self, plan: Plan) -> dict[Hashable, list[int]]:
+        by_place: dict[Hashable, list[int]] = {}
+        for number, operation in enumerate(plan.operations):
+            by_place.setdefault(self.server.store.place(operation[1]), []).append(number)
+        return by_place
+
+    def _submit_parts(self, plan: Plan, by_place: dict[Hashable, list[int]], reply: Reply) -> None:
+        write = plan.write
         joined = Joined(reply, len(plan.operations), len(by_place))
         for place, numbers in by_place.items():
             operations = [plan.operations[number] for number in numbers]
@@ -267,7 +380,6 @@ class Session:
                 part = WrittenPart(joined, numbers, self, place, operations)
                 self.begin_together(place, part)
             self.submit(operations, write, part)
-        return True
 
     def _set_all(self, plan: Plan) -> bool:
         """MSET: plain SETs with one reply. As `take`."""
@@ -285,7 +397,7 @@ class Session:
             gathered.add_all(place, self, pairs, part)
         return True
 
-    def submit(self, operations: Sequence[Operation], write: bool, waiter: Part | Only) -> None:
+    def submit(self, operations: Sequence[Operation], write: bool, waiter: Part | Reply) -> None:
         """Operations on keys of one place."""
         store, key = self.server.store, operations[0][1]
         try:
@@ -462,12 +574,19 @@ class Session:
                 trouble = plan
         elif name in _JOBS or name in _OWN:
             trouble = f"ERR {name.decode()} is not possible in a transaction"
-        elif not self.server.about.knows(name):
-            trouble = self.server.about.unknown(words)
+        else:
+            trouble = self.server.about.malformed(name, words)
+        size = self.queued_bytes + sum(map(len, words)) + WORD_OVERHEAD_BYTES * len(words)
+        if size > COMMAND_BYTES_MAX or self._queued_words + len(words) > COMMAND_WORDS_MAX:
+            trouble = (
+                f"ERR a transaction is limited to {COMMAND_BYTES_MAX >> 20} MiB and {COMMAND_WORDS_MAX} words"
+            )
         if len(self._queued) >= QUEUED_MAX:
             trouble = f"ERR a transaction has {QUEUED_MAX} commands at most"
         if trouble is None:
             self._queued.append((command, words))
+            self.queued_bytes = size
+            self._queued_words += len(words)
             self.answer(b"+QUEUED\r\n")
         else:
             self._spoiled = True
@@ -488,9 +607,12 @@ class Session:
         if self._queued is None:
             self.refuse("ERR DISCARD without MULTI")
             return
-        self._queued = None
-        self._watched.clear()
+        self._end_transaction()
         self.answer(OK)
+
+    def _end_transaction(self) -> None:
+        self._queued, self.queued_bytes, self._queued_words = None, 0, 0
+        self._watched.clear()
 
     def _watch(self, words: Words) -> bool:
         if self._queued is not None:
@@ -530,9 +652,9 @@ class Session:
             return True
         if self.open:
             return False
-        queued, self._queued = self._queued, None
+        queued = self._queued
         watched = [each for pair in self._watched.items() for each in pair]
-        self._watched.clear()
+        self._end_transaction()
         if self._spoiled:
             self.refuse("EXECABORT Transaction discarded because of previous errors.")
         elif (reason := self.server.not_ready()) is not None:
@@ -555,10 +677,10 @@ class Session:
         resp3 = self.resp3
 
         def shape(results: list[object] | None) -> object:
-            return Raw(null_array(resp3) if results is None else replies_of(plans, results, resp3))
+            return Raw(null_array(resp3)) if results is None else replies_of(plans, results)
 
         if not operations:
-            self.answer(replies_of(plans, [], resp3))
+            Reply(self, shape, False).resolve([])
             return
         if self.server.split_transactions and not watched:
             self.carry_out(Plan(operations, shape, several=True))

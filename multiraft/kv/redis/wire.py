@@ -1,24 +1,17 @@
-"""Redis' protocol (RESP2 and RESP3), without a socket: replies are written here, and inline commands read.
-
-hiredis reads everything else.
-"""
+"""Encodes replies in RESP2 and RESP3. No I/O."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from multiraft.kv.commands import Refused
+from multiraft.kv.redis.limits import REPLY_BYTES_MAX
 
 OK: Final = b"+OK\r\n"
 
-ARRAY_LENGTH: Final = re.compile(rb"\*0*[1-9][0-9]{6}|[*$]0*[1-9][0-9]{9}")
-"""Lengths that nobody means, and for which a reader would take memory at once."""
-
-_INLINE: Final = re.compile(rb"""\s*(?:"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'|([^\s"']\S*))(?=\s|$)""")
-_ESCAPE: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)")
-_CONTROLS: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
+COPY_BYTES_MAX: Final = 1024
+"""Longer values are copied only once, when the whole reply is known to fit."""
 
 
 class Text(str):
@@ -27,20 +20,36 @@ class Text(str):
     __slots__ = ()
 
 
+class Raw(bytes):
+    """A reply that is already encoded."""
+
+    __slots__ = ()
+
+
+class ReplyTooLarge(Exception):
+    """The encoded reply would exceed `REPLY_BYTES_MAX`."""
+
+
 def error(text: str) -> bytes:
     """The first word is the kind of error. A line, whatever the text says."""
-    return b"-" + " ".join(text.split()).encode() + b"\r\n"
+    return b"-" + " ".join(text[:1024].split()).encode() + b"\r\n"
 
 
 def encode(value: object, resp3: bool) -> bytes:
-    """A reply as bytes: text is a status, bytes a value."""
+    """A reply as bytes: text is a status, bytes a value. Raises: ReplyTooLarge."""
     parts: list[bytes] = []
     _write(value, resp3, parts)
+    if len(parts) > 1 and sum(map(len, parts)) > REPLY_BYTES_MAX:
+        raise ReplyTooLarge(f"the reply exceeds {REPLY_BYTES_MAX >> 20} MiB; request fewer values at once")
     return b"".join(parts)
 
 
 def _write(value: object, resp3: bool, parts: list[bytes]) -> None:
     match value:
+        case Raw():
+            parts.append(value)
+        case bytes() if len(value) > COPY_BYTES_MAX:
+            parts += (b"$%d\r\n" % len(value), value, b"\r\n")
         case bytes():
             parts.append(b"$%d\r\n%b\r\n" % (len(value), value))
         case int():
@@ -70,28 +79,3 @@ def _write(value: object, resp3: bool, parts: list[bytes]) -> None:
 
 def null_array(resp3: bool) -> bytes:
     return b"_\r\n" if resp3 else b"*-1\r\n"
-
-
-def split_inline(line: bytes) -> list[bytes] | None:
-    """The words of a command that somebody typed; None: its quotes do not match."""
-    words: list[bytes] = []
-    at = 0
-    line = line.rstrip()
-    while at < len(line):
-        found = _INLINE.match(line, at)
-        if found is None:
-            return None
-        double, single, plain = found.groups()
-        if double is not None:
-            words.append(_ESCAPE.sub(_unescaped, double))
-        else:
-            words.append(plain if single is None else single.replace(b"\\'", b"'"))
-        at = found.end()
-    return words
-
-
-def _unescaped(found: re.Match[bytes]) -> bytes:
-    escaped = found[1]
-    if len(escaped) == 3:
-        return bytes.fromhex(escaped[1:].decode())
-    return _CONTROLS.get(escaped, escaped)

@@ -149,6 +149,14 @@ def test_commands_are_the_same_wherever_the_network_cuts_them(
     assert commands == []
 
 
+def test_a_value_that_looks_like_empty_commands_is_parsed_in_one_step(ends):
+    theirs, connection = ends
+    command = [b"APPEND", b"a", b"\n\r\n*" * 10_000]
+    theirs.sendall(packed(command))
+    connection.receive()
+    assert connection.next() == command
+
+
 class Turns(Outcomes):
     """Counts them."""
 
@@ -162,14 +170,12 @@ class Turns(Outcomes):
 @pytest.mark.parametrize(
     "data",
     [
-        packed([b"APPEND", b"a", b"\n\r\n*" * 10_000]),
         b"\r\n" * 10_000 + b"INCR a\r\n",
         b"*0\r\n" * 10_000 + packed([b"INCR", b"a"]),
     ],
-    ids=["value", "lines", "commands"],
+    ids=["lines", "commands"],
 )
 async def test_thousands_of_empty_commands_leave_others_their_turns(data: bytes) -> None:
-    """And so does a value that looks like them."""
     store = Turns()
     with socket.create_server(("127.0.0.1", 0)) as server:
         async with (

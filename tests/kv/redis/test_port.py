@@ -160,7 +160,11 @@ WRONG_ECHO = b"-ERR wrong number of arguments for 'echo' command\r\n"
         (b"*0\r\n*-1\r\n" * 5000 + b"*1\r\n$4\r\nPING\r\n", b"+PONG\r\n"),
         (b"SELECT --5\r\nPING\r\n", b"-ERR value is not an integer or out of range\r\n+PONG\r\n"),
         (b"*100000000\r\n", b"-ERR Protocol error: invalid multibulk length\r\n"),
-        (b"*1\r\n$1000000000\r\n" + b"x" * 100, b""),
+        (b"*1\r\n$1000000000\r\n" + b"x" * 100, b"-ERR Protocol error: the command is too large\r\n"),
+        (b"*0\r\n*9999999\r\n", b"-ERR Protocol error: invalid multibulk length\r\n"),
+        (b"*1\r\n*999999999\r\n", b"-ERR Protocol error: expected an array of strings\r\n"),
+        (b"*1\r\n$-1\r\n", b"-ERR Protocol error: invalid bulk length\r\n"),
+        (b"*1\r\n$4\r\nPING\r\nPING\r\n", b"+PONG\r\n" * 2),
         (b"POST / HTTP/1.1\r\nHost: a\r\n\r\nPING\r\n", NOT_HTTP),
         (b"ECHO / HTTP\r\nHost: a\r\n\r\nPING\r\n", WRONG_ECHO + NOT_HTTP),
     ],
@@ -273,6 +277,7 @@ def test_a_password_is_asked_for(tmp_path: Path) -> None:
         assert again("CLIENT", "GETNAME") == b"me"
         huge = Client(port)
         huge.send(b"*1\r\n$4\r\nPING\r\n*1000000000\r\n")
+        assert "NOAUTH" in str(huge.receive())
         assert "unauthenticated multibulk length" in str(huge.receive())
 
 
@@ -414,3 +419,49 @@ def test_redis_benchmark_runs_without_a_word_of_complaint(port: int) -> None:
         "HSET",
         "MSET (10 keys)",
     ]
+
+
+@pytest.mark.parametrize(
+    "bad", ["ECHO", "TIME 1", "SELECT", "CONFIG GET", "COMMAND NO", "COMMAND COUNT 1", "GET"]
+)
+def test_a_malformed_command_aborts_the_transaction(client, bad):
+    replies = client.many([["MULTI"], bad.split(), ["SET", "aborted", 1], ["EXEC"], ["GET", "aborted"]])
+    assert str(replies[1]).startswith("ERR")
+    assert str(replies[3]).startswith("EXECABORT")
+    assert replies[4] is None
+
+
+def test_unread_replies_use_bounded_memory_and_all_arrive(port, client):
+    """Small replies first open each client's window, so only deferring can bound the large ones."""
+
+    def memory():
+        return int(re.search(rb"used_memory:(\d+)", client("INFO"))[1])
+
+    value = os.urandom(500_000)
+    assert client("SET", "page", value) == b"OK"
+    before = memory()
+    readers = [Client(port) for _ in range(16)]
+    for reader in readers:
+        reader.many([["GET", "missing"]] * 100)
+    for reader in readers:
+        reader.send((packed(["GET", "page"]) + packed(["MGET", "page", b"\xf0none"])) * 30)
+    assert client("GET", "missing") is None
+    assert memory() - before < 150 << 20
+
+    def read(reader):
+        return all(reader.receive() == expected for expected in [value, [value, None]] * 30)
+
+    with ThreadPoolExecutor(len(readers)) as pool:
+        assert all(pool.map(read, readers))
+    assert "exceeds 64 MiB" in str(client("MGET", *["page"] * 140))
+
+
+def test_incomplete_commands_are_bounded_in_total(port, client):
+    senders = [Client(port) for _ in range(5)]
+    for sender in senders:
+        sender.send(b"*2\r\n$4\r\nECHO\r\n$32000000\r\n" + bytes(30_000_000))
+    refused, _, _ = select.select([sender.socket for sender in senders], [], [], 60)
+    assert b"pending commands of all clients exceed" in refused[0].recv(200)
+    assert client("PING") == b"PONG"
+    for sender in senders:
+        sender.close()

@@ -11,6 +11,7 @@ from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown, ProposalD
 from multiraft.groups.budget import GROUP_LIMIT_REASON
 from multiraft.kv.commands import TWO_GROUPS, Moved, Operation, Operations, Refused, decode
 from multiraft.kv.redis.about import About
+from multiraft.kv.redis.limits import CLIENT_REPLY_BYTES_HIGH, Buffered
 from multiraft.kv.redis.session import Session
 from multiraft.kv.redis.together import ENTRY_BYTES, Gathered
 from multiraft.kv.store import Store, Waiter
@@ -68,6 +69,7 @@ class Server:
         self.about = About(6379, None)
         self.password: str | None = None
         self.tick = 0
+        self.buffered = Buffered()
         self.split_transactions = False
 
     def not_ready(self) -> str | None:
@@ -321,3 +323,36 @@ def test_what_one_of_several_groups_refuses_is_done_in_part() -> None:
     waiting[0].resolve(["OK"])
     waiting[1].resolve(Refused("ERR the key belongs to another group"))
     assert session.ready().startswith(b"-UNKNOWN only a part of the keys was reached (ERR the key belongs")
+
+
+@pytest.mark.parametrize("command", ["MSET a 1 b 2 c 3", "DEL a b c"])
+@pytest.mark.parametrize("unknown", range(3))
+@pytest.mark.parametrize("other", [NoLeader("none"), Refused("OOM full")])
+def test_an_unknown_outcome_wins_in_any_order(command, unknown, other):
+    session, waiting = begun(command)
+    for number, waiter in enumerate(waiting):
+        if number == unknown:
+            waiter.fail(OutcomeUnknown("lost"))
+        elif isinstance(other, Refused):
+            waiter.resolve(other)
+        else:
+            waiter.fail(other)
+    assert session.ready().startswith(b"-UNKNOWN")
+
+
+def test_reads_after_a_deferred_read_are_repeated_and_writes_wait():
+    session, waiting = begun("GET a", "MGET b c", "GET b")
+    waiting[1].resolve([b"old"])
+    waiting[3].resolve([b"old"])
+    waiting[0].resolve([bytes(CLIENT_REPLY_BYTES_HIGH)])
+    waiting[2].resolve([None])
+    assert b"old" not in session.ready()
+    assert not session.take(words("SET b x"))
+    for expected in (b"*2\r\n" + b"$3\r\nnew\r\n" * 2, b"$3\r\nnew\r\n"):
+        waiting.clear()
+        session.repeat_deferred()
+        for waiter in waiting:
+            waiter.resolve([b"new"])
+        assert session.ready() == expected
+    assert session.server.buffered == Buffered()
+    assert session.has_capacity()
