@@ -95,7 +95,8 @@ def connections_max(wanted: int) -> int:
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if files == resource.RLIM_INFINITY:
         return wanted
-    return min(wanted, max(8, (files - min(FILES_KEPT, files // 2)) // DOORS))
+    kept = max(min(FILES_KEPT, files // 2), files // 3)  # a state store may use a quarter of the limit
+    return min(wanted, max(8, (files - kept) // DOORS))
 
 
 def raise_file_limit() -> None:

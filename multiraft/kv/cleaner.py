@@ -34,6 +34,8 @@ FREED_SHARE: Final = 4
 """What is deleted also has to be one part in so many of the files where it was."""
 DROPPED_MAX: Final = 1000
 """Small groups whose room is still to be given back. That of earlier ones comes with RocksDB's own merges."""
+IDLE_S: Final = 1.0
+"""Interval between checks for tombstones that slow readers down."""
 FIELDS_AT_ONCE: Final = 1000
 """Rows of a deleted hash that are deleted one by one. More go as a range, which slows reads nearby until it
 is merged, so there must not be many."""
@@ -59,6 +61,7 @@ class Cleaner:
         """Go on with deletions that began before the last start."""
         for row, value in self._database.iterate(DELETED, after(DELETED)):
             self.delete(*read_deleted(row, value))
+        self._add(self._database.compact_deleted)  # starts the thread, which repeats this when idle
 
     def delete(self, space: Space, keys: KeyRange | None = None) -> None:
         """Delete a space, or these keys in one that others share, where that is written down."""
@@ -89,11 +92,11 @@ class Cleaner:
     def _run(self) -> None:
         while True:
             with self._changed:
-                while not self._jobs and not self._closing:
-                    self._changed.wait()
+                if not self._jobs and not self._closing:
+                    self._changed.wait(IDLE_S)
                 if self._closing:
                     return
-                job = self._jobs.popleft()
+                job = self._jobs.popleft() if self._jobs else self._database.compact_deleted
             try:
                 job()
             except StorageFailed as error:

@@ -18,18 +18,26 @@ The host refuses writes before (storage/reserve.py), so there is room for tables
 write for a while, and only begin where there is room for that: see `watch_room` and `can_merge`. What others
 write meanwhile may still leave a table without room, until the merge has failed as well and its files are
 gone. RocksDB looks for room every 5 s and then goes on, so writes wait for that, up to ROOM_S.
+
+**Deleted rows are not paid for again and again.** An iterator steps over each tombstone, holding the GIL,
+until a compaction drops it. RocksDB compacts files with dense tombstones early. Until then, a reader that
+crosses a long run of them records it (`_Gaps`) and later readers jump over it, which keeps popping from a
+queue O(1). Where readers still lose time, `compact_deleted` removes the run.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import resource
 import threading
 import time
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
 
+import attrs
 import structlog
 from rocksdict import (
     BlockBasedOptions,
@@ -58,7 +66,9 @@ TABLE_BYTES_MIN: Final = 1 << 20
 BUFFERS_MAX: Final = 16
 BACKGROUND_JOBS: Final = 2
 """Threads that write tables out and merge files."""
-OPEN_FILES_MAX: Final = 256
+OPEN_FILES_MAX: Final = 1 << 16
+OPEN_FILES_SHARE: Final = 4
+"""RocksDB may use a quarter of the process's file descriptors."""
 FILE_BYTES: Final = 64 << 20
 LEVEL_0_FILES: Final = 8
 """Files of the first level, each of which a read may have to look into, after which they are merged."""
@@ -72,6 +82,31 @@ ROOM_S: Final = 20.0
 ROOM_POLL_S: Final = 0.1
 LOG_FILES: Final = 2
 LOG_BYTES: Final = 1 << 20
+SKIPPED_MAX: Final = 128
+"""Tombstones and old versions in a row that an iterator steps over before the run counts as a gap."""
+GAPS_MAX: Final = 4096
+DENSE_WINDOW: Final = 32_768
+DENSE_TOMBSTONES: Final = 24_576
+"""A file with this many tombstones among DENSE_WINDOW consecutive rows is compacted early."""
+SKIPPING_S_MIN: Final = 0.02
+"""CPU time that readers lose to long runs of tombstones before a compaction is worthwhile."""
+LONG_SKIP_S: Final = 0.0005
+METRICS: Final = {
+    "sst_bytes": "live-sst-files-size",
+    "memtable_bytes": "size-all-mem-tables",
+    "block_cache_bytes": "block-cache-usage",
+    "table_reader_bytes": "estimate-table-readers-mem",
+    "pending_compaction_bytes": "estimate-pending-compaction-bytes",
+    "pending_flushes": "num-immutable-mem-table",
+    "running_compactions": "num-running-compactions",
+    "background_errors_total": "background-errors",
+}
+"""RocksDB's integer properties, by metric name."""
+REMEDY: Final = (
+    "Do not delete single files. Stop this host, move its whole data directory aside and replace the host "
+    "from the other replicas, or restore a backup if there are none: see 'Damaged RocksDB file' in "
+    "docs/recovery.md"
+)
 
 
 class Database:
@@ -81,6 +116,9 @@ class Database:
         path: A folder; made if it is missing.
         cache_bytes: Blocks of files kept in memory.
         table_bytes: A table in memory; what it needs on the disk must be free when writes are refused.
+
+    Attributes:
+        damage: The error for the first corrupt or unreadable file that a read met, if any.
 
     Raises:
         StorageFailed: From every method, when RocksDB does. StorageFull when the disk is.
@@ -93,6 +131,14 @@ class Database:
         # rocksdict's stubs have this one property as a method.
         self._unlogged.disable_wal = True  # type: ignore[assignment, method-assign]
         self._lock = threading.Lock()
+        self._version_lock = threading.Lock()
+        """Makes a change of the rows, `_version` and `_gaps` one step."""
+        self._version = 0
+        self._gaps = _Gaps()
+        self._skipping_s = 0.0
+        self._skipping_s_max = SKIPPING_S_MIN
+        self._last_skip: tuple[bytes, bytes] | None = None
+        self.damage: StorageFailed | None = None
         with storage_errors(path):
             os.makedirs(path, exist_ok=True)
             options = _options(cache_bytes, self._table_bytes)
@@ -100,7 +146,6 @@ class Database:
             options.set_disable_auto_compactions(not self._merging)
             # By name, or a folder that was there before goes on with its own options, which lack the filters.
             self._db = Rdict(path, options, column_families={"default": options})
-        self.get = self._db.get  # a row's value or None; bound here, as it is called for every key
         self._written = 0
         self._flushed = 0
 
@@ -109,10 +154,27 @@ class Database:
         """How many writes there were since the folder was opened."""
         return self._written
 
+    def get(self, row: bytes) -> bytes | None:
+        """Return a row's value, or None."""
+        try:
+            return self._db.get(row)
+        except Exception:
+            with self._read_errors():
+                raise
+
+    @contextlib.contextmanager
+    def _read_errors(self) -> Iterator[None]:
+        try:
+            with storage_errors(self.path):
+                yield
+        except StorageFailed as error:
+            if self.damage is None and _is_damage(error):
+                self.damage = StorageFailed(str(error))  # without the traceback, which pins iterators
+            raise
+
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Write `rows`, all or none; None deletes one."""
-        self._with_room(lambda: self._db.write(_added(WriteBatch(raw_mode=True), rows), self._unlogged))
-        self._written += 1
+        self._with_room(lambda: self._commit(WriteBatch(raw_mode=True), rows))
 
     def replace(self, start: bytes, end: bytes, rows: Mapping[bytes, bytes | None]) -> None:
         """Delete all rows from `start`, included, to `end`, excluded, and write `rows`; all or none."""
@@ -120,10 +182,18 @@ class Database:
         def write() -> None:
             batch = WriteBatch(raw_mode=True)
             batch.delete_range(start, end)
-            self._db.write(_added(batch, rows), self._unlogged)
+            self._commit(batch, rows)
 
         self._with_room(write)
-        self._written += 1
+
+    def _commit(self, batch: WriteBatch, rows: Mapping[bytes, bytes | None]) -> None:
+        _added(batch, rows)
+        with self._version_lock:
+            if self._gaps.edges:
+                self._gaps = self._gaps.after_write(rows)
+            self._version += 1
+            self._db.write(batch, self._unlogged)
+            self._written += 1
 
     def flush(self, writes: int | None = None) -> None:
         """Return when all that was written before the call would survive a power cut.
@@ -173,7 +243,9 @@ class Database:
         """Whether there is room for a merge that leaves `size` bytes, and for a table beside it."""
         return _free(self.path) >= min(size + self._table_bytes, MERGE_BYTES)
 
-    def iterate(self, start: bytes, end: bytes, deleted_max: int = 0) -> Iterator[Row]:
+    def iterate(
+        self, start: bytes, end: bytes, deleted_max: int = 0, *, reverse: bool = False
+    ) -> Iterator[Row]:
         """Rows from `start`, included, to `end`, excluded, in order: as they are now, whatever is written
         later.
 
@@ -181,24 +253,56 @@ class Database:
 
         May be read in another thread. RocksDB keeps what it stands on until it is dropped.
         """
-        # rocksdict's snapshots would say the same, but their iterators see what came later.
-        bounds = ReadOptions()
-        bounds.set_iterate_upper_bound(end)
-        bounds.set_max_skippable_internal_keys(deleted_max)
-        rows = self._db.iter(bounds)
-        rows.seek(start)
-        return self._read(rows, end)
+        with self._version_lock:
+            cursor = _Cursor(self, start, end, deleted_max)
+        return cursor.iterate(start, end, reverse=reverse)
 
-    def _read(self, rows: RdictIter, end: bytes) -> Iterator[Row]:
-        # Not rocksdict's own `items`: it ends where a file cannot be read as if there were no more rows. And
-        # `end` has to live as long as `rows`, which has no more than its address.
-        valid, key, value, advance = rows.valid, rows.key, rows.value, rows.next
-        while valid():
-            yield key(), value()
-            advance()
+    def view(self, start: bytes = b"", end: bytes | None = None) -> View:
+        """Return a consistent snapshot. Its iterators stay within [start, end); tight bounds are faster."""
+        with self._version_lock:
+            return View(self, start, end)
+
+    def _found_gap(self, version: int, start: bytes, end: bytes, took_s: float, *, reverse: bool) -> None:
+        """A reader found only deleted rows in [start, end), as of `version`."""
+        with self._version_lock:
+            if version == self._version:  # otherwise a row may have been written there since
+                self._gaps = self._gaps.adding(start, end, reverse=reverse)
+            if took_s >= LONG_SKIP_S:
+                self._skipping_s += took_s
+                self._last_skip = start, end
+
+    def compact_deleted(self) -> None:
+        """Compact a run of tombstones, once readers have lost about as much time as that takes. Blocks."""
+        span = self._last_skip
+        if span is None or self._skipping_s < self._skipping_s_max or not self._merging:
+            return
+        began = time.monotonic()
+        try:
+            self.compact(*span)
+        finally:
+            self._skipping_s = 0.0
+            self._skipping_s_max = max(SKIPPING_S_MIN, (time.monotonic() - began) / 4)
+
+    def pending_write(self) -> object:
+        """Return None if no memtable waits for the disk, otherwise a value that changes with progress."""
+        if not self._property("num-immutable-mem-table"):
+            return None
+        return self._property("live-sst-files-size"), self._flushed
+
+    def metrics(self) -> dict[str, int]:
+        """Return RocksDB's main gauges and counters, by metric name."""
         with storage_errors(self.path):
-            rows.status()
-        del end
+            files = self._db.live_files()
+        return {
+            **{name: self._property(source) for name, source in METRICS.items()},
+            "sst_files": len(files),
+            "level0_files": sum(file["level"] == 0 for file in files),
+            "tombstones": sum(file["num_deletions"] for file in files),
+        }
+
+    def _property(self, name: str) -> int:
+        with storage_errors(self.path):
+            return self._db.property_int_value(f"rocksdb.{name}") or 0
 
     def first(self, start: bytes, end: bytes, count: int) -> list[Row]:
         """Up to `count` rows of those that `iterate` has."""
@@ -221,7 +325,10 @@ class Database:
                     writer.finish()
                     how = IngestExternalFileOptions()
                     how.set_move_files(True)
-                    self._db.ingest_external_file([room], how)
+                    with self._version_lock:
+                        self._version += 1
+                        self._gaps = _Gaps()
+                        self._db.ingest_external_file([room], how)
             finally:
                 # First: an error keeps what is in its frames, and an open file keeps its room.
                 del writer
@@ -249,9 +356,174 @@ class Database:
             self.flush()
         except StorageFailed as error:
             log.warning("the store was closed without its newest rows, which the log has", reason=str(error))
-        del self.get
         with contextlib.suppress(Exception):  # RocksDB tries to write them once more, and says the same
             self._db.close()
+
+
+@attrs.frozen
+class _Gaps:
+    """Disjoint spans that are known to hold no row. Immutable, so a cursor keeps those of its snapshot."""
+
+    edges: tuple[bytes, ...] = ()
+    """Start (included) and end (excluded) of each gap, ascending."""
+    reverse: tuple[bool, ...] = ()
+    """For each gap, whether readers enter it from its end."""
+
+    def skip(self, at: bytes, *, reverse: bool) -> bytes:
+        """Move a position, which lies just before the row `at`, across the gap ahead of it."""
+        index = (bisect_left if reverse else bisect_right)(self.edges, at)
+        return self.edges[index - reverse] if index & 1 else at
+
+    def adding(self, start: bytes, end: bytes, *, reverse: bool) -> _Gaps:
+        """Add a gap and merge it with those that it touches. At GAPS_MAX the others are forgotten."""
+        edges = self.edges
+        if len(self.reverse) >= GAPS_MAX:
+            return _Gaps((start, end), (reverse,))
+        first, after = bisect_left(edges, start) // 2, (bisect_right(edges, end) + 1) // 2
+        if first < after:
+            start, end = min(start, edges[2 * first]), max(end, edges[2 * after - 1])
+        return _Gaps(
+            (*edges[: 2 * first], start, end, *edges[2 * after :]),
+            (*self.reverse[:first], reverse, *self.reverse[after:]),
+        )
+
+    def after_write(self, rows: Mapping[bytes, bytes | None]) -> _Gaps:
+        """Shorten the gaps that `rows` are put into, keeping the side where readers enter."""
+        known = self.edges
+        inside = [row for row, value in rows.items() if value is not None and bisect_right(known, row) & 1]
+        if not inside:
+            return self
+        edges, reverse = list(known), list(self.reverse)
+        for row in inside:
+            index = bisect_right(edges, row)
+            if not index & 1:
+                continue
+            if reverse[index // 2]:
+                edges[index - 1] = row + b"\0"
+            else:
+                edges[index] = row
+            if edges[index - 1] >= edges[index]:
+                del edges[index - 1 : index + 1], reverse[index // 2]
+        return _Gaps(tuple(edges), tuple(reverse))
+
+
+class _Cursor:
+    """Iterates over the rows of one moment, in one thread at a time. Created under the version lock.
+
+    Iterators of rocksdict's snapshots see later writes, so this pins two plain ones instead. The first gives
+    up after SKIPPED_MAX deleted rows, which is how a gap is detected; the second then crosses it.
+    """
+
+    __slots__ = ("_bounds", "_database", "_fast", "_gaps", "_moves", "_slow", "_version")
+
+    def __init__(self, database: Database, start: bytes, end: bytes | None, deleted_max: int = 0) -> None:
+        self._database = database
+        self._version, self._gaps = database._version, database._gaps
+        self._bounds = start, end  # RocksDB holds only the address of `end`
+        self._moves = 0
+        """Seeks so far. A change tells an iteration that another one has moved the iterator."""
+        options = ReadOptions()
+        # No lower bound: rocksdict's `set_iterate_lower_bound` sets the upper one.
+        if end is not None:
+            options.set_iterate_upper_bound(end)
+        options.set_max_skippable_internal_keys(SKIPPED_MAX)
+        self._fast = database._db.iter(options)
+        options.set_max_skippable_internal_keys(deleted_max)
+        self._slow = database._db.iter(options)
+
+    def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
+        """Yield the rows in [start, end). Several iterations may be interleaved."""
+        low, high = self._bounds
+        start, end = max(start, low), end if high is None else min(end, high)
+        while (rows := self._seek(start, end, reverse=reverse)) is not None:
+            moves = self._moves if rows is self._fast else None
+            key, value, advance = rows.key, rows.value, rows.prev if reverse else rows.next
+            row = key()
+            while row is not None:
+                if not start <= row < end:
+                    return
+                last = row
+                yield row, value()
+                if moves != self._moves:
+                    break
+                advance()
+                row = key()
+            if row is None and not self._gave_up():
+                return
+            start, end = (start, last) if reverse else (last + b"\0", end)
+
+    def _seek(self, start: bytes, end: bytes, *, reverse: bool) -> RdictIter | None:
+        """Return an iterator on the next row, which may lie beyond the span, or None."""
+        if reverse:
+            end = self._gaps.skip(end, reverse=True)
+        else:
+            start = self._gaps.skip(start, reverse=False)
+        if start >= end:
+            return None
+        self._moves += 1
+        if _position(self._fast, start, end, reverse=reverse):
+            return self._fast
+        if not self._gave_up():
+            return None
+        rows, began = self._slow, time.thread_time()
+        found = _position(rows, start, end, reverse=reverse)
+        with self._database._read_errors():
+            rows.status()
+        if found:
+            start, end = (rows.key() + b"\0", end) if reverse else (start, rows.key())
+        if start < end:
+            self._database._found_gap(self._version, start, end, time.thread_time() - began, reverse=reverse)
+            self._gaps = self._gaps.adding(start, end, reverse=reverse)
+        return rows if found else None
+
+    def _gave_up(self) -> bool:
+        """Whether the fast iterator stopped at a gap rather than at the end. Raises if a read failed."""
+        try:
+            self._fast.status()
+        except Exception as error:
+            if str(error).startswith("Result incomplete"):
+                return True
+            with self._database._read_errors():
+                raise
+        return False
+
+
+class View(_Cursor):
+    """The rows as of `Database.view()`, for one thread at a time. Pins its files until dropped."""
+
+    __slots__ = ("_snapshot",)
+
+    def __init__(self, database: Database, start: bytes, end: bytes | None) -> None:
+        super().__init__(database, start, end)
+        self._snapshot = database._db.snapshot()
+
+    def get(self, row: bytes) -> bytes | None:
+        """Return a row's value, or None."""
+        try:
+            value: bytes = self._snapshot[row]
+        except Exception as error:
+            if str(error) == "key not found":
+                return None
+            with self._database._read_errors():
+                raise
+        return value
+
+
+def _position(rows: RdictIter, start: bytes, end: bytes, *, reverse: bool) -> bool:
+    if reverse:
+        rows.seek_for_prev(end)
+        if rows.key() == end:
+            rows.prev()
+    else:
+        rows.seek(start)
+    return rows.valid()
+
+
+def _open_files_max() -> int:
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return (
+        OPEN_FILES_MAX if limit == resource.RLIM_INFINITY else min(OPEN_FILES_MAX, limit // OPEN_FILES_SHARE)
+    )
 
 
 def _added(batch: WriteBatch, rows: Mapping[bytes, bytes | None]) -> WriteBatch:
@@ -284,7 +556,8 @@ def _made(cache_bytes: int, table_bytes: int) -> Options:
     options.set_write_buffer_size(table_bytes)
     options.set_max_write_buffer_number(BUFFERS_MAX)
     options.set_max_background_jobs(BACKGROUND_JOBS)
-    options.set_max_open_files(OPEN_FILES_MAX)
+    options.set_max_open_files(_open_files_max())
+    options.add_compact_on_deletion_collector_factory(DENSE_WINDOW, DENSE_TOMBSTONES, 0.0)
     options.set_target_file_size_base(FILE_BYTES)
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_level_zero_file_num_compaction_trigger(LEVEL_0_FILES)
@@ -314,6 +587,11 @@ def _is_full(error: Exception) -> bool:
     return type(error) is Exception and ("No space left on device" in text or "Disk quota exceeded" in text)
 
 
+def _is_damage(error: Exception) -> bool:
+    text = str(error)
+    return "Corruption:" in text or "Input/output error" in text or ".sst: No such file" in text
+
+
 @contextlib.contextmanager
 def storage_errors(path: str) -> Iterator[None]:
     """RocksDB's errors are bare `Exception`s that only their text tells apart."""
@@ -324,4 +602,6 @@ def storage_errors(path: str) -> Iterator[None]:
     except Exception as error:
         if type(error) is not Exception:
             raise
+        if _is_damage(error):
+            raise StorageFailed(f"a RocksDB file in {path} is damaged ({error}). {REMEDY}") from error
         raise (StorageFull if _is_full(error) else StorageFailed)(f"{path}: {error}") from error

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import random
+import resource
+import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from itertools import zip_longest
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
+from multiraft.errors import StorageFailed
+from multiraft.kv import rocks
 from multiraft.kv.rocks import Database
 
 MISSES = 100
@@ -80,3 +88,114 @@ def _target(link: Path) -> str:
         return str(link.readlink())
     except FileNotFoundError:  # the descriptor that the folder itself was read with
         return ""
+
+
+@pytest.fixture
+def database(tmp_path):
+    with closing(Database(str(tmp_path), cache_bytes=0)) as opened:
+        yield opened
+
+
+def numbered(start, end):
+    return [b"%06d" % number for number in range(start, end)]
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_iterators_and_views_agree_with_a_dict(database, tmp_path, monkeypatch, seed):
+    """Skipping known gaps never hides a row, whether it is newer or older than the gap."""
+    monkeypatch.setattr(rocks, "SKIPPED_MAX", 1 + seed)
+    monkeypatch.setattr(rocks, "GAPS_MAX", 3 + 5 * seed)
+    rng, model = random.Random(seed), {}
+    keys = sorted(key + tail for key in numbered(0, 40) for tail in (b"", b"\0"))
+    view, seen = database.view(), {}
+
+    def between(rows, start, end, reverse):
+        return sorted((row for row in rows.items() if start <= row[0] < end), reverse=reverse)
+
+    for step in range(1500):
+        at, value = rng.randrange(len(keys)), b"%d" % step
+        rows = dict.fromkeys(keys[at : at + 20]) | dict.fromkeys(rng.sample(keys, rng.randrange(4)), value)
+        if step % 400 == 399:
+            rows = dict.fromkeys(keys[::7], value)
+            database.ingest(rows.items(), str(tmp_path / "received"))
+        else:
+            database.write(rows)
+        model = {key: value for key, value in (model | rows).items() if value is not None}
+        if step % 7 == 0:
+            view, seen = database.view(), model
+        spans = [(rng.choice(keys[:50]), rng.choice(keys[30:]), rng.random() < 0.5) for _ in range(2)]
+        interleaved = zip_longest(*(view.iterate(start, end, reverse=back) for start, end, back in spans))
+        assert list(interleaved) == list(zip_longest(*(between(seen, *span) for span in spans)))
+        assert view.get(keys[at]) == seen.get(keys[at])
+        for start, end, back in spans:
+            assert list(database.iterate(start, end, reverse=back)) == between(model, start, end, back)
+
+
+def test_a_view_is_read_in_another_thread(database):
+    database.write({b"a": b"1", b"c": b"3"})
+    view = database.view(b"a", b"c")
+    database.write({b"a": None, b"b": b"2"})
+    with ThreadPoolExecutor(1) as pool:
+        assert list(pool.map(view.get, [b"a", b"b"])) == [b"1", None]
+        assert pool.submit(list, view.iterate(b"", b"z")).result() == [(b"a", b"1")]
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_popping_from_a_queue_skips_a_bounded_number_of_rows(database, reverse):
+    keys = sorted(numbered(0, 5000), reverse=reverse)
+    database.write(dict.fromkeys(keys, b""))
+    for key in keys:
+        assert next(database.iterate(b"0", b"1", deleted_max=300, reverse=reverse)) == (key, b"")
+        database.write({key: None})
+
+
+def test_files_full_of_tombstones_are_compacted_without_a_reader(database):
+    for value in (b"", None):
+        database.write(dict.fromkeys(numbered(0, 40_000), value))
+        database.flush()
+    deadline = time.monotonic() + 60
+    while database.metrics()["sst_files"]:
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def test_tombstones_that_keep_costing_readers_time_are_compacted(database):
+    for value in (b"", None):
+        database.write(dict.fromkeys(numbered(0, 20_000), value))
+        database.flush()
+    assert database.metrics()["tombstones"] == 20_000
+    for _ in range(100):
+        rows = database.iterate(b"0", b"1")
+        database.write({b"z": b""})  # the reader's snapshot is stale, so it cannot record the gap
+        assert not list(rows)
+        database.compact_deleted()
+    assert database.metrics()["tombstones"] == 0
+
+
+def test_open_files_follow_the_process_limit(database):
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    assert (
+        f"max_open_files={min(limit // 4, 65536)}\n" in max(Path(database.path).glob("OPTIONS-*")).read_text()
+    )
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda database: database.get(b"a"),
+        lambda database: database.view().get(b"a"),
+        lambda database: list(database.iterate(b"", b"z")),
+        lambda database: list(database.iterate(b"", b"z", reverse=True)),
+    ],
+)
+def test_a_damaged_file_is_named_with_the_remedy(tmp_path, read):
+    with closing(Database(str(tmp_path), cache_bytes=0)) as database:
+        database.write({b"a": random.Random(0).randbytes(10_000), b"b": b""})
+    (file,) = tmp_path.glob("*.sst")
+    data = bytearray(file.read_bytes())
+    data[5000] ^= 1
+    file.write_bytes(data)
+    with closing(Database(str(tmp_path), cache_bytes=0)) as database:
+        with pytest.raises(StorageFailed, match=f"{file.name}.*other replicas"):
+            read(database)
+        assert file.name in str(database.damage)
