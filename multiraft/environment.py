@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Protocol
 
 import attrs
@@ -71,6 +71,13 @@ class PassRunner(Protocol):
         """Stop the host: it cannot go on. Called once."""
 
 
+class WallClock(Protocol):
+    """The time of day. The `time` module is one."""
+
+    def time(self) -> float:
+        """Return Unix seconds. The value may step in either direction."""
+
+
 class Pacer:
     """May have a worker that is at a snapshot wait for the host's thread. This one does not."""
 
@@ -92,8 +99,8 @@ class Environment:
     snapshot_executor: Executor
     machines: MachineFactory
     hello: Hello
-    wall_s: Callable[[], float] | None = None
-    """The wall clock, in Unix seconds. None: use `clock`."""
+    wall_clock: WallClock | None = None
+    """None: use `clock`."""
     promised_us: int = 0
     """The longest promise to leaders that members here may have given before this start (identity.py)."""
     tracer: Tracer | None = None

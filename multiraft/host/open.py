@@ -152,7 +152,7 @@ class _Opening:
         tracer = None if config.traces_per_s is None else _tracer(clock, config.traces_per_s)
         environment = Environment(
             clock=clock,
-            wall_s=time.time,
+            wall_clock=time,
             random=self._random,
             store=store,
             snapshots=snapshots,

@@ -10,7 +10,6 @@ therefore detected by the next `now_ms()` call, without a round trip.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
 from math import inf
 from statistics import median_low
 from typing import Final
@@ -18,6 +17,7 @@ from typing import Final
 import attrs
 import structlog
 
+from multiraft.environment import WallClock
 from multiraft.interfaces import Clock
 from multiraft.messages import Hello
 from multiraft.peers.questions import Questions
@@ -56,14 +56,14 @@ class Clocks:
         outliers: Seconds by which each outlier is ahead (negative: behind), by address.
     """
 
-    def __init__(self, own: Hello, clock: Clock, wall_s: Callable[[], float], questions: Questions) -> None:
+    def __init__(self, own: Hello, clock: Clock, wall: WallClock | None, questions: Questions) -> None:
         self._own = own
         self._clock = clock
-        self._wall_s = wall_s
+        self._wall_s = clock.now if wall is None else wall.time
         self._questions = questions
         self._samples: dict[int, _Sample] = {}
         """By host id. Samples outlive a broken link: an outlier stays corrected during a partition."""
-        self._offset_ms = int(wall_s() * 1000) - self._monotonic_ms()
+        self._offset_ms = int(self._wall_s() * 1000) - self._monotonic_ms()
         self._reference_ms = self._offset_ms
         self._probe_at_ms = -inf
         self.outliers: dict[str, float] = {}

@@ -120,7 +120,7 @@ class Scheduler(HostState):
         routes = self._routes = Routes(self, sender, greetings, own.host_id)
         bindings = self._bindings = Bindings(self, sender, routes, inbox, log, own.host_id)
         questions = self.questions = Questions(self, sender, own.epoch)
-        self.clocks = Clocks(own, self.clock, environment.wall_s or self.clock.now, questions)
+        self.clocks = Clocks(own, self.clock, environment.wall_clock, questions)
 
         attachments = self._attachments = Attachments(self, own, sender)
         balance = self._balance = LeaderBalance(config.election_ticks)

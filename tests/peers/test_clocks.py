@@ -18,9 +18,9 @@ class Node:
     def __init__(self, network, number, skew):
         self.network, self.skew, self.hears = network, skew, {}
         self.hello = Hello("c", number + 1, 1, f"h:{number}")
-        self.clocks = Clocks(self.hello, network, self.wall, self)
+        self.clocks = Clocks(self.hello, network, self, self)
 
-    def wall(self):
+    def time(self):
         return EPOCH + self.network.time + self.skew
 
     def knows(self, address):
@@ -44,7 +44,7 @@ class Network:
         self.nodes = {f"h:{number}": Node(self, number, skew) for number, skew in enumerate(skews)}
         for node in self.nodes.values():
             for other in self.nodes.values():
-                node.clocks.peer_up(attrs.evolve(other.hello, time_ms=other.wall() * 1000))
+                node.clocks.peer_up(attrs.evolve(other.hello, time_ms=other.time() * 1000))
 
     def now(self):
         return self.time
