@@ -172,6 +172,23 @@ class StateMachine:
         """
         raise NotImplementedError(f"{type(self).__name__} has no merge method")
 
+    def estimate_size(self) -> int | None:
+        """Return the approximate size of the state in bytes. Default: None, unknown.
+
+        With it, `open_cluster` splits a range above `split_bytes` and merges only small ones. Called on the
+        leader like `query`, at most once a second and only after a change, so keep it cheap. If it raises,
+        the error is logged and the range is neither split by size nor merged.
+        """
+        return None
+
+    def choose_split_key(self) -> bytes | None:
+        """Return a key of `key_range` with about half of the data before it. Default: None, do not split.
+
+        Called right after `estimate_size`, if that is above the limit. The key becomes the first of the new
+        range, and the request that `check_split` and `split` get.
+        """
+        return None
+
     def makes_room(self, data: bytes) -> bool:  # noqa: ARG002 - for those who override it
         """Whether the proposal `data` deletes more than it adds: only then it is taken on a full disk.
 

@@ -9,27 +9,35 @@ A host feeds a machine in batches of any size, captures its state at any moment,
 it; then a new one goes on from the log, or from another host's snapshot. All members must come to the same
 state. One undisturbed life gives the expected results. Many short lives, each drawn from a seed, are compared
 with it; and so is one in another process, where strings have other hashes and sets another order.
+Further runs split and merge the machine, and restore and discard a group next to it.
 """
 
 from __future__ import annotations
 
 import gc
+import inspect
 import os
 import pickle
 import random
+import re
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Sequence
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from copy import deepcopy
 from functools import partial
-from itertools import pairwise
+from itertools import chain, pairwise
 from types import CodeType, FrameType
 from typing import Any, Final, cast
 
+import cbor2
+
 from multiraft import counts
-from multiraft.interfaces import Machines, StateMachine
-from multiraft.types import Entry, Index
+from multiraft.interfaces import MachineFactory, Machines, StateMachine
+from multiraft.size_hooks import measured
+from multiraft.types import Entry, GroupId, Index, KeyRange
 
 CHECKPOINTS_MAX: Final = 200
 """Places at which queries are asked: more proposals are asked in between."""
@@ -39,51 +47,151 @@ STEPS: Final = 12
 ELSEWHERE_S_MAX: Final = 60.0
 """For the life in another process; one that takes longer is left out."""
 
-Make = Callable[[], StateMachine | Machines]
+LEFT: Final = 1
+RIGHT: Final = 2
+
+Make = Callable[[], StateMachine | MachineFactory] | MachineFactory
 MakeOne = Callable[[], StateMachine]
 
 
 def check_machine(
     make: Make,
-    proposals: Iterable[bytes],
+    proposals: Iterable[bytes] | Iterable[tuple[bytes, bytes]],
     *,
     queries: Iterable[object] = (),
     seeds: int | Iterable[int] = 100,
+    split_keys: Iterable[bytes] | None = None,
+    cluster: bool | None = None,
 ) -> None:
-    """Run a state machine through crashes, restarts, snapshots and replays. Not within trio.
+    """Run a state machine through crashes, restarts, snapshots, replays, splits and merges. Not within trio.
 
     Args:
         make: Returns a machine as your program does when it starts: one with state on disk opens its files
             here, always the same ones, which are empty at first. Where machines share a store, it returns
             that store, as `open_host` gets it. A class or a function of a module, and a `functools.partial`
-            of one, is also tried in another process.
+            of one, is also tried in another process. If each group has its own files, pass a function of
+            the group id, so that both sides of a split can be checked.
         proposals: What is applied, in this order. Thirty varied ones find more than a thousand alike.
+            With `(key, data)` pairs, as for `Cluster.propose`, they are also applied to split ranges.
         queries: Requests whose answers have to be the same everywhere. They show what results do not.
         seeds: How many lives, or which. Default: 100.
+        split_keys: Where to split; empty for no splits. Default: the proposals' keys, or else words that
+            occur in proposals and queries. Those that `check_split` refuses are skipped.
+        cluster: True if the machine is for `open_cluster`, so CBOR must carry its results. False if it is
+            for groups without a `key_range`, whose results stay on the host. Default: as True, but results
+            that CBOR cannot carry are only a warning if the machine cannot be split and has no keys.
 
     Raises:
         AssertionError: Results or answers are not the same everywhere, a snapshot does not restore the
             state, or a durable machine forgets or repeats; with the seed, and what had happened.
         ValueError: There is nothing to apply.
     """
-    proposals = list(proposals)
+    keys, payloads = _unzipped(list(proposals))
+    whole = None if cluster is False else KeyRange()
+    one = partial(_made, make, whole)
+    expected = _Expected(one, _entries(payloads), list(queries))
+    if cluster is not False:
+        _check_cbor(expected, required=bool(cluster or keys or expected.splits))
+    points = _split_points(expected, keys) if split_keys is None else list(split_keys)
+    if not all(isinstance(point, bytes) and point for point in points):
+        raise TypeError("split_keys are a list of non-empty bytes objects")
+    for number, seed in enumerate(range(seeds) if isinstance(seeds, int) else seeds):
+        _Life(one, expected, seed).run()
+        if number == 0:
+            _TwoGroups(make, whole, expected, keys, seed).check_isolation()
+        if expected.splits and points:
+            _TwoGroups(make, whole, expected, keys, seed).check_split_and_merge(points)
+    expected.compare(_elsewhere(one, payloads, expected.queries))
+
+
+def _unzipped(proposals: list[Any]) -> tuple[list[bytes], list[bytes]]:
+    """The keys, if there are any, and the data."""
     if not proposals:
         raise ValueError("check_machine needs proposals")
-    if not all(isinstance(each, bytes) for each in proposals):
-        raise TypeError("proposals are a list of bytes objects")
-    one = partial(_made, make)
-    expected = _Expected(one, _entries(proposals), list(queries))
-    for seed in range(seeds) if isinstance(seeds, int) else seeds:
-        _Life(one, expected, seed).run()
-    expected.compare(_elsewhere(one, proposals, expected.queries))
+    if all(isinstance(each, bytes) for each in proposals):
+        return [], proposals
+    if all(isinstance(each, tuple) and [*map(type, each)] == [bytes, bytes] for each in proposals):
+        return [key for key, _ in proposals], [data for _, data in proposals]
+    raise TypeError("proposals are a list of bytes objects, or of (key, data) pairs of them")
 
 
-def _made(make: Make) -> StateMachine:
+def _split_points(expected: _Expected, keys: list[bytes]) -> list[bytes]:
+    texts = [entry.data for entry in expected.entries] + [ascii(each).encode() for each in expected.queries]
+    words = (word for text in texts for word in re.findall(rb"\w{1,64}", text))
+    return sorted({*(keys or words)} - {b""}) or [b"m"]
+
+
+def _check_cbor(expected: _Expected, *, required: bool) -> None:
+    for method, values in (("apply", expected.results), ("query", chain(*expected.answers.values()))):
+        for value in values:
+            try:
+                cbor2.loads(cbor2.dumps(value))
+            except (cbor2.CBORError, UnicodeError) as error:
+                text = (
+                    f"{method} returned {value!r}, which CBOR cannot carry to other hosts: {error}. "
+                    "Pass cluster=False if the machine is not for open_cluster"
+                )
+                if required:
+                    raise AssertionError(text) from error
+                warnings.warn(text, stacklevel=3)
+                return
+
+
+def _overrides(machine: StateMachine, method: str) -> bool:
+    return getattr(getattr(machine, method), "__func__", None) is not getattr(StateMachine, method)
+
+
+def _start(make: Callable[..., Any]) -> MachineFactory:
+    """Do what the application does at a start; returns what it would pass to `open_host`."""
+    try:
+        inspect.signature(make).bind()
+    except TypeError:
+        return make  # it takes the group id
+    except ValueError:
+        pass  # compiled, without a signature
     made = make()
-    machine = made(1) if isinstance(made, Machines) else made
+    if isinstance(made, Machines) or (callable(made) and not isinstance(made, StateMachine | type)):
+        return cast("MachineFactory", made)
+    return _WithoutIds(make, made)
+
+
+class _WithoutIds:
+    """The factory of a `make` that knows no group ids. If its machines are durable, all share their files."""
+
+    def __init__(self, make: MakeOne, first: StateMachine) -> None:
+        self._make = make
+        self._unused = [first]
+
+    def __call__(self, _: GroupId) -> StateMachine:
+        return self._unused.pop() if self._unused else self._make()
+
+
+def _machine(factory: MachineFactory, group: GroupId, keys: KeyRange | None) -> StateMachine:
+    machine: object = factory(group)
     if not isinstance(machine, StateMachine):
         raise AssertionError(f"make returned {machine!r}, no StateMachine")  # noqa: TRY004 - as all others
-    return cast("StateMachine", _Sharing(made, machine)) if isinstance(made, Machines) else machine
+    if keys is not None:
+        machine.key_range = keys
+    return machine
+
+
+def _made(make: Make, keys: KeyRange | None) -> StateMachine:
+    factory = _start(make)
+    machine = _machine(factory, LEFT, keys)
+    return cast("StateMachine", _Sharing(factory, machine)) if isinstance(factory, Machines) else machine
+
+
+@contextmanager
+def _reported(seed: int, story: list[str]) -> Iterator[None]:
+    """Add the seed and the steps so far to any failure."""
+    try:
+        yield
+    except Exception as error:
+        told = "\n  ".join(story)
+        what = str(error) if isinstance(error, AssertionError) else f"{type(error).__name__}: {error}"
+        raise AssertionError(
+            f"{what}\nwith seed {seed}, after\n  {told}\nAgain: check_machine(..., seeds=[{seed}])"
+        ) from error
 
 
 class _Sharing:
@@ -107,6 +215,8 @@ def _entries(proposals: Sequence[bytes]) -> list[Entry]:
     index, term, entries = 0, 1, []
     for data in proposals:
         index += source.choice((1, 1, 1, 2, 5))
+        if len(entries) in (len(proposals) // 2, len(proposals) - 1):
+            index += 2  # for a split and a merge
         term += source.random() < 0.1
         entries.append(Entry(index, term, data))
     return entries
@@ -127,6 +237,7 @@ class _Expected:
                 f"the machine has applied up to {machine.applied_index} before anything was: "
                 "start with empty files"
             )
+        self.splits = _overrides(machine, "check_split")
         self.results: list[Any] = []
         for count in range(len(entries) + 1):
             if count % step == 0 or count == len(entries):
@@ -170,6 +281,23 @@ class _Expected:
                     f"{words.format(there)} in another process, and {here!r} in this one. "
                     "No result may depend on what differs from process to process: the clock, the time zone, "
                     "the environment, the order of a set, the hash() of a string"
+                )
+
+    def check_apply(self, machine: StateMachine, start: int, count: int) -> None:
+        entries, wanted = self.entries[start : start + count], self.results[start : start + count]
+        for entry, result, want in zip(entries, _applied(machine, entries), wanted, strict=True):
+            if result != want:
+                raise AssertionError(
+                    f"apply returned {result!r} for {entry.data!r}, and {want!r} the first time"
+                )
+
+    def check_answers(self, machine: StateMachine, count: int) -> None:
+        for request, want in zip(self.queries, self.answers.get(count, ()), strict=False):
+            answer = machine.query(request)
+            if answer != want:
+                raise AssertionError(
+                    f"query({request!r}) answers {answer!r} after {_counted(count)}, "
+                    f"and {want!r} the first time"
                 )
 
     def count_at(self, index: Index) -> int | None:
@@ -231,7 +359,7 @@ class _Life:
 
     def run(self) -> None:
         choices = (self._apply, self._apply, self._query, self._take_snapshot, self._restart, self._install)
-        try:
+        with _reported(self._seed, self._story):
             for _ in range(STEPS):
                 self._random.choice(choices)()
             while self._count < len(self._expected.entries):
@@ -239,13 +367,6 @@ class _Life:
             self._query()
             if self._expected.durable:
                 self._machine.discard()
-        except Exception as error:
-            told = "\n  ".join(self._story)
-            what = str(error) if isinstance(error, AssertionError) else f"{type(error).__name__}: {error}"
-            raise AssertionError(
-                f"{what}\nwith seed {self._seed}, after\n  {told}\n"
-                f"Again: check_machine(..., seeds=[{self._seed}])"
-            ) from error
 
     def _next(self) -> list[Entry]:
         size = self._random.randint(1, BATCH_MAX)
@@ -256,13 +377,7 @@ class _Life:
         if not entries:
             return
         self._story.append(f"apply {_named(entries)}")
-        results = _applied(self._machine, entries)
-        wanted = self._expected.results[self._count : self._count + len(entries)]
-        for entry, result, want in zip(entries, results, wanted, strict=True):
-            if result != want:
-                raise AssertionError(
-                    f"apply returned {result!r} for {entry.data!r}, and {want!r} the first time"
-                )
+        self._expected.check_apply(self._machine, self._count, len(entries))
         self._count += len(entries)
         if self._random.random() < 0.3:
             self._machine.sync()
@@ -270,14 +385,7 @@ class _Life:
             self._story.append("sync")
 
     def _query(self) -> None:
-        wanted = self._expected.answers.get(self._count)
-        for request, want in zip(self._expected.queries, wanted or (), strict=False):
-            answer = self._machine.query(request)
-            if answer != want:
-                raise AssertionError(
-                    f"query({request!r}) answers {answer!r} after {_counted(self._count)}, "
-                    f"and {want!r} the first time"
-                )
+        self._expected.check_answers(self._machine, self._count)
 
     def _take_snapshot(self) -> None:
         """The chunks are read when more has been applied, as a host does."""
@@ -325,7 +433,7 @@ class _Life:
             self._story.append(
                 f"crash while applying {_named(entries)}, after {counts.count(lines, 'line')} of its code"
             )
-            _crash(self._make, entries, lines)
+            _crash(lambda: partial(self._make().apply, entries), lines)
         else:
             self._story.append("restart")
         self._machine = self._make()
@@ -344,6 +452,229 @@ class _Life:
             )
         self._story.append(f"it has applied {_counted(count)}")
         self._count = count
+
+
+class _TwoGroups:
+    """One run with a second group on the same host: an unrelated one, or the right side of a split."""
+
+    def __init__(
+        self, make: Make, whole: KeyRange | None, expected: _Expected, keys: list[bytes], seed: int
+    ) -> None:
+        self._make = make
+        self._whole = whole
+        self._expected = expected
+        self._keys = keys
+        self._seed = seed
+        self._random = random.Random(seed)
+        self._story: list[str] = []
+        self._count = 0
+        """Entries applied, by both groups together."""
+        self._ranges = {LEFT: KeyRange()}
+        self._machines: dict[GroupId, StateMachine] = {}
+        self._open()
+        self._single = expected.durable and isinstance(self._factory, _WithoutIds)
+        """A second machine would open the files of the first."""
+
+    def check_isolation(self) -> None:
+        total = len(self._expected.entries)
+        with _reported(self._seed, self._story):
+            self._apply_to((total + 1) // 2)
+            self._restart()
+            # A store that ignores the group id shows the first group's state. It never gets a second group.
+            if not self._single and not self._place(RIGHT, KeyRange(b"\xff" * 64)).applied_index:
+                # Only the effect on the other group is of interest: this one has no state.
+                with self._unchanged(f"restore the unrelated group {RIGHT}", LEFT), suppress(Exception):
+                    self._restore(RIGHT)
+                self._discard(RIGHT)
+            self._forget(RIGHT)
+            self._finish()
+
+    def check_split_and_merge(self, points: list[bytes]) -> None:
+        entries, choose = self._expected.entries, self._random.choice
+        gaps = [count for count, (a, b) in enumerate(pairwise(entries), 1) if b.index - a.index > 2]
+        gaps.append(len(entries))
+        with _reported(self._seed, self._story):
+            self._apply_to(choose(gaps))
+            at = next(filter(self._may_split, self._random.sample(points, len(points))), None)
+            if at is not None:
+                self._split(at, drop=self._single or self._random.random() < 0.2)
+                for group in self._ranges:
+                    with self._unchanged(f"restore group {group} from its snapshot", *self._ranges):
+                        self._restore(group)
+                if self._keys:
+                    self._apply_to(choose([count for count in gaps if count >= self._count]))
+                if RIGHT in self._ranges and self._random.random() < 0.8 and self._may_merge():
+                    self._merge()
+            self._finish()
+
+    def _finish(self) -> None:
+        is_whole = self._ranges[LEFT] == KeyRange()
+        if is_whole or self._keys:
+            self._apply_to(len(self._expected.entries))
+        if is_whole:
+            self._expected.check_answers(self._machines[LEFT], self._count)
+        self._story.append("call the size hooks")
+        for group in self._ranges:
+            measured(self._machines[group], 0)
+        for group in self._random.sample([*self._ranges], len(self._ranges)):
+            self._discard(group)
+        self._close()
+
+    # --- the host ---------------------------------------------------------------------------------------
+
+    def _open(self) -> None:
+        self._factory = _start(self._make)
+        for group, keys in self._ranges.items():
+            self._place(group, keys)
+
+    def _close(self) -> None:
+        while self._machines:
+            self._machines.popitem()[1].sync()
+        del self._factory
+        gc.collect(1)  # so that files in cycles are closed
+
+    def _restart(self) -> None:
+        if self._expected.durable:
+            self._close()
+            self._open()
+
+    def _place(self, group: GroupId, keys: KeyRange) -> StateMachine:
+        """Give a group its keys, and a machine if it has none."""
+        self._ranges[group] = keys
+        if group not in self._machines:
+            self._machines[group] = _machine(self._factory, group, None)
+        if self._whole is not None:
+            self._machines[group].key_range = keys
+        return self._machines[group]
+
+    def _forget(self, group: GroupId) -> None:
+        self._ranges.pop(group, None)
+        self._machines.pop(group, None)
+
+    def _batch(self) -> Any:
+        return self._factory.batch() if isinstance(self._factory, Machines) else nullcontext()
+
+    def _apply_to(self, count: int) -> None:
+        if count > self._count:
+            self._story.append(f"apply {_named(self._expected.entries[self._count : count])}")
+        with self._batch():
+            for place in range(self._count, count):
+                for group, keys in self._ranges.items():
+                    if not self._keys or self._keys[place] in keys:
+                        self._expected.check_apply(self._machines[group], place, 1)
+        self._count = count
+
+    def _restore(self, group: GroupId) -> None:
+        chunks = list(self._machines[group].snapshot())
+        if isinstance(self._factory, _WithoutIds) and not self._expected.durable:
+            del self._machines[group]  # a new replica has nothing but the snapshot
+        self._place(group, self._ranges[group]).restore(iter(chunks))
+
+    def _discard(self, group: GroupId) -> None:
+        with self._unchanged(f"discard group {group}", *self._ranges.keys() - {group}):
+            self._machines[group].discard()
+            self._forget(group)
+
+    def _answers(self, group: GroupId) -> list[object]:
+        answers: list[object] = []
+        for request in self._expected.queries:
+            try:
+                answers.append(deepcopy(self._machines[group].query(request)))
+            except Exception as error:  # a range may reject requests for the keys of another
+                answers.append(type(error))
+        return answers
+
+    @contextmanager
+    def _unchanged(self, step: str, *groups: GroupId) -> Iterator[None]:
+        """The step, and a restart after it, must leave these groups as they are."""
+
+        def state(group: GroupId) -> dict[str, object]:
+            index = {"applied_index": self._machines[group].applied_index} if self._expected.durable else {}
+            return {**index, "answers": self._answers(group)}
+
+        self._story.append(step)
+        self._restart()  # `applied_index` need only be right at a start
+        before = {group: state(group) for group in groups}
+        yield
+        if groups:
+            self._restart()
+        for group in groups:
+            if state(group) != before[group]:
+                raise AssertionError(f"'{step}' changed group {group} from {before[group]} to {state(group)}")
+
+    # --- splits and merges ------------------------------------------------------------------------------
+
+    def _may_split(self, at: bytes) -> bool:
+        with suppress(Exception):
+            self._machines[LEFT].check_split(at)
+            return True
+        return False
+
+    def _may_merge(self) -> bool:
+        with suppress(Exception):
+            self._machines[LEFT].check_merge(self._machines[RIGHT])
+            return True
+        return False
+
+    def _split(self, at: bytes, *, drop: bool) -> None:
+        last, before = self._expected.entries[self._count - 1], self._answers(LEFT)
+        entry = Entry(last.index + 1, last.term, at)
+        self._story.append(f"split at {at!r}" + (" with right=None" if drop else f" into group {RIGHT}"))
+        self._place(LEFT, KeyRange(b"", at))
+        if not drop:
+            self._place(RIGHT, KeyRange(at))
+
+        def split() -> None:
+            with self._batch():
+                self._machines[LEFT].split(entry, self._machines.get(RIGHT))
+
+        self._commit(entry, split)
+        if drop:
+            return
+        if self._expected.durable and (index := self._machines[RIGHT].applied_index) not in (2, entry.index):
+            raise AssertionError(f"after split the new machine has applied_index {index}, not {entry.index}")
+        sides = self._answers(LEFT), self._answers(RIGHT)
+        for request, had, empty, left, right in zip(
+            self._expected.queries, before, self._expected.answers[0], *sides, strict=True
+        ):
+            if had != empty == left == right:
+                raise AssertionError(f"split lost data: neither side answers query({request!r}) with {had!r}")
+
+    def _merge(self) -> None:
+        last = self._expected.entries[self._count - 1]
+        entry = Entry(last.index + 2, last.term, b"")
+        self._story.append(f"merge group {RIGHT} into group {LEFT}")
+        self._place(LEFT, KeyRange())
+
+        def merge() -> None:
+            with self._batch():
+                self._machines[LEFT].merge(entry, self._machines[RIGHT])
+
+        self._commit(entry, merge)
+        self._expected.check_answers(self._machines[LEFT], self._count)
+        self._discard(RIGHT)
+
+    def _commit(self, entry: Entry, action: Callable[[], None]) -> None:
+        """Apply a split or merge. A durable machine may crash in it, and then gets the entry again."""
+
+        def prepare() -> Callable[[], None]:
+            self._open()
+            return action
+
+        if not self._expected.durable:
+            action()
+            return
+        if hasattr(os, "fork") and self._random.random() < 0.5:
+            lines = self._random.randrange(2 * self._expected.lines + 1)
+            self._story.append(f"crash in it, after {counts.count(lines, 'line')} of code")
+            self._close()
+            _crash(prepare, lines)
+            self._open()
+        if self._machines[LEFT].applied_index < entry.index:
+            action()
+        self._restart()
+        if (index := self._machines[LEFT].applied_index) != entry.index:
+            raise AssertionError(f"applied_index is {index}, and should be this entry's, {entry.index}")
 
 
 def _named(entries: list[Entry]) -> str:
@@ -371,16 +702,16 @@ def _lines(make: MakeOne, entries: list[Entry]) -> int:
     return len(ran.seen)
 
 
-def _crash(make: MakeOne, entries: list[Entry], lines: int) -> None:
-    """Apply `entries` in a process that is killed after so many different lines of code, or at the end."""
+def _crash(prepare: Callable[[], Callable[[], object]], lines: int) -> None:
+    """Run what `prepare` returns in a process that is killed after so many different lines, or at the end."""
     child = os.fork()
     if child:
         os.waitpid(child, 0)
         return
     try:
-        machine = make()
+        action = prepare()
         sys.settrace(_Lines(lines).trace)
-        machine.apply(entries)
+        action()
     finally:
         os.kill(os.getpid(), signal.SIGKILL)
 

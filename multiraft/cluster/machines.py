@@ -14,6 +14,7 @@ from multiraft.cluster.pace import PLANS_KEPT, Planned
 from multiraft.cluster.table import LIST, GroupRow, HostState, Refusal, Table
 from multiraft.errors import LaterVersion, ProposalDropped, SnapshotInvalid
 from multiraft.interfaces import MachineFactory, StateMachine
+from multiraft.size_hooks import measured
 from multiraft.types import DIRECTORY as DIRECTORY  # all of the package has it from here
 from multiraft.types import Entry, GroupId, KeyRange
 
@@ -59,6 +60,12 @@ class Divisible(StateMachine):
     def weigh(self, apart_bytes: int) -> Iterator[Piece]:  # noqa: ARG002 - as `measure`
         """All that it has, for another thread, with a mark about every `apart_bytes`."""
         return iter(())
+
+
+class SizeQuery(NamedTuple):
+    """Calls the size hooks of a `Guarded` machine. As a query it never runs beside `apply` or `restore`."""
+
+    limit: int
 
 
 class NotMine:
@@ -182,6 +189,7 @@ class Guarded(Divisible):
         self.read = self.written.copy()
         """Both stay empty for machines that cannot be split."""
         self.unites = type(machine).check_merge is not StateMachine.check_merge
+        self.has_size = type(machine).estimate_size is not StateMachine.estimate_size
         # As they are, so that the engine sees what is wrong with them.
         self.snapshot = machine.snapshot  # type: ignore[method-assign]  # passed on, not replaced
         self.restore = machine.restore  # type: ignore[method-assign]  # the same
@@ -248,6 +256,8 @@ class Guarded(Divisible):
 
     def query(self, request: object) -> object:
         """`request` is a key and what the program asks. After a barrier the range is that of now."""
+        if type(request) is SizeQuery:
+            return measured(self.machine, request.limit)
         key, asked = cast("tuple[bytes, object]", request)
         self.read.append(key)
         return self.machine.query(asked) if key in (self.key_range or KeyRange()) else NOT_MINE

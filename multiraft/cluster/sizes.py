@@ -3,6 +3,8 @@
 A sample of a group's keys costs little, and is taken whenever the group may have changed. But it misses a few
 heavy keys among many light ones, or meets one and takes all for as heavy. So nothing divides or unites by a
 sample alone. The group is *weighed* first: its rows are read, piece by piece, up to twice the limit.
+
+An application's own state machine is asked through its size hooks instead.
 """
 
 from __future__ import annotations
@@ -11,14 +13,16 @@ from collections import Counter
 from collections.abc import Mapping
 from itertools import accumulate, islice
 from math import inf
-from typing import Final
+from typing import Final, cast
 
 import attrs
+import structlog
 import trio
 
-from multiraft.cluster.machines import Divisible
+from multiraft.cluster.machines import Divisible, Guarded, SizeQuery
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.standing import key_range, written
+from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.threads import run_in_thread
 from multiraft.types import GroupId, KeyRange
@@ -43,6 +47,10 @@ SHARE_NEAR: Final = 1.25
 """Limits of two hosts differ by its square at most. From twice on one would divide what the other unites."""
 PAUSE_TIMES: Final = 4
 """A pause between two pieces takes so many times as long as a piece: one thread runs Python at a time."""
+HOOKS_TIMEOUT_S: Final = 30.0
+"""How long a group that answers no queries may delay the measuring of the others."""
+
+log = structlog.get_logger("multiraft.cluster")
 
 
 def share_limit(settings: Settings, host_bytes: int, before: int) -> int:
@@ -81,6 +89,11 @@ class _Known:
     """By how much the sample fell short of `weight`."""
     middle: bytes | None = None
     """Where it is to be divided, as of then."""
+    warned: bool = False
+
+    @property
+    def has_hooks(self) -> bool:
+        return isinstance(self.machine, Guarded) and self.machine.has_size
 
 
 class Sizes:
@@ -172,7 +185,8 @@ class Sizes:
     def _may_differ(self, known: _Known, now: float) -> bool:
         # A few entries may delete much.
         return (
-            known.entries >= GROWN_ENTRIES
+            known.has_hooks
+            or known.entries >= GROWN_ENTRIES
             or GROWN_SHARE * known.grown >= self._limit
             or now - known.measured_at > MEASURED_S
         )
@@ -182,6 +196,9 @@ class Sizes:
         self._changed.pop(group.id, None)
         self._new.pop(group.id, None)
         known.entries, known.grown, known.measured_at = 0, 0, trio.current_time()
+        if known.has_hooks:
+            await self._ask_hooks(known)
+            return
         measure = known.machine.measure()
         sampled, middle = (0, None) if measure is None else await run_in_thread(measure)
         if measure is not None and self._is_in_doubt(known, max(0, sampled + known.off)):
@@ -194,6 +211,27 @@ class Sizes:
         self.large.pop(group.id, None)
         if known.size > self._limit and known.middle is not None:
             self.large[group.id] = known.middle
+
+    async def _ask_hooks(self, known: _Known) -> None:
+        """If they give no answer the size is unknown, so the group does not merge, and is asked again."""
+        group, size, middle = known.group, None, None
+        try:
+            with trio.move_on_after(HOOKS_TIMEOUT_S):
+                size, middle = cast("tuple[int, bytes | None]", await group.query(SizeQuery(self._limit)))
+        except MultiraftError:
+            pass  # it has lost its leader, or left this host
+        except Exception as error:
+            if not known.warned:
+                log.warning("a size hook of the state machine failed", group=group.id, error=repr(error))
+            known.warned = True
+        if not self._is_current(known) or self.is_outdated(group.id):
+            return
+        known.size = size
+        self.large.pop(group.id, None)
+        if size is None:
+            self._changed[group.id] = known
+        elif middle is not None:
+            self.large[group.id] = middle
 
     def _is_in_doubt(self, known: _Known, size: int) -> bool:
         """Whether the group is to be weighed, where the sample says `size`."""
