@@ -12,6 +12,7 @@ them about once a second under load, which halved the throughput of a thousand g
 through young ones alone took a quarter of its time, as a thousand of them are made for a few
 writes, most of which are freed without any help a moment later. One that is looked at costs nearly
 a microsecond, since all it refers to is cold. So that is rare, and between passes: see `Young`.
+That keeps Python from ever starting a full collection, so `FullCollector` schedules those.
 """
 
 from __future__ import annotations
@@ -20,15 +21,12 @@ import gc
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from time import perf_counter
+from time import perf_counter, thread_time
 from typing import Final
 
 SWITCH_INTERVAL_S: Final = 0.0005
-GC_THRESHOLDS: Final = (50_000, 10, 2_000)
-"""Where Python collects by itself, if a pass or the program makes so many objects before `Young` looks. All
-objects are looked through after two thousand looks at the middle ones, which takes a second with ten thousand
-groups, and only if a quarter of them came since the last time: next to never. A program that makes
-cycles which live long has `gc.collect` for when it suits."""
+GC_THRESHOLDS: Final = (50_000, 10, 20)
+"""Where Python collects by itself, if a pass or the program makes so many objects before `Young` looks."""
 
 YOUNG_OBJECTS: Final = 20_000
 """Objects made and not freed after which the young ones are looked through."""
@@ -43,6 +41,15 @@ nothing counts that: a look after a minute would stop it for 50 ms."""
 
 MIDDLE_S: Final = 4.0
 """The same for objects that have survived a look."""
+
+FULL_COST_FACTOR: Final = 4.0
+"""The interval between full collections is this factor times their cost, divided by the heap's growth.
+A heap that has grown by 4% spends 1% of its time on them."""
+FULL_GROWTH_MIN: Final = 0.005
+"""Assumed for a heap that has not grown: a few dead objects can hold large buffers."""
+LONG_PAUSE_S: Final = 0.2
+LONG_PAUSE_GROWTH: Final = 0.25
+"""A collection longer than `LONG_PAUSE_S` delays heartbeats. It waits for this growth, as CPython's do."""
 
 _open = 0
 _before: tuple[float, tuple[int, int, int]] = (0.0, (0, 0, 0))
@@ -72,6 +79,38 @@ def tuned() -> Iterator[None]:
             gc.set_threshold(*_before[1])
 
 
+def full_collection_is_due(elapsed_s: float, cost_s: float, growth: float) -> bool:
+    """Decide from the time and the heap's relative growth since the last collection, and what that cost."""
+    if cost_s > LONG_PAUSE_S and growth < LONG_PAUSE_GROWTH:
+        return False
+    return elapsed_s * max(growth, FULL_GROWTH_MIN) >= FULL_COST_FACTOR * cost_s
+
+
+class FullCollector:
+    """Frees cycles that reached the oldest generation: closed connections, and the application's own."""
+
+    def __init__(self) -> None:
+        self._collected_at = perf_counter()
+        self._cost_s = 0.0
+        self._blocks = 0
+
+    def collect_if_due(self) -> None:
+        blocks = sys.getallocatedblocks()
+        self._blocks = min(self._blocks, blocks)
+        # Allocators other than pymalloc do not count blocks.
+        growth = blocks / self._blocks - 1 if self._blocks else LONG_PAUSE_GROWTH
+        if not full_collection_is_due(perf_counter() - self._collected_at, self._cost_s, growth):
+            return
+        started = thread_time()
+        gc.collect()
+        self._cost_s = thread_time() - started
+        self._collected_at, self._blocks = perf_counter(), sys.getallocatedblocks()
+
+
+_full = FullCollector()
+"""Shared by all hosts of the process, like the heap."""
+
+
 class Young:
     """Collects cyclic garbage among young objects, when that is due. Called between passes; takes as long as
     one.
@@ -80,13 +119,13 @@ class Young:
     that survive that count as old. Does nothing if the program has switched collection off.
     """
 
-    __slots__ = ("_middle", "_middle_at", "_runs", "_young_at", "looks", "max_s")
+    __slots__ = ("_full_at", "_middle", "_middle_at", "_runs", "_young_at", "looks", "max_s")
 
     def __init__(self) -> None:
         self._runs = 0
         self._middle = False
         self._young_at = perf_counter() + YOUNG_S
-        self._middle_at = perf_counter() + MIDDLE_S
+        self._middle_at = self._full_at = perf_counter() + MIDDLE_S
         self.looks = 0
         self.max_s = 0.0
         """The longest look."""
@@ -101,6 +140,9 @@ class Young:
         if gc.isenabled() and gc.get_threshold()[0]:
             middle = (is_full and self._middle) or started >= self._middle_at
             gc.collect(int(middle))
+            if started >= self._full_at:
+                self._full_at = started + YOUNG_S
+                _full.collect_if_due()
             self._middle = not middle
             if middle:
                 self._middle_at = started + MIDDLE_S

@@ -126,3 +126,34 @@ def test_nothing_is_collected_where_the_program_switched_that_off() -> None:
         gc.enable()
     assert node() is not None
     assert young.looks == 0
+
+
+@pytest.mark.usefixtures("host_is_open")
+def test_cycles_in_the_oldest_generation_are_freed_repeatedly(monkeypatch):
+    now = 0.0
+    monkeypatch.setattr(process, "perf_counter", lambda: now)
+    monkeypatch.setattr(process, "thread_time", lambda: 0.0)
+    monkeypatch.setattr(process, "_full", process.FullCollector())
+    young = Young()
+    for _ in range(2):
+        kept = Node()
+        node = weakref.ref(kept)
+        gc.collect()
+        del kept
+        now += MIDDLE_S
+        young.look(0)
+        assert node() is None
+
+
+@pytest.mark.parametrize(
+    ("elapsed_s", "cost_s", "growth", "due"),
+    [
+        (5, 0.05, 0, False),
+        (60, 0.05, 0, True),
+        (5, 0.05, 0.1, True),
+        (9999, 1, 0.1, False),
+        (60, 1, 0.3, True),
+    ],
+)
+def test_full_collections_follow_growth_and_cost(elapsed_s, cost_s, growth, due):
+    assert process.full_collection_is_due(elapsed_s, cost_s, growth) == due
