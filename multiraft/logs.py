@@ -136,6 +136,33 @@ class _Others(logging.Handler):
         log.log(record.levelno, record.getMessage(), logger=record.name, exc_info=record.exc_info)
 
 
+class _Logger:
+    """Uses structlog's configuration if the application has one, and `logging` otherwise.
+
+    The choice is made at each call, and structlog's global configuration is never changed.
+    """
+
+    def __init__(self, name: str) -> None:
+        import structlog
+
+        self._is_configured = structlog.is_configured
+        self._configured = structlog.get_logger(name)
+        processors: list[Any] = [
+            structlog.stdlib.filter_by_level,
+            structlog.processors.format_exc_info,
+            _line,
+        ]
+        self._stdlib = structlog.stdlib.BoundLogger(logging.getLogger(name), processors, {})
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._configured if self._is_configured() else self._stdlib, name)
+
+
+def get_logger(name: str = "multiraft") -> Any:
+    """Return a structlog logger for the library. Unlike structlog's default it never prints to stdout."""
+    return _Logger(name)
+
+
 def default_to_stdlib() -> None:
     """Configure structlog, unless somebody did: hosts log as `logging` is told to."""
     import structlog
