@@ -6,7 +6,14 @@ a command that only asks a host something needs none of the engine.
 
 from __future__ import annotations
 
+import sys as _sys
 from typing import TYPE_CHECKING, Any
+
+_UNSUPPORTED = (
+    ""
+    if _sys.platform in {"linux", "darwin"}
+    else f"multiraft hosts run on Linux and macOS, not on {_sys.platform}; use a Linux container or WSL 2"
+)
 
 if TYPE_CHECKING:
     from multiraft.public import *  # noqa: F403 - all of them, by design
@@ -45,6 +52,8 @@ else:
         from importlib import import_module
         from types import ModuleType
 
+        if _UNSUPPORTED:
+            raise ImportError(_UNSUPPORTED)
         names = vars(import_module("multiraft.public"))
         return {
             name: value

@@ -3,6 +3,10 @@
 import signal
 import sys
 
+from multiraft import _UNSUPPORTED
+
+if _UNSUPPORTED:
+    sys.exit(f"multiraft: error: {_UNSUPPORTED}")
 if sys.version_info < (3, 11):  # noqa: UP036 - whoever runs a checkout has not asked pip
     sys.exit(f"multiraft: error: this is Python {sys.version.split()[0]}, and multiraft needs 3.11 or newer")
 

@@ -12,17 +12,16 @@ turns are made between trio's tasks, so a step must not ask for the current one.
 
 from __future__ import annotations
 
-import os
-import select
 import time
-import weakref
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final
 
 import outcome
 import trio
+
+from multiraft import system
 
 SLEEP_S_MAX: Final = 3600.0
 """In one piece: the system takes no endless time."""
@@ -127,23 +126,19 @@ class Poller:
 
     def __init__(self) -> None:
         self.due: list[Standby] | None = None
-        self._epoll = select.epoll()
+        self._epoll = system.open_poll()
         self._readers: dict[int, Standby] = {}
         self._delivered: deque[Callable[[], object]] = deque()
-        self._bell = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        # Not closed when the run ends: a thread that rings late would write to whatever has the number then.
-        weakref.finalize(self, os.close, self._bell).atexit = False
-        # Each ring is an edge, so the bell is never read.
-        self._epoll.register(self._bell, select.EPOLLIN | select.EPOLLET)
+        self._wakeup = system.Wakeup(self._epoll)
 
     def deliver(self, call: Callable[[], object]) -> None:
         """Have `call` made in trio's thread, soon and in order. Any thread may ask; `call` must not raise."""
         self._delivered.append(call)
-        os.eventfd_write(self._bell, 1)
+        self._wakeup.wake()
 
     def add(self, file: int, reader: Standby) -> None:
         """See `Standby.read`."""
-        self._epoll.register(file, select.EPOLLIN)
+        self._epoll.register(file, system.READABLE)
         self._readers[file] = reader
 
     def remove(self, file: int, reader: Standby) -> None:
@@ -156,9 +151,9 @@ class Poller:
     async def run(self) -> None:
         """One turn after the other, until trio's run ends. `PollingClock` makes them in this task's place."""
         clock = trio.lowlevel.current_clock()
-        with self._epoll:
+        with closing(self._epoll):
             if isinstance(clock, PollingClock) and clock.trio_file is not None:
-                self._epoll.register(clock.trio_file, select.EPOLLIN)
+                self._epoll.register(clock.trio_file, system.READABLE)
                 await clock.make_turns(self)
             while True:
                 await trio.lowlevel.wait_readable(self._epoll.fileno())
@@ -174,6 +169,8 @@ class Poller:
         for file, _ in events:
             if file in readers:
                 readers[file].make_step()
+            elif file == self._wakeup.pipe:
+                self._wakeup.drain()
         for _ in range(len(delivered)):
             delivered.popleft()()
         for each in due:  # it grows meanwhile
@@ -196,14 +193,14 @@ class PollingClock(trio.abc.Clock, trio.abc.Instrument):
 
     def __init__(self) -> None:
         self.trio_file: int | None = None
-        self._epolls_before = _epolls()
+        self._epolls_before = system.open_epolls()
         self._poller: Poller | None = None
         self._has_turned = False
         """In this turn of trio's."""
 
     def start_clock(self) -> None:
         """trio has opened its files."""
-        opened = _epolls() - self._epolls_before
+        opened = system.open_epolls() - self._epolls_before
         if len(opened) == 1:
             (self.trio_file,) = opened
 
@@ -243,17 +240,6 @@ class PollingClock(trio.abc.Clock, trio.abc.Instrument):
 
 async def _raise(error: BaseException) -> None:
     raise error
-
-
-def _epolls() -> set[int]:
-    """Those of this process, by number; none where the system does not say."""
-    found: set[int] = set()
-    with suppress(OSError):
-        for number in os.listdir("/proc/self/fd"):
-            with suppress(OSError):  # it is closed by now
-                if os.readlink(f"/proc/self/fd/{number}") == "anon_inode:[eventpoll]":
-                    found.add(int(number))
-    return found
 
 
 def current_poller() -> Poller:

@@ -26,6 +26,7 @@ import hyperframe.exceptions
 import structlog
 import trio
 
+from multiraft import system
 from multiraft.messages import Hello
 from multiraft.transport import handshake
 from multiraft.transport.bounds import Bounds
@@ -61,9 +62,7 @@ NO_TLS: Final = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 SOCKET_OPTIONS: Final = (
     (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 5),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 2),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
+    *system.keepalive_options(idle_s=5, interval_s=2, probes=3),
 )
 """A host that lost its power is noticed within eleven seconds on a link that carries nothing."""
 
@@ -166,8 +165,7 @@ class Dialer:
         )
 
     def _socket_options(self) -> list[tuple[int, int, int]]:
-        user_timeout = (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(self.bounds.stall_timeout_s * 1000))
-        return [*SOCKET_OPTIONS, user_timeout]
+        return [*SOCKET_OPTIONS, *system.stall_options(self.bounds.stall_timeout_s)]
 
 
 class OneChunk(httpx.AsyncByteStream):

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import errno
-import math
 import socket
 from typing import Final
 
 import structlog
 import trio
 
+from multiraft import system
 from multiraft.errors import AddressInUse
 from multiraft.transport.client import SOCKET_OPTIONS
 
@@ -91,8 +91,8 @@ def _listening(
         for level, option, value in SOCKET_OPTIONS:
             sock.setsockopt(level, option, value)
         if stall_timeout_s is not None:
-            user_timeout_ms = math.ceil(stall_timeout_s * 1000)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, user_timeout_ms)
+            for each in system.stall_options(stall_timeout_s):
+                sock.setsockopt(*each)
         sock.bind(sockaddr)
         sock.listen(BACKLOG)
     except OSError:

@@ -15,6 +15,8 @@ from typing import Final
 
 import trio
 
+from multiraft import system
+
 FILES_KEPT: Final = 1024
 """Descriptors kept back from connections of others; where fewer than twice as many exist, half of all."""
 DOORS: Final = 2
@@ -101,8 +103,10 @@ def connections_max(wanted: int) -> int:
 
 def raise_file_limit() -> None:
     """As many open files as the system allows this process; for programs that are a host and nothing else."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    # macOS reports no hard limit, but may refuse more than OPEN_MAX.
+    wanted = hard if system.LINUX else max(soft, min(hard, 10_240))
     try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
     except (OSError, ValueError):
         return  # a container may forbid it; then the limit is what it was

@@ -15,6 +15,8 @@ from typing import Final
 
 import trio
 
+from multiraft import system
+
 CLOCK_MONOTONIC: Final = 1
 NONBLOCK_CLOEXEC: Final = os.O_NONBLOCK | os.O_CLOEXEC
 ABSOLUTE: Final = 1
@@ -23,14 +25,14 @@ ABSOLUTE: Final = 1
 class Arrivals:
     """A Poisson process: moments that know nothing of each other, `rate` of them a second in the mean.
 
-    Needs Linux (timerfd_create(2)). Close it.
+    Uses timerfd_create(2) on Linux, and trio's coarser timers elsewhere. Close it.
     """
 
     def __init__(self, rate: float) -> None:
         self._rate = rate
         self._libc = ctypes.CDLL(None, use_errno=True)
-        self._timer = self._libc.timerfd_create(CLOCK_MONOTONIC, NONBLOCK_CLOEXEC)
-        if self._timer < 0:
+        self._timer = self._libc.timerfd_create(CLOCK_MONOTONIC, NONBLOCK_CLOEXEC) if system.LINUX else -1
+        if system.LINUX and self._timer < 0:
             raise OSError(ctypes.get_errno(), "timerfd_create")
         self.due = time.perf_counter()
         """The moment that `wait_next` waited for last."""
@@ -38,7 +40,9 @@ class Arrivals:
     async def wait_next(self) -> float:
         """Return at the next moment, which is told; at once where it has passed already."""
         self.due += random.expovariate(self._rate)
-        if self.due > time.perf_counter():
+        if not system.LINUX:
+            await trio.sleep(max(0.0, self.due - time.perf_counter()))
+        elif self.due > time.perf_counter():
             seconds = int(self.due)
             # struct itimerspec: the interval, none, and the first time.
             spec = (ctypes.c_long * 4)(0, 0, seconds, int((self.due - seconds) * 1e9))
@@ -49,4 +53,5 @@ class Arrivals:
         return self.due
 
     def close(self) -> None:
-        os.close(self._timer)
+        if system.LINUX:
+            os.close(self._timer)

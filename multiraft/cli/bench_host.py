@@ -30,6 +30,7 @@ from multiraft.host.host import Host
 from multiraft.host.open import open_host
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.logs import log_to_stderr
+from multiraft.system import resident_bytes
 from multiraft.types import Entry, Member
 
 SAMPLE_EVERY = 16
@@ -333,12 +334,6 @@ class Worker:
 def _above_20(histogram: Mapping[float, int]) -> int:
     """Of passes by the upper bound of their bucket, in ms: how many took longer than that."""
     return sum(count for bound, count in histogram.items() if bound > 20)
-
-
-def resident_bytes() -> int:
-    """Memory of this process that is in RAM now (not the peak that getrusage tells)."""
-    with open("/proc/self/statm", encoding="ascii") as file:
-        return int(file.read().split()[1]) * resource.getpagesize()
 
 
 async def read_lines(stream: trio.abc.ReceiveStream) -> AsyncIterator[dict[str, Any]]:

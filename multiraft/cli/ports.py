@@ -7,6 +7,8 @@ import random
 import socket
 from collections import deque
 
+from multiraft import system
+
 LOWEST = 10_000
 EPHEMERAL_DEFAULT = 32_768
 TRIES = 1_000
@@ -49,6 +51,9 @@ def reserve(port: int) -> bool:
     except OSError:
         holder.close()
         return False
+    if not system.LINUX:  # the bound socket would keep the server out too
+        holder.close()
+        return True
     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     _reserved.append(holder.detach())
     if len(_reserved) > RESERVED_MAX:
@@ -57,8 +62,5 @@ def reserve(port: int) -> bool:
 
 
 def _first_ephemeral() -> int:
-    try:
-        with open("/proc/sys/net/ipv4/ip_local_port_range", encoding="ascii") as file:
-            return max(2048, int(file.read().split()[0]))
-    except (OSError, ValueError, IndexError):
-        return EPHEMERAL_DEFAULT
+    ports = system.read_proc("sys/net/ipv4/ip_local_port_range").split()
+    return max(2048, int(ports[0])) if ports else EPHEMERAL_DEFAULT

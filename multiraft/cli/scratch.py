@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
+from multiraft import system
 from multiraft.errors import ConfigError
 
 MEMORY_FILE_SYSTEMS = frozenset({"tmpfs", "ramfs", "devtmpfs", "hugetlbfs"})
@@ -32,11 +33,7 @@ def scratch_folder(prefix: str, wanted: str | None = None) -> Iterator[str]:
 def file_system_type(path: str, mounts: str | None = None) -> str:
     """The type of the file system that holds `path`, as in proc(5) mountinfo; "" if unknown."""
     if mounts is None:
-        try:
-            with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
-                mounts = file.read()
-        except OSError:
-            return ""
+        mounts = system.read_proc("self/mountinfo")
     real = os.path.realpath(path)
     best, kind = "", ""
     for line in mounts.splitlines():

@@ -7,6 +7,7 @@ from typing import Final
 
 import attrs
 
+from multiraft import system
 from multiraft.errors import ConfigError
 
 CAPACITY_MAX: Final = 1000
@@ -15,11 +16,7 @@ NAME_MAX: Final = 255
 
 def this_machine() -> str:
     """The same for all processes and containers on one kernel, until it starts again."""
-    try:
-        with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
-            return file.read().strip()
-    except OSError:
-        return socket.gethostname()
+    return system.read_proc("sys/kernel/random/boot_id").strip() or socket.gethostname()
 
 
 def _machine(name: str | None) -> str:

@@ -19,7 +19,8 @@ import trio
 
 from multiraft.poller import PollingClock
 
-BOOTTIME: Final[int | None] = getattr(time, "CLOCK_BOOTTIME", None)
+BOOTTIME: Final[int] = getattr(time, "CLOCK_BOOTTIME", CLOCK_MONOTONIC)
+"""macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC includes sleep."""
 
 
 def suspended_s() -> float:
@@ -27,8 +28,6 @@ def suspended_s() -> float:
 
     Never too much: if this thread is held up between the two readings, only the second one is later.
     """
-    if BOOTTIME is None:
-        return 0.0
     return clock_gettime(BOOTTIME) - clock_gettime(CLOCK_MONOTONIC)
 
 
@@ -44,7 +43,7 @@ class HostClock:
         self._before = self._most = suspended_s()
         self.now: Callable[[], float] = self._sum
         is_real = isinstance(self._clock, PollingClock) or type(self._clock).__name__ == "SystemClock"
-        if BOOTTIME is not None and is_real:
+        if is_real:
             # The system can be asked directly. A pass asks for the time six times, and `_sum` makes six calls
             # of it each time.
             self.now = partial(clock_gettime, BOOTTIME)

@@ -7,9 +7,9 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import Final, TypeVar
 
+from multiraft import system
 from multiraft.environment import Pacer
 
 T = TypeVar("T")
@@ -69,8 +69,10 @@ class RightOfWay(Pacer):
     """
 
     def __init__(self) -> None:
-        self._clock = time.pthread_getcpuclockid(threading.get_ident())
-        self._stat = Path(f"/proc/self/task/{threading.get_native_id()}/stat")
+        self._clock = (
+            time.pthread_getcpuclockid(threading.get_ident()) if system.LINUX else time.CLOCK_MONOTONIC
+        )
+        self._stat = f"self/task/{threading.get_native_id()}/stat"
 
     def paced(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """The same chunks, with pauses. What the worker does with them counts as well."""
@@ -78,7 +80,7 @@ class RightOfWay(Pacer):
         for chunk in chunks:
             yield chunk
             if (worked_s := time.thread_time() - since) >= TURN_S:
-                with suppress(OSError):  # there is no /proc, or the host's thread has ended
+                with suppress(OSError):  # the host's thread has ended
                     self._wait(HOST_TIMES * worked_s)
                 since = time.thread_time()
 
@@ -91,4 +93,4 @@ class RightOfWay(Pacer):
 
     def _is_running(self) -> bool:
         """Also if it waits for a processor: see proc_pid_stat(5)."""
-        return self._stat.read_bytes().rpartition(b") ")[2].startswith(b"R")
+        return system.read_proc(self._stat).rpartition(") ")[2].startswith("R")

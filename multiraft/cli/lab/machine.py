@@ -8,6 +8,7 @@ import time
 from functools import cache
 from typing import Any
 
+from multiraft import system
 from multiraft.cli.scratch import scratch_folder
 
 SYNCS = 200
@@ -26,7 +27,7 @@ def sync_latencies_us(folder: str, syncs: int = SYNCS) -> list[float]:
         for number in range(syncs):
             started = time.perf_counter()
             os.pwrite(descriptor, b"x" * SYNC_BYTES, number * SYNC_BYTES)
-            os.fdatasync(descriptor)
+            system.sync_data(descriptor)
             took.append((time.perf_counter() - started) * 1e6)
         return sorted(took)
     finally:
@@ -68,11 +69,8 @@ def machine(data_dir: str | None = None) -> dict[str, Any]:
 
 
 def _cpu_model() -> str:
-    try:
-        with open("/proc/cpuinfo", encoding="utf-8", errors="replace") as file:
-            lines = [line.partition(":")[2].strip() for line in file if line.startswith("model name")]
-    except OSError:
-        lines = []
+    info = system.read_proc("cpuinfo").splitlines()
+    lines = [line.partition(":")[2].strip() for line in info if line.startswith("model name")]
     return lines[0] if lines else platform.machine()
 
 
@@ -84,5 +82,4 @@ def jiffies() -> tuple[int, int]:
 
 def processor_times() -> list[int]:
     """Of all cores together, by what they did, in the order of proc(5) stat. The last is "steal"."""
-    with open("/proc/stat", encoding="ascii") as file:
-        return [int(field) for field in file.readline().split()[1:9]]
+    return [int(field) for field in system.read_proc("stat").split()[1:9]] or [0] * 8

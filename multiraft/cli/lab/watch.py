@@ -14,6 +14,7 @@ from typing import Any
 import attrs
 import trio
 
+from multiraft import system
 from multiraft.cli.children import Child
 from multiraft.cli.lab.machine import jiffies
 
@@ -99,12 +100,8 @@ class Processors:
 
 def used(pid: int) -> tuple[float, float] | None:
     """Processor time in seconds and resident MiB (proc(5) stat); None: it has ended."""
-    try:
-        with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
-            fields = file.read().rpartition(")")[2].split()  # after the name, which may hold anything
-    except OSError:
-        return None
-    if fields[0] in "ZX":
+    fields = system.read_proc(f"{pid}/stat").rpartition(")")[2].split()  # the name may hold anything
+    if not fields or fields[0] in "ZX":
         return None
     cpu_s = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
     return cpu_s, round(int(fields[21]) * resource.getpagesize() / 2**20, 1)
@@ -112,12 +109,8 @@ def used(pid: int) -> tuple[float, float] | None:
 
 def _written_mib(pid: int) -> float | None:
     """What a process had written to disks since its start (proc(5) io); None: gone, or not told."""
-    try:
-        with open(f"/proc/{pid}/io", encoding="ascii") as file:
-            fields = dict(line.split(": ") for line in file)
-    except OSError:
-        return None
-    return int(fields["write_bytes"]) / 2**20
+    fields = dict(line.split(": ") for line in system.read_proc(f"{pid}/io").splitlines())
+    return int(fields["write_bytes"]) / 2**20 if fields else None
 
 
 def _since(first: float | None, last: float | None) -> float | None:

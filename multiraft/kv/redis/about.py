@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import hmac
 import os
-from resource import getpagesize
 from time import monotonic, time_ns
 from typing import Final
 
+from multiraft import system
 from multiraft.kv.redis.glob import matcher
 from multiraft.kv.redis.listing import FLUSHES, LISTINGS
 from multiraft.kv.redis.scripts import SCRIPTS
@@ -170,7 +170,7 @@ class About:
                 "uptime_in_seconds": int(monotonic() - self._began),
             },
             "Clients": {"connected_clients": self.clients, "blocked_clients": 0},
-            "Memory": {"used_memory": _memory_bytes(), "maxmemory": 0},
+            "Memory": {"used_memory": system.resident_bytes(), "maxmemory": 0},
             "Persistence": {"loading": 0, "aof_enabled": 1},
             "Stats": {
                 "total_connections_received": self.connections,
@@ -187,12 +187,6 @@ class About:
                 if not chosen or title.lower() in chosen
             )
         )
-
-
-def _memory_bytes() -> int:
-    """Of this process, in RAM: proc(5), statm."""
-    with open("/proc/self/statm", encoding="ascii") as file:
-        return int(file.read().split()[1]) * getpagesize()
 
 
 def _config(words: Words) -> object:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -21,6 +20,7 @@ from typing import Final
 import structlog
 import trio
 
+from multiraft import system
 from multiraft.admin.guard import is_loopback
 from multiraft.kv.redis.about import About
 from multiraft.kv.redis.connection import Broken, Connection
@@ -86,13 +86,13 @@ class Port:
         self._tls = tls
         self._nursery = nursery
         self._open_to_all = password is not None or tls is not None
-        self._epoll = select.epoll()
+        self._epoll = system.open_poll()
         self._listeners: dict[int, socket.socket] = {}
         for number in listeners:
             listener = socket.socket(fileno=os.dup(number))
             listener.setblocking(False)
             self._listeners[listener.fileno()] = listener
-            self._epoll.register(listener, select.EPOLLIN)
+            self._epoll.register(listener, system.READABLE)
         port = next(iter(self._listeners.values())).getsockname()[1]
         self.about = About(port, password)
         self._clients: dict[int, Connection] = {}
@@ -205,31 +205,32 @@ class Port:
                     sock.send(error(refusal))
                 sock.close()
                 continue
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with suppress(OSError):  # macOS refuses this if the client has reset the connection
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self.about.connections += 1
             client = Connection(sock, Session(self, self.about.connections), self._tls)
             client.session.wake = partial(self._queue, client)
             self._clients[client.number] = client
             self.about.clients = len(self._clients)
-            client.events = select.EPOLLIN
+            client.events = system.READABLE
             self._epoll.register(client.number, client.events)
 
     def _served(self, client: Connection, events: int) -> None:
         """Something happened to the client's socket. Raises: Broken."""
-        if events & select.EPOLLOUT:
+        if events & system.WRITABLE:
             self._answer(client)
             if client.held is not None or client.more:
                 self._queue(client)
-        if not events & ~select.EPOLLOUT:
+        if not events & ~system.WRITABLE:
             return
         if client.held is None and not client.more:
             client.receive()
             self._go_on(client)
-        elif events & (select.EPOLLHUP | select.EPOLLERR):
+        elif events & system.BROKEN:
             raise Broken("")
         else:
             # It waits for its own commands: what it sends meanwhile stays in its socket.
-            self._watch(client, client.events & ~select.EPOLLIN)
+            self._watch(client, client.events & ~system.READABLE)
 
     def _pause(self, listener: socket.socket, trouble: OSError) -> None:
         """No file is left for another client: come back in a second."""
@@ -240,7 +241,7 @@ class Port:
         async def resume() -> None:
             await trio.sleep(1)
             if listener.fileno() >= 0:  # else the port was closed meanwhile
-                self._epoll.register(listener, select.EPOLLIN)
+                self._epoll.register(listener, system.READABLE)
 
         self._nursery.start_soon(resume)
 
@@ -270,9 +271,9 @@ class Port:
         if client.more and client.held is None and not session.closing and session.has_capacity():
             self._queue(client)
         if session.closing:
-            self._watch(client, client.events & ~select.EPOLLIN)
+            self._watch(client, client.events & ~system.READABLE)
         elif not client.more and client.held is None:
-            self._watch(client, client.events | select.EPOLLIN)
+            self._watch(client, client.events | system.READABLE)
 
     def _answer(self, client: Connection) -> None:
         """Send the replies that are ready. Raises: Broken."""
@@ -280,9 +281,9 @@ class Port:
         if self._starved:
             self._wake_starved()
         if client.unsent:
-            self._watch(client, client.events | select.EPOLLOUT)
+            self._watch(client, client.events | system.WRITABLE)
             return
-        self._watch(client, client.events & ~select.EPOLLOUT)
+        self._watch(client, client.events & ~system.WRITABLE)
         session = client.session
         if session.deferred:
             if self.buffered.replies - session.reply_bytes > TOTAL_REPLY_BYTES_HIGH:
@@ -350,13 +351,13 @@ class Port:
             listener.close()
         for client in self._clients.values():
             # The end comes in one packet with the reply, before the client can send anything more.
-            client.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+            system.cork(client.sock)
         with trio.move_on_after(LAST_REPLY_S):
             while self._clients:  # noqa: ASYNC110 - once
                 await trio.sleep(0.01)
         self._read_all()  # a busy host may not have come to what was sent by now
         for client in self._clients.values():
-            self._watch(client, client.events & ~select.EPOLLIN)
+            self._watch(client, client.events & ~system.READABLE)
             client.session.closing = True
         with trio.move_on_after(DRAIN_S):
             while any(client.session.open for client in self._clients.values()):  # noqa: ASYNC110 - once

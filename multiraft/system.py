@@ -1,0 +1,167 @@
+"""Operating system calls that are specific to Linux, each with a fallback for macOS."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import math
+import os
+import resource
+import select
+import selectors
+import socket
+import sys
+import weakref
+from contextlib import suppress
+from typing import Final
+
+LINUX: Final = sys.platform == "linux"
+
+# Event masks of `open_poll`. epoll(7) uses the values of poll(2).
+READABLE: Final = select.POLLIN
+WRITABLE: Final = select.POLLOUT
+BROKEN: Final = select.POLLHUP | select.POLLERR
+
+
+class SelectorPoll:
+    """The interface of `select.epoll` on `selectors`. A broken socket is reported as readable or writable."""
+
+    def __init__(self) -> None:
+        self._selector = selectors.DefaultSelector()
+
+    def fileno(self) -> int:
+        return self._selector.fileno()
+
+    def register(self, file: int | socket.socket, events: int) -> None:
+        self.unregister(file)
+        mask = selectors.EVENT_READ if events & READABLE else 0
+        mask |= selectors.EVENT_WRITE if events & WRITABLE else 0
+        if mask:
+            self._selector.register(file, mask)
+
+    modify = register
+
+    def unregister(self, file: int | socket.socket) -> None:
+        with suppress(KeyError):
+            self._selector.unregister(file)
+
+    def poll(self, timeout_s: float, _events_max: int) -> list[tuple[int, int]]:
+        """Return all events: cutting the list short would starve the same files every time."""
+        return [
+            (key.fd, (mask & selectors.EVENT_READ and READABLE) | (mask & selectors.EVENT_WRITE and WRITABLE))
+            for key, mask in self._selector.select(timeout_s)
+        ]
+
+    def close(self) -> None:
+        self._selector.close()
+
+
+def open_poll() -> select.epoll | SelectorPoll:
+    """Return a set of watched files, whose own descriptor is readable when one of them is ready."""
+    return select.epoll() if LINUX else SelectorPoll()
+
+
+class Wakeup:
+    """Wakes `poll` from any thread, through an eventfd or a pipe.
+
+    The descriptors stay open as long as this object exists, so a late thread cannot write to a reused number.
+    """
+
+    def __init__(self, poll: select.epoll | SelectorPoll) -> None:
+        self.pipe = -1
+        """Call `drain` when this is readable. The eventfd is edge-triggered and is never read."""
+        if LINUX:
+            self._writer = os.eventfd(0, os.EFD_CLOEXEC)
+            poll.register(self._writer, READABLE | select.EPOLLET)
+        else:
+            self.pipe, self._writer = os.pipe()
+            poll.register(self.pipe, READABLE)
+        for file in {self.pipe, self._writer} - {-1}:
+            os.set_blocking(file, False)
+            weakref.finalize(self, os.close, file).atexit = False
+
+    def wake(self) -> None:
+        if LINUX:
+            os.eventfd_write(self._writer, 1)
+        else:
+            with suppress(BlockingIOError):  # a full pipe is readable already
+                os.write(self._writer, b"\0")
+
+    def drain(self) -> None:
+        with suppress(BlockingIOError):
+            os.read(self.pipe, 1 << 16)
+
+
+def open_epolls() -> set[int]:
+    """Return the epoll descriptors of this process, or none if they cannot be listed."""
+    found: set[int] = set()
+    with suppress(OSError):
+        for number in os.listdir("/proc/self/fd") if LINUX else ():
+            with suppress(OSError):  # closed since the listing
+                if os.readlink(f"/proc/self/fd/{number}") == "anon_inode:[eventpoll]":
+                    found.add(int(number))
+    return found
+
+
+def sync_all(file: int) -> None:
+    """Make a file or directory durable. On macOS, fsync(2) would leave the data in the drive's cache."""
+    if hasattr(fcntl, "F_FULLFSYNC"):
+        fcntl.fcntl(file, fcntl.F_FULLFSYNC)
+    else:
+        os.fsync(file)
+
+
+def sync_data(file: int) -> None:
+    """Make a file's content and size durable."""
+    if LINUX:
+        os.fdatasync(file)
+    else:
+        sync_all(file)
+
+
+def allocate(file: int, size: int) -> None:
+    """Reserve disk space. Raises: OSError, with ENOSYS if the caller has to write zeros instead."""
+    if not LINUX:
+        raise OSError(errno.ENOSYS, "posix_fallocate is not available")
+    os.posix_fallocate(file, 0, size)
+
+
+def _tcp_options(**values: int) -> list[tuple[int, int, int]]:
+    return [
+        (socket.IPPROTO_TCP, getattr(socket, name), value)
+        for name, value in values.items()
+        if hasattr(socket, name)
+    ]
+
+
+def keepalive_options(idle_s: int, interval_s: int, probes: int) -> list[tuple[int, int, int]]:
+    """Return arguments for `setsockopt`. TCP_KEEPALIVE is the macOS name of TCP_KEEPIDLE."""
+    return _tcp_options(
+        TCP_KEEPIDLE=idle_s, TCP_KEEPALIVE=idle_s, TCP_KEEPINTVL=interval_s, TCP_KEEPCNT=probes
+    )
+
+
+def stall_options(timeout_s: float) -> list[tuple[int, int, int]]:
+    """Return the options, if any, that break a connection whose data stays unacknowledged."""
+    return _tcp_options(TCP_USER_TIMEOUT=math.ceil(timeout_s * 1000))
+
+
+def cork(sock: socket.socket) -> None:
+    """Hold back partial packets until the socket closes, where the system can."""
+    for option in _tcp_options(TCP_CORK=1):
+        sock.setsockopt(*option)
+
+
+def read_proc(path: str) -> str:
+    """Return a file below /proc, or an empty string if it is not available."""
+    if LINUX:
+        with suppress(OSError), open(f"/proc/{path}", encoding="utf-8", errors="surrogateescape") as file:
+            return file.read()
+    return ""
+
+
+def resident_bytes() -> int:
+    """Return the resident memory of this process. Without /proc, return its peak."""
+    if statm := read_proc("self/statm"):
+        return int(statm.split()[1]) * resource.getpagesize()
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1024 if LINUX else 1)
