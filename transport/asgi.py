@@ -19,7 +19,6 @@ from contextvars import ContextVar
 from typing import Any, Final, cast
 
 import h2.settings
-import structlog
 import trio
 from hypercorn.config import Config
 from hypercorn.events import Event, RawData
@@ -29,13 +28,14 @@ from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState, Framework
 from hypercorn.utils import wrap_app
 
+from multiraft.logs import get_logger
 from multiraft.transport.accepted import AcceptedStream, UnreadStream
 from multiraft.transport.app import Body
 from multiraft.transport.entrance import Entrance, Stream
 from multiraft.transport.listening import BACKLOG
 from multiraft.transport.visits import Visits, connections_max
 
-logger = structlog.get_logger(__name__)
+logger = get_logger(__name__)
 
 STREAM_WINDOW_BYTES: Final = 4 << 20
 """HTTP/2's default of 64 KiB would hold a link with a round trip of 20 ms to 3 MB/s."""

@@ -23,10 +23,10 @@ import h2.exceptions
 import httpcore
 import httpx
 import hyperframe.exceptions
-import structlog
 import trio
 
 from multiraft import system
+from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.transport import handshake
 from multiraft.transport.bounds import Bounds
@@ -35,7 +35,7 @@ from multiraft.transport.handshake import Accepted, Ended, StreamOpen
 from multiraft.transport.http2 import Http2Error, StreamOver
 from multiraft.transport.tls import ONLY_TLS, why_refused
 
-logger = structlog.get_logger(__name__)
+logger = get_logger(__name__)
 
 # Errors beside httpx's own: its parsers let these through when the other side sends garbage.
 NETWORK_ERRORS: Final = (

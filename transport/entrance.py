@@ -7,12 +7,12 @@ import ssl
 from collections import OrderedDict
 from typing import Final
 
-import structlog
 import trio
 
+from multiraft.logs import get_logger
 from multiraft.transport.tls import CUT_OFF, NOT_TLS, ONLY_TLS, why_refused
 
-logger = structlog.get_logger(__name__)
+logger = get_logger(__name__)
 
 Stream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
 

@@ -13,10 +13,10 @@ from typing import Final
 
 import attrs
 import httpx
-import structlog
 import trio
 
 from multiraft.interfaces import Random, Receiver
+from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane, entry_bytes
 from multiraft.transport import handshake
 from multiraft.transport.bounds import Bounds
@@ -34,7 +34,7 @@ busy one would only be asked again, and have more to do."""
 SHORT_TIMES: Final = 3
 """A lane that stalls within so many times `stall_timeout_s` of its opening has hardly ever worked."""
 
-logger = structlog.get_logger(__name__)
+logger = get_logger(__name__)
 
 
 @attrs.frozen

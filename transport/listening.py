@@ -6,14 +6,14 @@ import errno
 import socket
 from typing import Final
 
-import structlog
 import trio
 
 from multiraft import system
 from multiraft.errors import AddressInUse
+from multiraft.logs import get_logger
 from multiraft.transport.client import SOCKET_OPTIONS
 
-logger = structlog.get_logger(__name__)
+logger = get_logger(__name__)
 
 BACKLOG: Final = 1024
 

@@ -16,10 +16,10 @@ from functools import partial
 from types import TracebackType
 
 import attrs
-import structlog
 import trio
 
 from multiraft.interfaces import Receiver
+from multiraft.logs import get_logger
 from multiraft.messages import Hello, Lane, Question
 from multiraft.transport import handshake
 from multiraft.transport.app import Answer, App, Body, Disconnected
@@ -31,7 +31,7 @@ from multiraft.transport.starts import KnownStarts
 from multiraft.transport.visits import kept
 from multiraft.transport.wire import decode
 
-logger = structlog.get_logger(__name__)
+logger = get_logger(__name__)
 
 STRANGERS_REMEMBERED = 256
 """Hosts of other clusters whose refusal was logged already."""

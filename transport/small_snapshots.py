@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol
 
 import cbor2
-import structlog
 import trio
 
 from multiraft.errors import MultiraftError
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
+from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane, Question
 from multiraft.threads import run_in_thread
 from multiraft.transport.frames import WireError, loads
@@ -37,7 +37,7 @@ ANSWER_S: Final = 3.0
 ANSWER_AGAIN_S: Final = 0.05
 """Before an answer is sent again for which there was no link, or no room."""
 
-logger = structlog.get_logger(__name__)
+logger = get_logger(__name__)
 
 
 class Lanes(Protocol):

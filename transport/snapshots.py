@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterator
 
 import httpx
-import structlog
 import trio
 
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
+from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.threads import run_in_thread
 from multiraft.transport import handshake
@@ -25,7 +25,7 @@ from multiraft.transport.handshake import Accepted, SnapshotNotSent
 from multiraft.transport.server import Server, ServerSession
 from multiraft.transport.small_snapshots import SmallSnapshots, transfer_key
 
-logger = structlog.get_logger(__name__)
+logger = get_logger(__name__)
 
 BLOCK_BYTES = 256 << 10
 """Passed back and forth between the host's thread and one worker."""

@@ -17,14 +17,14 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import attrs
-import structlog
 import trio
 
 from multiraft.errors import StorageFailed
+from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.threads import run_in_thread
 
-logger = structlog.get_logger(__name__)
+logger = get_logger(__name__)
 
 HOSTS_MAX: Final = 4096
 """How many hosts are remembered. Those that were silent for longest are forgotten first."""

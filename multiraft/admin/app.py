@@ -6,7 +6,6 @@ import json
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, cast
 
-import structlog
 import trio
 from quart import Response, request
 from werkzeug.exceptions import HTTPException
@@ -24,6 +23,7 @@ from multiraft.admin.routes import GROUP_ARGUMENT, PREFIX, TIMEOUT_S, Route
 from multiraft.admin.web import HttpApp
 from multiraft.errors import MultiraftError
 from multiraft.host.host import Host
+from multiraft.logs import get_logger
 
 BODY_BYTES_MAX: Final = 4 << 20
 """Bytes of one request. They are decoded on the host's own thread, which must not be held up for long."""
@@ -31,7 +31,7 @@ BODY_BYTES_MAX: Final = 4 << 20
 TEXT_IDS: Final = "application/json;ids=text"
 """What the page accepts."""
 
-log = structlog.get_logger("multiraft.admin")
+log = get_logger("multiraft.admin")
 
 
 def make_app(host: Host, guard: Guard) -> HttpApp:

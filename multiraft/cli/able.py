@@ -10,10 +10,9 @@ import resource
 from pathlib import Path
 from typing import Final
 
-import structlog
-
 from multiraft.cli.scratch import MEMORY_FILE_SYSTEMS, file_system_type
 from multiraft.errors import MultiraftError
+from multiraft.logs import get_logger
 
 FILES_MIN: Final = 128
 """Files of the log and the store, and a few connections."""
@@ -22,7 +21,7 @@ ADDRESSES_MIN: Final = 768 << 20
 MEMORY_MIN: Final = 256 << 20
 """The interpreter, the store's cache, and tables that are still to be written out."""
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 def check_limits(data_dir: str) -> None:

@@ -19,7 +19,6 @@ from time import perf_counter
 from typing import Any
 
 import attrs
-import structlog
 import trio
 
 from multiraft.cli.arrivals import Arrivals
@@ -29,7 +28,7 @@ from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.host.open import open_host
 from multiraft.interfaces import MachineFactory, StateMachine
-from multiraft.logs import log_to_stderr
+from multiraft.logs import get_logger, log_to_stderr
 from multiraft.system import resident_bytes
 from multiraft.types import Entry, Member
 
@@ -198,7 +197,7 @@ class Worker:
                 try:
                     await self._host.group(group_id).transfer_leadership(to)
                 except MultiraftError as error:
-                    structlog.get_logger().warning("not handed over", group=group_id, reason=str(error))
+                    get_logger().warning("not handed over", group=group_id, reason=str(error))
 
         async with trio.open_nursery() as nursery:
             for group_id, to in request["moves"]:

@@ -10,19 +10,18 @@ from collections.abc import Mapping
 from itertools import chain
 from typing import Final
 
-import structlog
-
 from multiraft.cluster.standing import home_of, leads, present, stamp
 from multiraft.cluster.table import HostState, Table
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
+from multiraft.logs import get_logger
 from multiraft.types import MemberId, Role
 
 NOWHERE: Final = ".moved.invalid:1"
 """Ends the address of a member whose host has exchanged its own with another one, for a moment: no two
 members of a group may be at the same."""
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 def moved(group: Group, own: int, table: Table) -> dict[MemberId, str]:

@@ -18,7 +18,6 @@ from typing import Any, Final
 
 import attrs
 import cbor2
-import structlog
 import trio
 
 from multiraft.cluster.layout import ROOM_MAX
@@ -49,6 +48,7 @@ from multiraft.cluster.uniter import Uniter
 from multiraft.cluster.views import Views, host_views, small_neighbours
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
+from multiraft.logs import get_logger
 from multiraft.statistics import Durations, Timings
 from multiraft.threads import run_in_thread
 from multiraft.types import GroupId, MemberId, Role
@@ -79,7 +79,7 @@ ROOM_MIN_BYTES: Final = 16 << 30
 ROOM_MIN_SHARE: Final = 0.2
 """A disk with less free room than both gets no more copies, as those that it has go on growing."""
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 @attrs.frozen

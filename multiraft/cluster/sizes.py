@@ -16,7 +16,6 @@ from math import inf
 from typing import Final, cast
 
 import attrs
-import structlog
 import trio
 
 from multiraft.cluster.machines import Divisible, Guarded, SizeQuery
@@ -24,6 +23,7 @@ from multiraft.cluster.settings import Settings
 from multiraft.cluster.standing import key_range, written
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
+from multiraft.logs import get_logger
 from multiraft.threads import run_in_thread
 from multiraft.types import GroupId, KeyRange
 
@@ -50,7 +50,7 @@ PAUSE_TIMES: Final = 4
 HOOKS_TIMEOUT_S: Final = 30.0
 """How long a group that answers no queries may delay the measuring of the others."""
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 def share_limit(settings: Settings, host_bytes: int, before: int) -> int:

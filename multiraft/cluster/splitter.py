@@ -16,7 +16,6 @@ from collections.abc import Mapping
 from typing import Final
 
 import attrs
-import structlog
 import trio
 
 from multiraft.cluster.loads import Loads
@@ -27,6 +26,7 @@ from multiraft.cluster.sizes import Sizes, share_limit
 from multiraft.cluster.standing import key_range, present
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
+from multiraft.logs import get_logger
 from multiraft.threads import run_in_thread
 from multiraft.types import GroupId
 
@@ -48,7 +48,7 @@ HOT_MAX: Final = 8
 HOT_BYTES: Final = 100
 """Of a longer one the beginning is reported."""
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 def _after_pause(began: float) -> float:

@@ -16,7 +16,6 @@ from itertools import chain, takewhile
 from typing import Final, NamedTuple
 
 import cbor2
-import structlog
 import trio
 
 from multiraft.cluster.router import Router
@@ -26,6 +25,7 @@ from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.standing import is_member, key_range, present, stamp
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
+from multiraft.logs import get_logger
 from multiraft.types import GroupId, Role
 
 CALL: Final = "cluster-small"
@@ -44,7 +44,7 @@ PAUSE_TIMES: Final = 3
 """After each, a host pauses so many times as long as it took. That is long where clients keep hosts busy."""
 PAUSE_S_MAX: Final = 2.0
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 class Small(NamedTuple):

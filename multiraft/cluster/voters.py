@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from typing import Final
 
-import structlog
 import trio
 
 from multiraft.cluster.layout import HostView, crowding
@@ -16,6 +15,7 @@ from multiraft.cluster.standing import Stand, committed, leads, present, stamp
 from multiraft.cluster.table import HostState, Table
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
+from multiraft.logs import get_logger
 from multiraft.types import Member, MemberId, Role
 
 VOTERS_S: Final = 5.0
@@ -26,7 +26,7 @@ SILENT_S: Final = 30.0
 Ask = Callable[[Group, tuple[Member, ...]], Awaitable[Mapping[MemberId, Stand]]]
 """How each member stands that answers now."""
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 async def keep_voters(router: Router, ask: Ask) -> None:

@@ -20,12 +20,12 @@ import threading
 from collections.abc import Callable
 from typing import Final, Protocol
 
-import structlog
 import trio
 
 from multiraft.errors import StorageFailed
 from multiraft.groups.host_state import HostState
 from multiraft.host.handover import give_way
+from multiraft.logs import get_logger
 from multiraft.threads import run_in_thread
 
 RETRY_S: Final = 5.0
@@ -34,7 +34,7 @@ STUCK_S: Final = 1.0
 """The host's thread looks ten times as often, unless something holds it up."""
 MIB: Final = 1 << 20
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 class Reserve(Protocol):

@@ -16,15 +16,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-import structlog
-
 from multiraft.errors import GroupFailed
 from multiraft.groups.meta import GroupMeta
 from multiraft.host.identity import Identity
 from multiraft.interfaces import GroupLog, SnapshotStore
+from multiraft.logs import get_logger
 from multiraft.types import GroupId
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 def report_new(data_dir: str, identity: Identity) -> None:

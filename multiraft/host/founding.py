@@ -18,17 +18,17 @@ from typing import Any, Final, cast
 
 import attrs
 import cbor2
-import structlog
 
 from multiraft.environment import Departed
 from multiraft.errors import ConfigError
 from multiraft.groups.group import Group
 from multiraft.groups.members import Membership
 from multiraft.groups.meta import GroupMeta
+from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.types import DIRECTORY, GroupId, KeyRange, MemberId, Role
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 TOPIC: Final = "founding"
 

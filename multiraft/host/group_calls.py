@@ -9,7 +9,6 @@ from types import MappingProxyType
 from typing import cast
 
 import attrs
-import structlog
 import trio
 
 from multiraft.config import OWN_LIMITS, HostConfig, dialable
@@ -31,6 +30,7 @@ from multiraft.host.folder import Leftovers
 from multiraft.host.founding import ALL_KEYS, Beginning, with_keys
 from multiraft.host.registry import Registry
 from multiraft.host.tombstones import Tombstones
+from multiraft.logs import get_logger
 from multiraft.membership.joining import Opening
 from multiraft.messages import JoinRequest
 from multiraft.scheduler.scheduler import Scheduler
@@ -38,7 +38,7 @@ from multiraft.threads import run_in_thread
 from multiraft.transport.http import HttpTransport
 from multiraft.types import GroupId, KeyRange, Member, MemberId, Role
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 ASK_AGAIN_S_MIN, ASK_AGAIN_S_MAX = 0.1, 2.0
 """How long a host that joins waits for an answer before it asks again."""

@@ -15,8 +15,6 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
-import structlog
-
 from multiraft.environment import Environment
 from multiraft.errors import (
     NO_ROOM,
@@ -32,6 +30,7 @@ from multiraft.groups.halves import HALF_INDEX, Half, Split
 from multiraft.groups.members import Membership
 from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
+from multiraft.logs import get_logger
 from multiraft.membership.merges import changes_above
 from multiraft.membership.splits import Births
 from multiraft.messages import HardState, Snapshot
@@ -42,7 +41,7 @@ from multiraft.types import GroupId, Index
 if TYPE_CHECKING:
     from multiraft.host.registry import Registry
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 def may_come_back(logs: Iterable[GroupLog]) -> set[GroupId]:

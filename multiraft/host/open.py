@@ -15,7 +15,6 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
 import attrs
-import structlog
 import trio
 
 from multiraft.agreement import HostSettings
@@ -56,7 +55,7 @@ from multiraft.host.upgrade.directory import upgrade_directory
 from multiraft.host.upgrade.snapshots import ConvertingImporter
 from multiraft.host.workers import RightOfWay, ThreadExecutor
 from multiraft.interfaces import Executor, Files, MachineFactory, Tracer
-from multiraft.logs import default_to_stdlib
+from multiraft.logs import default_to_stdlib, get_logger
 from multiraft.messages import Hello
 from multiraft.peers.peer import FRAME_BYTES_MAX
 from multiraft.poller import current_poller
@@ -74,7 +73,7 @@ from multiraft.transport.tls import Tls, load_tls, own_fault
 FRAME_ROOM_BYTES = 256 * 1024
 """What the messages of a frame may weigh beside their entries."""
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 @asynccontextmanager

@@ -9,7 +9,6 @@ from functools import partial
 from types import MappingProxyType
 from typing import Final, cast
 
-import structlog
 import trio
 
 from multiraft.config import HostConfig
@@ -27,12 +26,13 @@ from multiraft.host.group_calls import GroupCalls
 from multiraft.host.recovery import Recovery
 from multiraft.host.registry import Registry
 from multiraft.host.tombstones import Tombstones
+from multiraft.logs import get_logger
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.importer import Importer
 from multiraft.transport.http import HttpTransport
 from multiraft.types import GroupId, KeyRange, Member, MemberId, Role
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 PAUSE_S: Final = 0.25
 """Pause between two rounds of questions while other hosts are not ready."""

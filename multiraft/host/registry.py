@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from functools import partial
 
-import structlog
-
 from multiraft.environment import Environment
 from multiraft.errors import (
     ConfigError,
@@ -28,13 +26,14 @@ from multiraft.groups.proposals import Waiter
 from multiraft.host.halves import Halves
 from multiraft.host.unions import Unions
 from multiraft.interfaces import UNKNOWN_GROUPS, GroupLog, StateMachine
+from multiraft.logs import get_logger
 from multiraft.messages import HardState, Snapshot
 from multiraft.raft.core import CoreConfig, Raft
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.snapshots.take import INITIAL_INDEX, Standing, restore_machine
 from multiraft.types import DIRECTORY, GroupId, Index, MemberId
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 _MEMBER_UNKNOWN = MEMBER_ID_MAX
 """The member id of a group of which the log kept only the group's id."""

@@ -18,14 +18,13 @@ from functools import partial
 from itertools import chain, islice, starmap
 from typing import Final
 
-import structlog
-
 from multiraft.errors import StorageFailed
 from multiraft.kv.pages import Size
 from multiraft.kv.parts import Parts
 from multiraft.kv.rocks import Database
 from multiraft.kv.rows import DELETED, Space, after
 from multiraft.kv.shares import deleted_share, others, ranges_in_order, read_deleted
+from multiraft.logs import get_logger
 from multiraft.types import KeyRange
 
 FREED_BYTES_MIN: Final = 16 << 20
@@ -40,7 +39,7 @@ FIELDS_AT_ONCE: Final = 1000
 """Rows of a deleted hash that are deleted one by one. More go as a range, which slows reads nearby until it
 is merged, so there must not be many."""
 
-log = structlog.get_logger("multiraft.kv")
+log = get_logger("multiraft.kv")
 
 
 class Cleaner:

@@ -20,8 +20,9 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Final
 
-import structlog
 import trio
+
+from multiraft.logs import get_logger
 
 AT_ONCE_S: Final = 2.5
 """How long what stops at once may take."""
@@ -31,7 +32,7 @@ CLOSING_S: Final = 15.0
 LAST_WORD_S: Final = 0.1
 """For the log's own thread to write why."""
 
-log = structlog.get_logger("multiraft.kv")
+log = get_logger("multiraft.kv")
 
 
 def stop_signals() -> list[signal.Signals]:

@@ -22,8 +22,6 @@ from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Final, cast
 
-import structlog
-
 from multiraft.errors import GroupFailed, LaterVersion, MembershipRejected
 from multiraft.events import MergeAborted
 from multiraft.groups.group import Group
@@ -42,6 +40,7 @@ from multiraft.groups.unions import (
     joined,
 )
 from multiraft.interfaces import GroupLog
+from multiraft.logs import get_logger
 from multiraft.membership.validation import Verdict
 from multiraft.membership.witnesses import Testimony, Witnesses, generations
 from multiraft.messages import PLACED, ConfChange, Run
@@ -53,7 +52,7 @@ from multiraft.types import GroupId, Index, MemberId, Role
 if TYPE_CHECKING:
     from multiraft.liveness.sessions import Attachment
 
-logger = structlog.get_logger("multiraft")
+logger = get_logger("multiraft")
 
 MERGES_PROTOCOL: Final = 3
 """The first version of the protocol whose hosts know what a merge is."""

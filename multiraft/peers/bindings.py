@@ -24,12 +24,12 @@ from __future__ import annotations
 from functools import partial
 
 import attrs
-import structlog
 
 from multiraft.errors import MemberForgotten
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.meta import GroupMeta, forgotten
+from multiraft.logs import get_logger
 from multiraft.messages import Disowned, Hello, Message, MessageType, OtherGeneration
 from multiraft.peers.peer import PASSED_ON
 from multiraft.peers.routes import Routes
@@ -38,7 +38,7 @@ from multiraft.queues.inbox import Inbox
 from multiraft.queues.log_batch import LogBatch
 from multiraft.types import MemberId
 
-logger = structlog.get_logger("multiraft")
+logger = get_logger("multiraft")
 
 FIRST_WORDS_MAX = 64
 """Messages of one member that wait for its binding. Further ones are dropped, as if lost on the way.

@@ -15,10 +15,10 @@ from statistics import median_low
 from typing import Final
 
 import attrs
-import structlog
 
 from multiraft.environment import WallClock
 from multiraft.interfaces import Clock
+from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.peers.questions import Questions
 
@@ -37,7 +37,7 @@ REPLY: Final = "clock-answer"
 _MS: Final = struct.Struct(">q")
 _REPLY: Final = struct.Struct(">qq")
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 @attrs.frozen

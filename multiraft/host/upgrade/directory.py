@@ -17,7 +17,6 @@ from contextlib import closing, suppress
 from typing import Any, Final
 
 import attrs
-import structlog
 
 from multiraft.config import HostConfig
 from multiraft.errors import ClusterMismatch, MultiraftError, SnapshotInvalid, StorageFailed, StorageFull
@@ -29,6 +28,7 @@ from multiraft.host.upgrade.records import convert_meta, convert_point
 from multiraft.host.upgrade.snapshots import convert_snapshot, is_store_snapshot, snapshot_bytes
 from multiraft.host.upgrade.store import convert_database, database_bytes, is_store_database
 from multiraft.interfaces import Files, SnapshotFile
+from multiraft.logs import get_logger
 from multiraft.storage.batch import Groups
 from multiraft.storage.files import storage_error
 from multiraft.storage.segment import sequence_of
@@ -41,7 +41,7 @@ _SQLITE: Final = "kv.sqlite3"
 _ROCKSDB: Final = "kv"
 _BLOCK_BYTES: Final = 4096
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 @attrs.define

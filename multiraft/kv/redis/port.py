@@ -17,7 +17,6 @@ from functools import partial
 from time import perf_counter
 from typing import Final
 
-import structlog
 import trio
 
 from multiraft import system
@@ -29,6 +28,7 @@ from multiraft.kv.redis.session import Session
 from multiraft.kv.redis.together import Gathered
 from multiraft.kv.redis.wire import error
 from multiraft.kv.store import Store
+from multiraft.logs import get_logger
 from multiraft.poller import Standby
 
 CLIENTS_MAX: Final = 10_000
@@ -57,7 +57,7 @@ DENIED: Final = (
     "Give the host a password (redis_password_file) or certificates (http_tls)"
 )
 
-log = structlog.get_logger("multiraft.redis")
+log = get_logger("multiraft.redis")
 
 
 class Port:
