@@ -68,6 +68,7 @@ nav:
   - How-to guides:
       - Deploy: deploy.md
       - Operate: operations.md
+      - Upgrade: upgrading.md
       - Back up and restore: backup.md
       - Recover: recovery.md
       - Find out what a machine carries: load-testing.md
