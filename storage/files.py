@@ -138,7 +138,7 @@ class OsFiles:
 
     def open(self, path: str, *, create: bool = False) -> OsFile:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
-        return OsFile(os.open(path, flags, 0o644))
+        return OsFile(os.open(path, flags, 0o600))
 
     def exists(self, path: str) -> bool:
         # Not `os.path.exists`: that says no whatever the error is. A host would take a file that does not
@@ -153,7 +153,10 @@ class OsFiles:
         return sorted(os.listdir(folder))
 
     def make_folder(self, path: str) -> None:
-        os.makedirs(path, exist_ok=True)
+        parent = os.path.dirname(os.path.abspath(path))
+        if not os.path.lexists(parent):  # makedirs applies the mode to the last directory only
+            self.make_folder(parent)
+        os.makedirs(path, 0o700, exist_ok=True)
 
     def rename(self, source: str, target: str) -> None:
         os.replace(source, target)
@@ -185,7 +188,7 @@ class OsFiles:
         with _held_guard:
             if path in _held:
                 raise DataDirInUse(f"{path} is held by another open host of this process")
-            fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
                 fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:

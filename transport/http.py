@@ -12,6 +12,7 @@ import trio
 from multiraft.config import normalize_address
 from multiraft.interfaces import Random, Receiver, SnapshotOffer
 from multiraft.messages import Envelope, Hello, Lane
+from multiraft.threads import run_in_thread
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.client import Dialer
@@ -21,7 +22,7 @@ from multiraft.transport.server import Server
 from multiraft.transport.small_snapshots import SmallSnapshots
 from multiraft.transport.snapshots import SnapshotReceiver, SnapshotSender
 from multiraft.transport.starts import KnownStarts
-from multiraft.transport.tls import Tls
+from multiraft.transport.tls import CertificateWatch, Tls
 
 logger = structlog.get_logger(__name__)
 
@@ -40,6 +41,7 @@ class HttpTransport:
     ) -> None:
         self.address = dialer.hello.address
         """What other hosts dial: with the real port, and without a scheme."""
+        self.certificates: CertificateWatch | None = None
         self._dialer = dialer
         self._server = server
         self._http = http
@@ -175,6 +177,7 @@ async def open_transport(
     bounds = Bounds() if bounds is None else bounds
     where = normalize_address(listen, "listen")
     host, _, port = normalize_address(advertise or listen, "advertise").rpartition(":")
+    certificates = None if tls is None else await run_in_thread(CertificateWatch, tls)
     listeners = await listen_on(where, stall_timeout_s=bounds.stall_timeout_s)
     real_port = int(port) or listeners[0].socket.getsockname()[1]
     dialer = Dialer(
@@ -199,6 +202,9 @@ async def open_transport(
             )
             transport = HttpTransport(dialer, server, http, receiver, random, nursery)
             nursery.start_soon(http.serve)
+            if certificates is not None:
+                transport.certificates = certificates
+                nursery.start_soon(certificates.run)
             try:
                 yield transport
             except BaseException as error:

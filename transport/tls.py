@@ -6,15 +6,26 @@ address that was dialed. Nobody else gets as far as a hello.
 
 from __future__ import annotations
 
+import codecs
 import os
 import ssl
+import time
 from collections.abc import Sequence
 from typing import Final, Never, cast
 
 import attrs
+import structlog
+import trio
 
 from multiraft.config import TlsConfig
 from multiraft.errors import ConfigError
+from multiraft.threads import run_in_thread
+from multiraft.transport.certificates import read_expiries
+
+POLL_S: Final = 1.0
+REPEAT_S: Final = 24 * 3600
+
+log = structlog.get_logger("multiraft")
 
 
 @attrs.frozen
@@ -26,6 +37,25 @@ class Tls:
 
     client: ssl.SSLContext
     server: ssl.SSLContext
+    config: TlsConfig
+    field: str
+    protocols: Sequence[str]
+    versions: object
+    """`file_versions` from just before the files were read."""
+
+    def replace_with(self, fresh: Tls) -> None:
+        """Make new connections use the certificates of `fresh`. Open connections are not affected."""
+        cast("_Context", self.client).replacement = fresh.client
+        cast("_Context", self.server).replacement = fresh.server
+
+
+def file_versions(config: TlsConfig) -> object:
+    """Return a value that changes when a file is written or replaced, also through a symbolic link."""
+    try:
+        found = [os.stat(path) for path in (config.cert, config.key, config.ca)]
+    except (OSError, ValueError):
+        return None
+    return [(each.st_ino, each.st_size, each.st_ctime_ns) for each in found]
 
 
 # --- contexts ----------------------------------------------------------------------------------
@@ -56,6 +86,8 @@ class _Handshake(ssl.SSLObject):
 
 class _Context(ssl.SSLContext):
     sslobject_class = _Handshake
+    replacement: ssl.SSLContext | None = None
+    """Reloading in place could not remove a CA, and a failure would leave the context without a key."""
 
     def wrap_bio(
         self,
@@ -65,6 +97,8 @@ class _Context(ssl.SSLContext):
         server_hostname: str | bytes | None = None,
         session: ssl.SSLSession | None = None,
     ) -> ssl.SSLObject:
+        if self.replacement is not None:
+            return self.replacement.wrap_bio(incoming, outgoing, server_side, server_hostname, session)
         made = cast("_Handshake", super().wrap_bio(incoming, outgoing, server_side, server_hostname, session))
         made.outgoing = outgoing
         return made
@@ -81,6 +115,7 @@ def load_tls(config: TlsConfig, field: str = "tls", protocols: Sequence[str] = (
     Raises:
         ConfigError: A file cannot be used; names `tls.cert`, `tls.key` or `tls.ca`, and the file.
     """
+    versions = file_versions(config)
     _check_certificates(f"{field}.cert", config.cert)
     _check_certificates(f"{field}.ca", config.ca)
     _check_readable(f"{field}.key", config.key)
@@ -90,7 +125,7 @@ def load_tls(config: TlsConfig, field: str = "tls", protocols: Sequence[str] = (
     server.verify_mode = ssl.CERT_REQUIRED
     # A resumed session would be accepted without checking its certificate again.
     server.num_tickets = 0
-    return Tls(client, server)
+    return Tls(client, server, config, field, protocols, versions)
 
 
 def _make_context(protocol: int, config: TlsConfig, field: str, protocols: Sequence[str]) -> ssl.SSLContext:
@@ -129,12 +164,14 @@ def _refuse_passphrase() -> Never:
 
 def _check_readable(field: str, path: str) -> None:
     try:
-        with open(path, "rb"):
-            pass
+        with open(path, "rb") as file:
+            start = file.read(4)
     except OSError as error:
         raise ConfigError(field, f"cannot read {os.fspath(path)}: {error.strerror}") from None
     except ValueError as error:  # a NUL in the path
         raise ConfigError(field, f"cannot read {path!r}: {error}") from None
+    if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        raise ConfigError(field, f"{path} is UTF-16, which OpenSSL cannot read; save the file as UTF-8")
 
 
 def _check_certificates(field: str, path: str) -> None:
@@ -149,6 +186,61 @@ def _check_certificates(field: str, path: str) -> None:
         raise ConfigError(field, f"cannot read {path}: {error.strerror}") from None
     if not scratch.cert_store_stats()["x509"]:
         raise ConfigError(field, f"{path} has no certificate in PEM form")
+
+
+class CertificateWatch:
+    """Keeps `tls` up to date with its files. The constructor blocks on the disk."""
+
+    def __init__(self, tls: Tls) -> None:
+        self._tls = tls
+        self._expiries = [*read_expiries(tls.config, tls.field)]
+        self._seen = self._loaded = tls.versions
+        self._failure: str | None = None
+
+    def remaining_s(self) -> dict[str, float]:
+        """Return the seconds until expiry by setting, such as `tls.cert`; negative after expiry."""
+        return {each.setting: each.end - time.time() for each in self._expiries}
+
+    def warnings(self) -> list[str]:
+        """Return what an operator has to fix."""
+        found = (self._failure, *(each.warning(time.time()) for each in self._expiries))
+        return [each for each in found if each is not None]
+
+    async def run(self) -> None:
+        """Reload changed files, and log each warning when it appears and then daily, until cancelled."""
+        logged: dict[str, float] = {}
+        while True:
+            now = trio.current_time()
+            logged = {warning: logged.get(warning, now) for warning in self.warnings()}
+            for warning, due in logged.items():
+                if now >= due:
+                    log.warning("certificate needs attention", reason=warning)
+                    logged[warning] = now + REPEAT_S
+            await trio.sleep(POLL_S)
+            if await run_in_thread(self._reload):
+                log.info("certificates reloaded", setting=self._tls.field)
+
+    def _reload(self) -> bool:
+        tls = self._tls
+        before, self._seen = self._seen, file_versions(tls.config)
+        # Wait until two polls agree: a half-written CA bundle would load, and lock out peers.
+        if self._seen != before:
+            return False
+        if self._seen == self._loaded:
+            self._failure = None
+            return False
+        try:
+            fresh = load_tls(tls.config, tls.field, tls.protocols)
+        except (ConfigError, OSError) as error:
+            self._failure = f"cannot reload {tls.field}, so the previous certificates stay in use: {error}"
+            return False
+        tls.replace_with(fresh)
+        self._loaded, self._expiries, self._failure = (
+            fresh.versions,
+            [*read_expiries(tls.config, tls.field)],
+            None,
+        )
+        return True
 
 
 # --- a look in the mirror ------------------------------------------------------------------------

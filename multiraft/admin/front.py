@@ -59,8 +59,18 @@ class Front:
     async def _starting(self) -> tuple[str, ...]:
         return (f"the host is starting: {self._waits}" if self._waits else "the host is starting",)
 
+    async def probes_only(self, scope: Any, receive: Any, send: Any) -> None:
+        """The ASGI app of `probe_http`, which has no authentication and must never reach the main app."""
+        if _is_probe(scope):
+            await self(scope, receive, send)
+        elif scope["type"] == "http":
+            reason = "this port serves only GET /health and GET /ready"
+            await _answer(
+                send, 404, {"error": "no_such_path", "reason": reason}, body=scope["method"] != "HEAD"
+            )
+
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
-        if scope["type"] == "http" and scope["path"] in PROBES and scope["method"] in ("GET", "HEAD"):
+        if _is_probe(scope):
             reasons = await self._reasons() if scope["path"] == "/ready" else ()
             told: dict[str, object] = {"healthy": True}
             if scope["path"] == "/ready":
@@ -83,6 +93,10 @@ class Front:
             return
         assert self._app is not None
         await self._app(scope, receive, send)
+
+
+def _is_probe(scope: Any) -> bool:
+    return scope["type"] == "http" and scope["path"] in PROBES and scope["method"] in ("GET", "HEAD")
 
 
 async def _answer(send: Any, status: int, told: dict[str, object], *, body: bool) -> None:

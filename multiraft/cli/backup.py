@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+import io
 import os
 import shutil
 from datetime import datetime
 from pathlib import Path
+from typing import BinaryIO
 
 import click
 
-from multiraft.backup import SUFFIX, file_of, groups_in
+from multiraft.backup import INDEX, SUFFIX, BackupIndex, file_of, groups_in, read_index
 from multiraft.cli.admin import Api, HostRefused, asks_host, timeout_option
 from multiraft.cli.exits import DONE, INCOMPLETE
 from multiraft.cli.host import for_each
 from multiraft.cli.status import DIRECTORY
 from multiraft.counts import count
 from multiraft.errors import ConfigError
-from multiraft.host.saved import first_lacking, overlapping
+from multiraft.host.saved import first_lacking, overlapping, why_incomplete
 
 MADE_FIRST_INDEX = 2
 """The first index of a group that was made. A group that was split off another begins at a higher one."""
@@ -41,7 +43,7 @@ def backup(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
       multiraft backup /backup/monday --host 10.0.0.1:8001
     """
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        folder.mkdir(0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise ConfigError("FOLDER", f"{folder}: {error.strerror}") from None
 
@@ -56,6 +58,9 @@ def backup(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
     # The directory describes the old cluster alone.
     ids = [row["id"] for row in api.groups() if row["id"] != DIRECTORY]
     ranges = _ranges(api)
+    # Before the snapshots, so that an interrupted backup is recognised as incomplete.
+    if ids:
+        _extend_index(folder, ids, all_keys=bool(ranges))
     status = for_each(ids, save, as_json, nothing=_saved_before(folder))
     if _ranges(api) != ranges or (not ranges and _divided(ids, api)):
         raise HostRefused(
@@ -81,13 +86,15 @@ def backup(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
 
 
 @click.command("restore")
+@click.option("--partial", is_flag=True, help="Restore what is usable even if files are missing or damaged.")
 @folder_argument
 @timeout_option
 @asks_host
-def restore(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
+def restore(folder: Path, partial: bool, timeout_s: float, api: Api, as_json: bool) -> int:
     """Make the groups of a backup on a host that does not have them, with it as their only member.
 
-    Others join them then. Groups that the host has are left as they are.
+    Others join them then. Groups that the host has are left as they are. The backup is verified first;
+    if it is incomplete, nothing is restored.
 
     \b
       multiraft restore /backup/monday --host 10.0.0.1:8001
@@ -95,6 +102,13 @@ def restore(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
     files = groups_in(folder)
     _check_keys(folder, "restore another backup, or single groups with `multiraft recover restore`")
     here = {row["id"] for row in api.groups()}
+    if not partial and (reason := why_incomplete(folder)) is not None:
+        raise HostRefused(
+            f"the backup is incomplete, and nothing was restored: {reason}. Copy it again, or use --partial "
+            "to restore the remaining groups"
+        )
+    if (key := first_lacking(files)) is not None:
+        click.echo(f"warning: {folder} has no group for the keys from {key!r} on", err=True)
 
     def make(group_id: int) -> str | None:
         if group_id in here:
@@ -147,16 +161,30 @@ def _divided(ids: list[int], api: Api) -> bool:
     return split or not rows.keys() >= {*ids}
 
 
+def _extend_index(folder: Path, ids: list[int], *, all_keys: bool) -> None:
+    index = read_index(folder) or BackupIndex()
+    # The backups of several hosts may run at once. Each lists at least its own groups.
+    extended = BackupIndex(index.groups.union(ids), index.all_keys or all_keys)
+    if extended != index:
+        _write(io.BytesIO(extended.encode()), folder / INDEX, f".{os.urandom(4).hex()}.part")
+
+
+def _write(source: BinaryIO, file: Path, suffix: str = ".part") -> None:
+    """Write a private file, which is on disk before it has its name."""
+    part = file.with_suffix(suffix)
+    with open(part, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as writing:
+        shutil.copyfileobj(source, writing)
+        writing.flush()
+        os.fsync(writing.fileno())
+    part.rename(file)
+    _sync(file.parent)
+
+
 def _copy(source: Path, file: Path, place: str) -> None:
-    """Copy a file. The copy is on disk before it has its name. Raises: HostRefused."""
-    part = file.with_suffix(".part")
+    """Raises: HostRefused."""
     try:
-        with source.open("rb") as reading, part.open("wb") as writing:
-            shutil.copyfileobj(reading, writing)
-            writing.flush()
-            os.fsync(writing.fileno())
-        part.rename(file)
-        _sync(file.parent)
+        with source.open("rb") as reading:
+            _write(reading, file)
     except OSError as error:
         reason = f"cannot copy {source} to {file}: {error.strerror}"
         raise HostRefused(f"{reason}; run this on the machine of {place}, as its user") from None

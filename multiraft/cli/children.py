@@ -11,13 +11,13 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 from collections.abc import Sequence
 from typing import Any
 
 import trio
 
 from multiraft.errors import MultiraftError
+from multiraft.spawn import python_command, python_environment
 
 STDERR_TAIL_BYTES = 4000
 
@@ -129,11 +129,15 @@ async def start_child(name: str, module: str, arguments: Sequence[str], log: str
     """
     with open(log, "ab") as stderr:  # noqa: ASYNC230 - a local file, and nothing else is under way
         process = await trio.lowlevel.open_process(
-            [sys.executable, "-m", module, *arguments],
+            [*python_command(module), *arguments],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=stderr,
-            env={name: value for name, value in os.environ.items() if not name.startswith("MULTIRAFT_")},
+            env={
+                name: value
+                for name, value in python_environment(module).items()
+                if not name.startswith("MULTIRAFT_")
+            },
             process_group=0,
         )
     return Child(name, process, log)

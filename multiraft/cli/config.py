@@ -23,7 +23,7 @@ from multiraft.config import HostConfig, TlsConfig, normalize_address, read_toke
 from multiraft.errors import ConfigError
 from multiraft.kv.access import access_warnings
 from multiraft.kv.config import KvTable, ServeConfig, load_serve_config, misspelled, read_tables
-from multiraft.transport.tls import load_tls, own_fault
+from multiraft.transport.tls import CertificateWatch, load_tls, own_fault
 
 WIDTH: Final = 100
 EXAMPLES: Final = {
@@ -87,12 +87,20 @@ def _warnings(found: ServeConfig) -> Iterator[str]:
     name = host_of(found.host.http or "")
     loopback = name == "localhost" or is_loopback(name)
     yield from access_warnings(found.host, found.access, found.redis, loopback=loopback)
+    for field, files in (("tls", found.host.tls), ("http_tls", found.host.http_tls)):
+        if files is not None:
+            with suppress(ConfigError):  # reported as a note
+                yield from CertificateWatch(load_tls(files, field)).warnings()
 
 
 def _notes(found: ServeConfig) -> Iterator[str]:
     """Why a host would not start on this machine, or not be heard."""
     redis = None if found.redis is None else found.redis.address
-    for field, address in (("listen", found.host.listen), ("http", found.host.http), ("kv.redis", redis)):
+    for field, address in (
+        ("listen", found.host.listen),
+        ("http", found.host.http),
+        ("kv.redis", redis),
+    ):
         if address is not None and not _has_address(address):
             name = address.rpartition(":")[0]
             yield f"{field}: this machine has no address {name}, so a host would not start here"

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import importlib
+import io
 import os
 import sys
 from collections.abc import Sequence
@@ -157,6 +158,8 @@ def _tell(message: str, status: int) -> int:
 def main() -> NoReturn:
     """The `multiraft` command."""
     _open_standard_files()
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")  # the locale may lack a character
     status = run()
     # Python looks for garbage once more when it ends: in all that was imported, for an eighth of a second.
     gc.freeze()

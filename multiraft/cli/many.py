@@ -11,7 +11,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from typing import Any, Final, Literal
@@ -25,6 +24,7 @@ from multiraft.config import normalize_address
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.kv.config import ServeConfig
 from multiraft.kv.stopping import stop_signals
+from multiraft.spawn import python_command, python_environment
 
 HOSTS_MAX: Final = 64
 PORT_MAX: Final = 65_535
@@ -103,6 +103,8 @@ def command_of(place: int, options: Mapping[str, Any]) -> list[str]:
         told |= {name: options[name] for name in ("peers", "groups", "sample", "join")}
     given = [f"--{name}={value}" for name, value in told.items() if value is not None]
     settings = {name: value for name, value in options["settings"].items() if name not in COUNTED}
+    if options.get("probe_http"):
+        settings["probe_http"] = counted(options["probe_http"], place, "probe_http")
     return given + [f"--set={name}={_as_toml(value)}" for name, value in settings.items()]
 
 
@@ -204,8 +206,9 @@ async def keep(command: list[str], ends_all: Callable[[], bool], running: set[tr
         late = ["--shares-late"] if pause_s else []
         process = await trio.lowlevel.open_process(
             # It ends with this process, even if that is killed: its standard input ends then.
-            [sys.executable, "-m", "multiraft", "serve", "--watch-stdin", *late, *command],
+            [*python_command("multiraft"), "serve", "--watch-stdin", *late, *command],
             stdin=subprocess.PIPE,
+            env=python_environment(),
             process_group=0,
         )
         running.add(process)

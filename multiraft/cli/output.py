@@ -69,7 +69,10 @@ def how_far(done: int, total: int, began: float) -> str:
 
 def print_json(value: object) -> None:
     """One object on one line."""
-    print(json.dumps(value, ensure_ascii=False), flush=True)
+    text = json.dumps(value, ensure_ascii=False)
+    # JSON is UTF-8. In other locales, and for undecodable file names, only escapes keep it valid.
+    literal = (sys.stdout.encoding or "").lower() == "utf-8" and text.isprintable()
+    print(text if literal else json.dumps(value), flush=True)
 
 
 def print_facts(title: str, facts: Mapping[str, object]) -> None:

@@ -34,6 +34,7 @@ import threading
 import time
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from itertools import islice
 from typing import Final
 
@@ -140,7 +141,10 @@ class Database:
         self._last_skip: tuple[bytes, bytes] | None = None
         self.damage: StorageFailed | None = None
         with storage_errors(path):
-            os.makedirs(path, exist_ok=True)
+            os.makedirs(path, 0o700, exist_ok=True)
+            # RocksDB's files follow the umask, and earlier releases left the directory readable.
+            with suppress(OSError):
+                os.chmod(path, 0o700)
             options = _options(cache_bytes, self._table_bytes)
             self._merging = _free(path) >= MERGE_BYTES
             options.set_disable_auto_compactions(not self._merging)

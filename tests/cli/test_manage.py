@@ -354,7 +354,7 @@ async def test_all_groups_are_backed_up_and_restored(
             await a.group(group).propose(change(ann=group))
         assert await good(capsys, c, "backup", folder) == "there are no groups on this host\n"
         assert await good(capsys, b, "backup", folder) == "2 of 2 groups saved\n"
-        assert sorted(path.name for path in folder.iterdir()) == ["5.snap", "6.snap"]
+        assert sorted(path.name for path in folder.iterdir()) == ["5.snap", "6.snap", "groups.json"]
         again = await good(capsys, b, "backup", folder)
         assert re.search(r"has them all since 2\d{3}-\d\d-\d\d .* a new folder$", again)
         assert await good(capsys, c, "restore", folder) == "2 of 2 groups restored\n"
@@ -362,8 +362,13 @@ async def test_all_groups_are_backed_up_and_restored(
         assert "has them all" in await good(capsys, c, "restore", folder)
         for group in (5, 6):
             await c.remove_group(group)
+        assert (folder / "groups.json").read_text() == '{"format": 1, "groups": [5, 6], "all_keys": false}'
+        (folder / "5.snap").unlink()
+        assert "5.snap is missing" in await fails(capsys, c, "restore", folder)
         (folder / "5.snap").write_bytes(b"no snapshot")
-        result = await run(capsys, c, "restore", folder)
+        assert "5.snap" in await fails(capsys, c, "restore", folder)
+        assert not c.groups
+        result = await run(capsys, c, "restore", folder, "--partial")
         assert result.status == 1
         assert result.out.startswith("1 of 2 groups restored\n  group 5: "), result.out
         for group in (5, 6):  # where the copies are to be written

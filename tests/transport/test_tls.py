@@ -18,7 +18,7 @@ from multiraft.config import TlsConfig
 from multiraft.errors import ConfigError
 from multiraft.messages import Message
 from multiraft.transport.http import HttpTransport
-from multiraft.transport.tls import CUT_OFF, NOT_TLS, ONLY_TLS, Tls, load_tls, own_fault
+from multiraft.transport.tls import CUT_OFF, NOT_TLS, ONLY_TLS, CertificateWatch, Tls, load_tls, own_fault
 from tests.transport.certificates import make_files
 from tests.transport.helpers import BULK, LIVENESS, QUICK, Recorder, append, beat, hello, serve
 
@@ -91,7 +91,7 @@ async def both_logs(dialing: Tls | None, dialed: Tls | None) -> tuple[str, str]:
     assert len(closed) == 2
     assert closed[0]["reason"] == closed[1]["reason"]
     assert {line["log_level"] for line in closed} == {"error"}
-    assert len(lines) == 3
+    assert len(lines) == 3 + sum(len(CertificateWatch(tls).warnings()) for tls in (dialing, dialed) if tls)
     assert refused[0]["peer"] == "127.0.0.1"
     assert refused[0]["log_level"] == "warning"
     return closed[0]["reason"].removeprefix(f"{two.address}: "), refused[0]["reason"]

@@ -24,6 +24,7 @@ from multiraft.kv.redis.table import COMMANDS
 from multiraft.kv.redis.words import Words, Wrong
 from multiraft.kv.rows import NUMBER, Space
 from multiraft.kv.values import dumps, loads
+from multiraft.spawn import python_command, python_environment
 
 SECONDS_MAX: Final = 2
 """For one run of a script, while others wait."""
@@ -60,7 +61,8 @@ class Sandbox:
         if self._process is None or self._process.poll() is not None:
             # In a session of its own: Ctrl-C is for the host, and this one ends with it.
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "multiraft.kv.redis.sandbox"],
+                python_command("multiraft.kv.redis.sandbox"),
+                env=python_environment(),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 start_new_session=True,
