@@ -296,9 +296,11 @@ class HostConfig:
     """Events that a reader of `Host.events` has not read; above it the oldest go. Default: 65536."""
 
     snapshot_interval_entries: int = attrs.field(default=10_000, validator=_at_least(1))
-    """Applied entries between automatic snapshots of a group. Default: 10,000."""
+    """Applied entries between automatic snapshots of a group. At the default, a snapshot also waits until
+    as many bytes were written as the previous snapshot file holds. Default: 10,000."""
     snapshot_interval_bytes: int = attrs.field(default=64 * MIB, validator=_at_least(1024))
-    """The same in bytes of entries; whichever comes first. Default: 64 MiB."""
+    """Bytes of entries between automatic snapshots; whichever interval ends first counts. At the default, it
+    grows to the size of the previous snapshot file. Default: 64 MiB."""
     snapshot_keep_entries: int = attrs.field(default=1_000, validator=_at_least(0))
     """Entries kept below a snapshot for slow followers. Default: 1,000."""
     max_snapshot_files: int = attrs.field(default=5, validator=_at_least(0))
@@ -324,6 +326,9 @@ class HostConfig:
     """What to do with a torn or damaged log. Default: TORN_TAIL."""
     slow_sync_s: float = attrs.field(default=1.0, validator=_at_least(0.001))
     """How long a write and sync of the log may take before `SyncSlow` is told. Default: 1 s."""
+    stall_timeout_s: float = attrs.field(default=3.0, validator=_at_least(0.1))
+    """How long the log, a blocking state machine or the state store may make no progress before the host
+    reports a stall and transfers its leaderships. Default: 3 s."""
     max_pass_s: float = attrs.field(default=0.005, validator=_at_least(0.0001, finite=True))
     """Time a scheduler pass may take before it lets others run. Default: 5 ms."""
     drain_s: float = attrs.field(default=10.0, validator=_at_least(0))

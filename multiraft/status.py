@@ -182,15 +182,19 @@ class HostHealth:
     """Why the host's program answers no requests yet, or no more, however its groups are. None: it does."""
     clock_outliers: Mapping[str, float] = attrs.field(factory=dict)
     """Hosts whose wall clock disagrees with the majority: seconds ahead (negative: behind), by address."""
+    stalled: str | None = None
+    """Which storage of this host has stopped responding. None: all of it works."""
+    stalled_peers: tuple[str, ...] = ()
+    """Addresses of other hosts that report stalled storage."""
 
     @property
     def verdict(self) -> Literal["healthy", "degraded", "failing"]:
-        """In a word: `failing`: groups answer nothing, or are stopped, or the host serves nothing.
-        `degraded`: some lack a copy, the disk is full, or a clock is wrong."""
-        if self.without_leader or self.stopped or self.serves_nothing:
+        """In a word: `failing`: groups answer nothing, or are stopped, or the host is stalled or not serving.
+        `degraded`: some lack a copy, the disk is full, a peer is stalled, or a clock is wrong."""
+        if self.without_leader or self.stopped or self.serves_nothing or self.stalled:
             return "failing"
         degraded = self.under_replicated or self.behind or self.disk or self.clock_outliers
-        return "degraded" if degraded else "healthy"
+        return "degraded" if degraded or self.stalled_peers else "healthy"
 
 
 @attrs.frozen

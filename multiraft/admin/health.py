@@ -79,6 +79,8 @@ HEALTH: Final = Record(
         Field("disk", Maybe(Text()), "Why the host takes no writes, and what to do. Null: it has room."),
         Field("serves_nothing", Maybe(Text()), "Why its program answers no requests. Null: it does."),
         Field("clock_outliers", Open(), "Wrong clocks: seconds ahead of the majority, by host address."),
+        Field("stalled", Maybe(Text()), "Which storage of this host has stopped responding. Null: none."),
+        Field("stalled_peers", Many(Address(), HOSTS_MAX), "Other hosts that report stalled storage."),
     ),
 )
 

@@ -167,7 +167,10 @@ def verdict_line(health: dict[str, Any]) -> str:
         (health["under_replicated"] - health["at_risk"], "short of a member"),
         (health["behind"], "not caught up here"),
     ]
-    told = [text for text in (health.get("serves_nothing"), health.get("disk")) if text]
+    told = [
+        text for text in (health.get("serves_nothing"), health.get("stalled"), health.get("disk")) if text
+    ]
+    told += [f"the storage of {address} is stalled" for address in health.get("stalled_peers", ())]
     told += [f"{number:,} of {count(health['groups'], 'group')} {what}" for number, what in counted if number]
     told += [f"{' and '.join(silent)} not heard"] if silent else []
     told += [

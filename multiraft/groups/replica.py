@@ -179,11 +179,13 @@ class Replica:
         """Whether the state has all that was committed when this member last heard how far that goes.
 
         Under a leader it has not after a start, until an append or a snapshot of that one has said so.
+        Nor has it while this host's storage is stalled.
         """
         raft = self.raft
         return not (
             self.restoring
             or self.replay_to
+            or self.host.stalled
             or (raft.leader and raft.log.committed < raft.heard_commit)
             or raft.log.unstable.snapshot is not None
             or self.member_id not in self.membership.members

@@ -54,6 +54,8 @@ LOOKS_MAX: Final = 10
 """Looks without an answer after which the outcome is unknown."""
 MUTE_LOOKS: Final = 3
 """The same after which further calls better go elsewhere. Not all hosts that call each other hear beats."""
+STALLED_LOOKS: Final = 3
+"""Looks after which a call to a stalled host is given up. It would otherwise stay in progress forever."""
 SILENT_S: Final = 1.0
 """It also is once the other host has been silent for so long, and said nothing of the call: its groups have
 other leaders by then, and what waits behind the call could go there."""
@@ -123,13 +125,14 @@ class Later:
 class _Call:
     """A call that leaves this host, and who waits for its answer."""
 
-    __slots__ = ("_calls", "_waiter", "address", "looks", "number")
+    __slots__ = ("_calls", "_waiter", "address", "age_looks", "looks", "number")
 
     def __init__(self, calls: Calls, address: str, number: int, waiter: Waiter) -> None:
         self._calls = calls
         self._waiter = waiter
         self.address = address
         self.number = number
+        self.age_looks = 0
         self.looks = 0
         """Looks since the other host last said that it works on the call."""
 
@@ -290,6 +293,7 @@ class Calls:
                 if call not in self._pending:
                     continue  # it has not left, or has its answer
                 call.looks += 1
+                call.age_looks += 1
                 is_silent = min(call.looks * LOOK_S, self._questions.silent_s(call.address)) > SILENT_S
                 if call.looks > MUTE_LOOKS:
                     self._mute.add(call.address)
@@ -299,6 +303,8 @@ class Calls:
                         f"reach this one at {self.own.address}"
                     )
                     self._pending.fail(call, silent)
+                elif call.address in self._scheduler.stalled_peers and call.age_looks > STALLED_LOOKS:
+                    self._pending.fail(call, OutcomeUnknown(f"the storage of {call.address} is stalled"))
                 else:
                     self._frames.add(call.address, LOOK, cbor2.dumps([number]), _said_again)
         self._looking = False
@@ -342,7 +348,8 @@ class Calls:
 
     def is_silent(self, address: str) -> bool:
         """See `Host.is_silent`."""
-        return address in self._mute or self._questions.silent_s(address) > 0
+        is_stalled = address in self._scheduler.stalled_peers
+        return is_stalled or address in self._mute or self._questions.silent_s(address) > 0
 
     async def wait_links(self) -> None:
         """Return when a link opens or breaks."""

@@ -29,6 +29,7 @@ from multiraft.host.recovery_calls import RecoveryCalls
 from multiraft.host.registry import Registry
 from multiraft.host.tombstones import Tombstones
 from multiraft.interfaces import Tracer
+from multiraft.liveness.stalls import StateStore
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.statistics import SchedulerStatistics, Timings
 from multiraft.status import GroupLoad, HostHealth
@@ -55,6 +56,8 @@ class HostStatistics:
     """How often garbage was looked for among young objects, which happens between passes (process.py)."""
     collection_ms_max: float
     timings: Timings = attrs.field(factory=Timings)
+    store: Mapping[str, float] = attrs.field(factory=dict)
+    """Metrics of the store given to `Host.watch_store`."""
 
 
 class Host(RecoveryCalls):
@@ -100,6 +103,16 @@ class Host(RecoveryCalls):
         with a peer it is the local clock. It does no I/O, and may step backwards.
         """
         return self._scheduler.clocks.now_ms()
+
+    def watch_store(self, store: StateStore) -> None:
+        """Monitor the store behind this host's state machines. It must stay open until the host has closed.
+
+        On every tick the host reads `store.damage`, a `StorageFailed` that stops it, or None. It also calls
+        `store.pending_write()`, which returns None while nothing waits for the disk; any other value that
+        stays equal for `stall_timeout_s` is a stall. `store.metrics()` appears in `statistics().store`.
+        None of them may block or raise.
+        """
+        self._scheduler.stalls.store = store
 
     def answer(self, name: str, handler: Handler) -> None:
         """Have `await handler(body)` answer the calls of other hosts, and of this one, that have this name.
@@ -160,7 +173,7 @@ class Host(RecoveryCalls):
         self._scheduler.check_open()
 
     def is_silent(self, address: str) -> bool:
-        """Whether the host there should have been heard by now: it may be dead. Calls better go elsewhere."""
+        """Whether the host there is unreachable or reports stalled storage. Calls should go elsewhere."""
         return self._calls.is_silent(address)
 
     async def wait_links(self) -> None:
@@ -201,7 +214,7 @@ class Host(RecoveryCalls):
             (health.stopped, "stopped"),
         )
         return (
-            *(() if reason is None else (reason,)),
+            *filter(None, (reason, self._scheduler.stalled)),
             *(f"{count(number, 'group')} {what}" for number, what in found if number),
         )
 
@@ -231,6 +244,8 @@ class Host(RecoveryCalls):
             hosts=tuple(hosts),
             serves_nothing=self._serves_nothing,
             clock_outliers=self._scheduler.clocks.outliers,
+            stalled=self._scheduler.stalled,
+            stalled_peers=tuple(sorted(self._scheduler.stalled_peers)),
         )
 
     async def heard(self) -> set[str]:
@@ -297,6 +312,7 @@ class Host(RecoveryCalls):
             self._young.looks,
             self._young.max_s * 1e3,
             self.timings(),
+            {} if (store := self._scheduler.stalls.store) is None else store.metrics(),
         )
 
     def __repr__(self) -> str:

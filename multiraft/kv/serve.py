@@ -164,18 +164,18 @@ async def open_kv(
     if config.http is None:
         raise ConfigError("http", "is required: the store is served there")
     division = Ranges.even(groups) if ranges is None else ranges
-    table_bytes = min(TABLE_BYTES, config.segment_bytes // 2)
     if redis is not None and shared_http is None:
         # It is served last. If the port is taken, this host must not have begun or joined a cluster by then.
         async with listening(redis.address, "kv.redis"):
             pass
-    machines = KeyValueMachines(os.path.join(config.data_dir, FOLDER), table_bytes=table_bytes)
+    machines = _machines(config)
     try:
         # open_host lets exceptions out bare, those of the nurseries below included.
         async with (
             open_door(config, None if shares_late else shared_http) as door,
             open_host(config, machines_of(machines, _as_it_is)) as host,
         ):
+            host.watch_store(machines.database)
             spans: dict[GroupId, KeyRange] = {}
             # Groups that were made before there was a directory do not know their keys themselves.
             cluster = Cluster(host, lambda group: key_range(group) or spans.get(group.id), RUNS)
@@ -218,6 +218,11 @@ async def open_kv(
                     yield served
     finally:
         machines.close()
+
+
+def _machines(config: HostConfig) -> KeyValueMachines:
+    table_bytes = min(TABLE_BYTES, config.segment_bytes // 2)
+    return KeyValueMachines(os.path.join(config.data_dir, FOLDER), table_bytes=table_bytes)
 
 
 def _as_it_is(machine: StateMachine) -> StateMachine:

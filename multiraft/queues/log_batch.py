@@ -56,6 +56,7 @@ class LogBatch:
         self._last_after_sync: list[AfterSync] = []
         """What waits for the batch that was submitted last."""
         self.under_way = 0
+        self.completed = 0
         self.pass_bytes = 0
         """Payload in the batch that is being gathered."""
         self.waiting_bytes = 0
@@ -125,6 +126,7 @@ class LogBatch:
         In pieces, as this may be about thousands of groups: between any two a pass may end.
         """
         self.under_way -= 1
+        self.completed += 1
         self.waiting_bytes -= size
         parts = [
             partial(then, (), stored[at : at + STORED_PIECE]) for at in range(0, len(stored), STORED_PIECE)

@@ -35,6 +35,7 @@ from multiraft.liveness.heartbeats import Heartbeats
 from multiraft.liveness.leader_balance import LeaderBalance
 from multiraft.liveness.pulses import Pulses
 from multiraft.liveness.quiescence import Quiescence
+from multiraft.liveness.stalls import Stalls
 from multiraft.liveness.steps import Steps
 from multiraft.membership.conf_change import ConfChanges
 from multiraft.membership.joining import Joining
@@ -121,6 +122,7 @@ class Scheduler(HostState):
         bindings = self._bindings = Bindings(self, sender, routes, inbox, log, own.host_id)
         questions = self.questions = Questions(self, sender, own.epoch)
         self.clocks = Clocks(own, self.clock, environment.wall_clock, questions)
+        self.stalls = Stalls(self, log, questions)
 
         attachments = self._attachments = Attachments(self, own, sender)
         balance = self._balance = LeaderBalance(config.election_ticks)
@@ -393,6 +395,7 @@ class Scheduler(HostState):
                     self._snapshots.make_room(group)
         if self.ticks % self.config.election_ticks == 0:
             self._collecting = True
+        self.stalls.tick(now)
 
     def _collect_segments(self) -> None:
         """One bounded step of the log's collector, while there is something to do."""
@@ -547,6 +550,7 @@ class Scheduler(HostState):
     def close(self) -> None:
         """Stop all groups; what still waits fails with `HostClosed`. Writes the last commits."""
         error = HostClosed("the host was closed")
+        self.stalls.store = None  # it closes next, and statistics may still be asked for
         batch = self._store.batch()
         for group in self.groups.values():
             if group.failed is None:

@@ -16,6 +16,7 @@ from functools import partial
 
 import attrs
 
+from multiraft.config import HostConfig
 from multiraft.errors import (
     NO_ROOM,
     MemberForgotten,
@@ -53,6 +54,11 @@ CHECKED_BYTES = 64 * 1024
 
 WORTH_BYTES = 1 << 20
 """Entries that weigh this much are worth a snapshot on a full disk."""
+
+ENTRY_OVERHEAD_BYTES = 32
+"""Added to each entry when the log is compared with a snapshot, so that tiny entries do not pile up."""
+
+_DEFAULTS = attrs.fields(HostConfig)
 
 HELD_INTERVALS = 20
 """A leader keeps the entries behind a snapshot that a member is being sent, or it would need the next one as
@@ -97,6 +103,22 @@ class Snapshots:
     @property
     def busy(self) -> bool:
         return bool(self._writing) or bool(self._queue)
+
+    def interval_ended(self, group: Group) -> None:
+        """Take an automatic snapshot, unless it would write more than the log it replaces (thesis §5.1.2).
+
+        Intervals that the application changed are followed exactly. A durable machine writes no file.
+        """
+        file = group.snapshot_file
+        entries, written = group.applied - group.snapshot_index, group.bytes_since_snapshot
+        if (
+            file is None
+            or group.machine.snapshot_on_demand
+            or written + entries * ENTRY_OVERHEAD_BYTES >= file.file_bytes
+            or entries >= group.snapshot_interval_entries != _DEFAULTS.snapshot_interval_entries.default
+            or written >= group.snapshot_interval_bytes != _DEFAULTS.snapshot_interval_bytes.default
+        ):
+            self.due(group)
 
     def due(self, group: Group) -> None:
         """The group applied as much since its last snapshot as may be between two, or holds up the log."""

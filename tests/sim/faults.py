@@ -37,6 +37,7 @@ class Faults:
             "pause": self._pause,
             "slow_disk": self._slow_disk,
             "stall": self._stall,
+            "hang": self._hang,
             "disk_error": self._disk_error,
             "transfer": self._transfer,
             "campaign": self._campaign,
@@ -198,6 +199,14 @@ class Faults:
         if host is not None:
             host.disk_stuck_until = self._world.now + between(self._random, 0.1, 3.0)
             self._world.log(host.name, f"disk stuck until {host.disk_stuck_until:.3f}")
+
+    def _hang(self) -> None:
+        """The log or the state store stops for long enough that the host gives up its leaderships."""
+        host = self._some_host()
+        if host is not None:
+            what = self._random.choice(("disk_stuck_until", "work_stuck_until"))
+            setattr(host, what, self._world.now + between(self._random, 4.0, 8.0))
+            self._world.log(host.name, f"hangs: {what} {getattr(host, what):.3f}")
 
     def _busy_worker(self) -> None:
         host = self._some_host()

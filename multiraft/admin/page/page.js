@@ -158,7 +158,8 @@ function drawVerdict(health) {
   for (const [address, ahead] of Object.entries(health.clock_outliers ?? {})) {
     lines.unshift(`the clock of ${address} is ${Math.round(Math.abs(ahead))} s ${ahead > 0 ? "ahead" : "behind"}`);
   }
-  lines.unshift(...[health.serves_nothing, health.disk].filter(Boolean));
+  lines.unshift(...(health.stalled_peers ?? []).map((address) => `the storage of ${address} is stalled`));
+  lines.unshift(...[health.serves_nothing, health.stalled, health.disk].filter(Boolean));
   const names = silent.map((host) => `${host.address} has been silent for ${span(host.silent_s)}`);
   const gone = silent.filter((host) => !host.refused);  // the others run
   lines.unshift(...silent.filter((host) => host.refused).map((host) =>
