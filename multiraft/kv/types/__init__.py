@@ -7,9 +7,12 @@ belong to `multiraft.kv.redis.commands`.
 
 from typing import Any, Final
 
-from multiraft.kv.types import hashes, keys, strings
+from multiraft.kv.types import bits, hashes, keys, lists, sets, sorted_sets, strings
 from multiraft.ranges import Function
 
 FUNCTIONS: Final[tuple[Function[..., Any], ...]] = tuple(
-    each for module in (hashes, keys, strings) for each in vars(module).values() if isinstance(each, Function)
+    each
+    for module in (bits, hashes, keys, lists, sets, sorted_sets, strings)
+    for each in vars(module).values()
+    if isinstance(each, Function)
 )

@@ -5,9 +5,11 @@ from __future__ import annotations
 from typing import Final
 from zlib import crc32
 
-from multiraft.ranges import Item
+from multiraft.kv.types import sampling
+from multiraft.ranges import Item, Refused
 
 CURSOR_END: Final = 1 << 32
+_WINDOW: Final = 128
 Pair = tuple[bytes, bytes]
 
 
@@ -30,3 +32,11 @@ def scan(item: Item, cursor: int, count: int, prefix: bytes = b"") -> tuple[int,
         if len(rows) < limit:
             return 0, pairs
         limit *= 2
+
+
+def sample(item: Item, count: int, seed: int, prefix: bytes = b"") -> list[Pair] | Refused:
+    """Choose pairs as `sampling.sample` does, from a window of fields that starts at a random checksum."""
+    start, limit = prefix + (seed % CURSOR_END).to_bytes(4), min(4 * abs(count) + _WINDOW, len(item.fields))
+    rows = item.fields.scan(start, limit=limit)
+    rows += item.fields.scan(prefix, start, limit=limit - len(rows))
+    return sampling.sample(lambda at: (rows[at][0][len(start) :], rows[at][1]), len(rows), count, seed)

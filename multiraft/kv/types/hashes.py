@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from multiraft.kv.types import hashed
 from multiraft.kv.types.hashed import Pair, stored_name
-from multiraft.kv.types.numbers import integer_sum
+from multiraft.kv.types.numbers import float_sum, integer_sum
 from multiraft.kv.types.tags import HASH, typed
 from multiraft.ranges import Item, Refused
 
@@ -64,3 +64,16 @@ def get_all(item: Item) -> dict[bytes, bytes]:
 @typed(HASH, "scan_fields", read_only=True)
 def scan_fields(item: Item, cursor: int, count: int) -> tuple[int, list[Pair]]:
     return hashed.scan(item, cursor, count)
+
+
+@typed(HASH, "hash.add_float")
+def add_float(item: Item, field: bytes, amount: bytes) -> bytes | Refused:
+    total = float_sum(item.fields.get(stored_name(field)), amount, "ERR hash value is not a float")
+    if isinstance(total, bytes):
+        _put(item, field, total)
+    return total
+
+
+@typed(HASH, "hash.sample", read_only=True)
+def sample(item: Item, count: int, seed: int) -> list[Pair] | Refused:
+    return hashed.sample(item, count, seed)

@@ -8,6 +8,7 @@ from multiraft.kv.types.tags import HASH, NAMES, STRING, WRONG_TYPE
 from multiraft.ranges import Item, Refused, function
 
 _CONTENTS_FIELDS_MAX: Final = 1000
+_DUMP_BYTES_MAX: Final = 8 << 20
 
 
 @function("delete", frees_space=True)
@@ -74,3 +75,33 @@ def contents(item: Item) -> list[object] | Refused | None:
         return Refused(f"ERR a script may have hashes of up to {_CONTENTS_FIELDS_MAX} fields")
     pairs = [each for name, value in item.fields.scan() for each in (name[4:], value)]
     return [item.version, item.expires_ms, pairs]
+
+
+@function("key.describe", read_only=True, frees_space=True)
+def describe(item: Item) -> tuple[int | None, int]:
+    """Return the tag, or None for a missing key, and the number of fields."""
+    return None if item.value is None else item.tag, len(item.fields)
+
+
+@function("key.dump", read_only=True, frees_space=True, max_fields=None)
+def dump(item: Item) -> tuple[int, int, bytes, list[tuple[bytes, bytes]]] | Refused | None:
+    """Return the tag, expiry, value and fields, unless no transaction could write that much."""
+    if item.value is None:
+        return None
+    rows: list[tuple[bytes, bytes]] = []
+    size = len(item.value)
+    while page := item.fields.scan(rows[-1][0] + b"\0" if rows else b"", limit=128):
+        rows += page
+        size += sum([len(name) + len(value) for name, value in page])
+        if size > _DUMP_BYTES_MAX:
+            return Refused("ERR a key that takes more than 8 MiB cannot be copied or renamed")
+    return item.tag, item.expires_ms, item.value, rows
+
+
+@function("key.load", max_fields=None)
+def load(item: Item, tag: int, more: bytes, rows: list[tuple[bytes, bytes]]) -> None:
+    """Add one piece of a dump to the item."""
+    item.value = (item.value or b"") + more
+    item.tag = tag
+    for name, value in rows:
+        item.fields.put(name, value)

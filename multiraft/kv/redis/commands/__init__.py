@@ -7,7 +7,22 @@ reply.py the replies. Commands about connections, scripts or the whole keyspace 
 from collections.abc import Mapping
 from typing import Final
 
-from multiraft.kv.redis.commands import hashes, keys, strings
+from multiraft.kv.redis.commands import (
+    algebra,
+    bits,
+    hashes,
+    keys,
+    lcs,
+    lists,
+    sets,
+    sort,
+    sorted_sets,
+    strings,
+)
 from multiraft.kv.redis.commands.plan import Command
 
-COMMANDS: Final[Mapping[bytes, Command]] = {**strings.COMMANDS, **keys.COMMANDS, **hashes.COMMANDS}
+COMMANDS: Final[Mapping[bytes, Command]] = {
+    name: command
+    for module in (strings, bits, lcs, keys, hashes, lists, sets, sorted_sets, algebra, sort)
+    for name, command in module.COMMANDS.items()
+}

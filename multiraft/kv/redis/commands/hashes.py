@@ -4,20 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from multiraft.kv.redis.commands.plan import (
-    Command,
-    Plan,
-    Planner,
-    Shape,
-    done,
-    one,
-    plain,
-    same,
-)
+from multiraft.kv.redis.commands import elements
+from multiraft.kv.redis.commands.plan import Command, Plan, Planner, Shape, done, one, plain, same
 from multiraft.kv.redis.commands.reply import Reply
-from multiraft.kv.redis.glob import matcher
-from multiraft.kv.redis.words import Words, Wrong, number, read_cursor, read_options
+from multiraft.kv.redis.words import Words, Wrong, number
 from multiraft.kv.types import hashes
+from multiraft.kv.types.numbers import INFINITE, NOT_A_FLOAT, is_float
+from multiraft.kv.types.tags import HASH
 
 
 def _set_fields(name: str, shape: Shape) -> Planner:
@@ -35,25 +28,18 @@ def _add_to_field(words: Words, _: int) -> Plan:
     return one(hashes.add_to_field, key, field, number(amount))
 
 
-def _scan_fields(words: Words, _: int) -> Plan:
-    key, cursor, *options = words
-    start = read_cursor(cursor)
-    pattern, count, _kind = read_options(options, kinds=False)
-    wanted = matcher(pattern)
-
-    def shape(result: tuple[int, list[tuple[bytes, bytes]]]) -> Reply:
-        following, fields = result
-        return [b"%d" % following, [each for pair in fields if wanted(pair[0]) for each in pair]]
-
-    return one(hashes.scan_fields, key, start, max(count, 100), shape=shape)
-
-
 def _there(value: object) -> Reply:
     return int(value is not None)
 
 
 def _size(value: bytes | None) -> Reply:
     return len(value or b"")
+
+
+def _add_float(words: Words, _: int) -> Plan:
+    if not is_float(words[2]):
+        raise Wrong("ERR value is NaN or Infinity" if INFINITE.fullmatch(words[2]) else NOT_A_FLOAT)
+    return one(hashes.add_float, *words)
 
 
 COMMANDS: Final = {
@@ -69,6 +55,8 @@ COMMANDS: Final = {
     b"HLEN": plain(hashes.count_fields, 1, 1),
     b"HSTRLEN": plain(hashes.get_field, 2, 2, _size),
     b"HEXISTS": plain(hashes.get_field, 2, 2, _there),
-    b"HSCAN": Command(_scan_fields, 2, None, False),
+    b"HSCAN": elements.scan_command(hashes.scan_fields, HASH, list),
     b"HINCRBY": Command(_add_to_field, 3, 3, True),
+    b"HINCRBYFLOAT": Command(_add_float, 3, 3, True),
+    b"HRANDFIELD": elements.random_command(hashes.sample, b"WITHVALUES"),
 }

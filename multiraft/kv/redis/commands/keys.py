@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
+from multiraft.kv.redis.commands import storing
 from multiraft.kv.redis.commands.plan import (
     Command,
     Plan,
     Planner,
+    Procedure,
+    Transaction,
     for_each,
     one,
     plain,
     refusal_in,
 )
 from multiraft.kv.redis.commands.reply import Reply
-from multiraft.kv.redis.words import Words, Wrong, number
-from multiraft.kv.types import keys
+from multiraft.kv.redis.words import Words, Wrong, keywords, number
+from multiraft.kv.types import keys, lists
 from multiraft.kv.types.numbers import INTEGER_MAX
+from multiraft.ranges import Refused
 
 
 def _expire(name: str, size: int, relative: bool) -> Planner:
@@ -34,7 +39,7 @@ def _expire(name: str, size: int, relative: bool) -> Planner:
         if chosen >= {b"GT", b"LT"}:
             raise Wrong("ERR GT and LT options at the same time are not compatible")
         at = number(amount) * size + (now if relative else 0)
-        if not -INTEGER_MAX <= at <= INTEGER_MAX:
+        if number(amount) * size < -INTEGER_MAX - 1 or at > INTEGER_MAX:
             raise Wrong(f"ERR invalid expire time in '{name}' command")
         condition = "".join(sorted(option.decode().lower() for option in chosen))
         return one(keys.expire, key, max(at, 1), condition)
@@ -69,6 +74,47 @@ def _total(results: Sequence[Any]) -> Reply:
     return refusal_in(results) or sum(results)
 
 
+async def _copy_key(tx: Transaction, source: bytes, target: bytes, replace: bool) -> int | Refused | None:
+    """Return whether the key was copied, or None if it is missing."""
+    dump = await tx.preview(keys.dump, source)
+    if dump is None:
+        return None
+    if source == target or (not replace and await tx.preview(keys.exists, target)):
+        return 0
+    if isinstance(dump, Refused):
+        return dump
+    storing.store_item(tx, target, *dump)
+    return 1
+
+
+def _rename(replace: bool, words: Words, _: int) -> Procedure:
+    async def run(tx: Transaction) -> Reply:
+        copied = await _copy_key(tx, words[0], words[1], replace)
+        if not isinstance(copied, int):
+            return copied or lists.NO_SUCH_KEY
+        if copied:
+            tx.call(keys.delete, words[0])
+        return "OK" if replace else copied
+
+    return Procedure(words, run)
+
+
+def _copy(words: Words, _: int) -> Procedure:
+    replace = False
+    for option, arguments in keywords(words[2:], {b"REPLACE": 0, b"DB": 1}):
+        if option == b"REPLACE":
+            replace = True
+        elif number(arguments[0]):
+            raise Wrong("ERR DB index is out of range")
+    if words[0] == words[1]:
+        raise Wrong("ERR source and destination objects are the same")
+
+    async def run(tx: Transaction) -> Reply:
+        return await _copy_key(tx, words[0], words[1], replace) or 0
+
+    return Procedure(words[:2], run)
+
+
 COMMANDS: Final = {
     b"DEL": Command(lambda words, _: for_each(keys.delete, words, _total), 1, None, True, last_key=-1),
     b"UNLINK": Command(lambda words, _: for_each(keys.delete, words, _total), 1, None, True, last_key=-1),
@@ -84,4 +130,7 @@ COMMANDS: Final = {
     b"EXPIRETIME": Command(_when(1000), 1, 1, False),
     b"PEXPIRETIME": Command(_when(1), 1, 1, False),
     b"PERSIST": Command(lambda words, _: one(keys.expire, words[0], 0, ""), 1, 1, True),
+    b"RENAME": Command(partial(_rename, True), 2, 2, True, last_key=2),
+    b"RENAMENX": Command(partial(_rename, False), 2, 2, True, last_key=2),
+    b"COPY": Command(_copy, 2, None, True, last_key=2),
 }

@@ -12,7 +12,9 @@ from typing import Any, Protocol
 import attrs
 
 from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
-from multiraft.kv.redis.words import Words
+from multiraft.kv.redis.words import Words, Wrong
+from multiraft.kv.types.keys import describe
+from multiraft.kv.types.tags import WRONG_TYPE
 from multiraft.ranges import Function, Refused, check_key
 
 AnyFunction = Function[..., Any]
@@ -122,6 +124,10 @@ def done(_: Any) -> Reply:
     return "OK"
 
 
+def first(results: Sequence[Reply] | None) -> Reply:
+    return results[0] if results else None
+
+
 def refusal_in(results: Sequence[object], *, but: Refused | None = None) -> Refused | None:
     """Return the first error among the results, ignoring `but`."""
     return next((each for each in results if type(each) is Refused and each != but), None)
@@ -131,6 +137,12 @@ def one(function: AnyFunction, key: bytes, *args: object, shape: Shape = same) -
     """Plan a single call."""
     check_key(key)
     return Plan([(function, key, *args)], shape, not function.read_only)
+
+
+def refuse_unless_missing(key: bytes, tag: int, wrong: Wrong, if_missing: Reply) -> Plan:
+    """Plan the reply to a bad argument that Redis only parses after it has found the key."""
+    replies = {None: if_missing, tag: Refused(str(wrong))}
+    return one(describe, key, shape=lambda found: replies.get(found[0], WRONG_TYPE))
 
 
 def for_each(function: AnyFunction, keys: Words, shape: Shape) -> Plan:

@@ -9,17 +9,20 @@ from multiraft.kv.redis.commands.plan import (
     Command,
     Plan,
     Planner,
+    Procedure,
+    Transaction,
     done,
     for_each,
     one,
     plain,
     refusal_in,
+    refuse_unless_missing,
 )
 from multiraft.kv.redis.commands.reply import Reply
-from multiraft.kv.redis.words import SYNTAX, Words, Wrong, number
-from multiraft.kv.types import strings
+from multiraft.kv.redis.words import SYNTAX, Words, Wrong, keywords, number
+from multiraft.kv.types import keys, strings
 from multiraft.kv.types.numbers import INTEGER_MAX
-from multiraft.kv.types.tags import WRONG_TYPE
+from multiraft.kv.types.tags import STRING, WRONG_TYPE
 from multiraft.ranges import Refused, check_key
 
 _UNITS: Final = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), b"PXAT": (1, False)}
@@ -81,15 +84,16 @@ def _get_and_set(words: Words, _: int) -> Plan:
 
 
 def _get_and_expire(words: Words, now: int) -> Plan:
-    key, *options = words
-    match [options[0].upper(), *options[1:]] if options else []:
-        case []:
-            return one(strings.get, key)
-        case [b"PERSIST"]:
-            return one(strings.get_and_expire, key, 0)
-        case [unit, amount] if unit in _UNITS:
-            return one(strings.get_and_expire, key, _expiry(amount, unit, now, "getex"))
-    raise Wrong(SYNTAX)
+    key, options = words[0], dict(keywords(words[1:], dict.fromkeys(_UNITS, 1) | {b"PERSIST": 0}))
+    if not options:
+        return one(strings.get, key)
+    if len(options) > 1:
+        raise Wrong(SYNTAX)
+    unit, amount = options.popitem()
+    try:
+        return one(strings.get_and_expire, key, _expiry(amount[0], unit, now, "getex") if amount else 0)
+    except Wrong as wrong:
+        return refuse_unless_missing(key, STRING, wrong, None)
 
 
 def _add(sign: int, named: bool) -> Planner:
@@ -134,6 +138,20 @@ def _values(results: Sequence[object]) -> Reply:
     ]
 
 
+def _put_many_if_new(words: Words, now: int) -> Procedure:
+    if len(words) % 2:
+        raise Wrong("ERR wrong number of arguments for 'msetnx' command")
+
+    async def run(tx: Transaction) -> Reply:
+        if any(await tx.preview_many([(keys.exists, key) for key in words[::2]])):
+            return 0
+        for call in _put_many(words, now).calls:
+            tx.call(*call)
+        return 1
+
+    return Procedure(words[::2], run)
+
+
 COMMANDS: Final = {
     b"GET": plain(strings.get, 1, 1),
     b"SET": Command(_set, 2, None, True),
@@ -154,4 +172,6 @@ COMMANDS: Final = {
     b"STRLEN": plain(strings.length, 1, 1),
     b"GETRANGE": Command(_get_range, 3, 3, False),
     b"SETRANGE": Command(_set_range, 3, 3, True),
+    b"SUBSTR": Command(_get_range, 3, 3, False),
+    b"MSETNX": Command(_put_many_if_new, 2, None, True, last_key=-1, step=2),
 }

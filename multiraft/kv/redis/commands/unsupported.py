@@ -14,6 +14,7 @@ _FEATURES: Final = {
     "modules": "MODULE",
     "access control lists": "ACL",
     "multiple databases": "MOVE SWAPDB",
+    "inspecting Redis' encodings": "MEMORY OBJECT",
     "the RDB format": "DUMP MIGRATE RESTORE",
 }
 
