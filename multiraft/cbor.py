@@ -29,15 +29,21 @@ _REJECT_TAGS: Final = _RejectTags()
 
 
 def loads(
-    data: bytes, *, depth_max: int = DEPTH_MAX, items_max: int = ITEMS_MAX, indefinite: bool = False
+    data: bytes,
+    *,
+    depth_max: int = DEPTH_MAX,
+    items_max: int = ITEMS_MAX,
+    indefinite: bool = False,
+    any_keys: bool = False,
 ) -> Any:
-    """Decode one item that has no tags, and only distinct strings as map keys.
+    """Decode one item that has no tags and no duplicate map keys.
 
     Args:
         data: The encoded item.
         depth_max: Maximum nesting depth.
         items_max: Maximum number of values, counting containers and map keys.
         indefinite: Accept items of indefinite length, which streaming encoders produce.
+        any_keys: Accept map keys other than strings. Not for clients' input: their hashes can collide.
 
     Raises:
         InvalidCBOR: With the reason.
@@ -50,11 +56,18 @@ def loads(
             max_depth=depth_max,
             allow_indefinite=indefinite,
             allow_duplicate_keys=False,
-            strict_hashable_types=True,
+            strict_hashable_types=not any_keys,
             semantic_decoders=_REJECT_TAGS,
         )
     except (cbor2.CBORDecodeError, ValueError, TypeError, OverflowError, MemoryError) as error:
         raise InvalidCBOR(f"{error} ({error.__cause__})" if error.__cause__ else str(error)) from None
+
+
+def unsigned(value: object) -> int:
+    """Return a decoded value that must be an unsigned integer. Raises: InvalidCBOR."""
+    if type(value) is not int or value < 0:
+        raise InvalidCBOR("expected an unsigned integer")
+    return value
 
 
 def _item_size(initial: int) -> int:

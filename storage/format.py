@@ -16,6 +16,7 @@ from zlib import crc32
 import attrs
 import cbor2
 
+from multiraft import cbor
 from multiraft.messages import ConfState, EntryKind, HardState, Run, Snapshot
 
 SEGMENT_MAGIC: Final = b"mraftwal"
@@ -314,7 +315,7 @@ def encode_snapshot(snapshot: Snapshot) -> bytes:
 def decode_snapshot(data: bytes) -> Snapshot:
     """Raises: ValueError when `data` is no snapshot point."""
     try:
-        return snapshot_of(cbor2.loads(data))
+        return snapshot_of(cbor.loads(data))
     except (cbor2.CBORDecodeError, TypeError, ValueError) as error:
         raise ValueError(f"not a snapshot point: {error}") from None
 
@@ -322,8 +323,8 @@ def decode_snapshot(data: bytes) -> Snapshot:
 def snapshot_of(fields: object) -> Snapshot:
     """Raises: TypeError, ValueError."""
     index, term, members, auto_leave, data = cast("list[Any]", fields)
-    voters, learners, outgoing, following = (tuple(int(n) for n in part) for part in members)
+    voters, learners, outgoing, following = (tuple(map(cbor.unsigned, part)) for part in members)
     conf = ConfState(voters, learners, outgoing, following, bool(auto_leave))
     if not isinstance(data, bytes):
         raise TypeError("data is not bytes")
-    return Snapshot(int(index), int(term), conf, data)
+    return Snapshot(cbor.unsigned(index), cbor.unsigned(term), conf, data)

@@ -12,8 +12,8 @@ from contextlib import closing
 from typing import Final
 
 import attrs
-import cbor2
 
+from multiraft import cbor
 from multiraft.errors import CorruptRecord
 from multiraft.interfaces import File, Files
 from multiraft.storage.cache import EntryCache
@@ -213,9 +213,11 @@ class _Walk:
                 owner = None if kind == LOG_START else group
                 return Item(self._name, offset, len(data), name, owner)
             run = unpack_entries(data, group)
-            held = cbor2.loads(run.blob)
+            held = cbor.loads(run.blob, depth_max=1, items_max=len(run.blob))
             if not isinstance(held, list) or len(held) != run.count:
                 return Problem(self._name, offset, "the record holds another number of entries")
-        except (ValueError, cbor2.CBORDecodeError) as error:
+            if set(map(type, held)) != {bytes} or sum(map(len, held)) != run.size:
+                return Problem(self._name, offset, "the entries do not match the size in their record")
+        except ValueError as error:
             return Problem(self._name, offset, str(error))
         return Item(self._name, offset, len(data), name, group, run.first, run.last, run.term)

@@ -90,7 +90,7 @@ class Replay:
                 kind, group, at, after = record
                 self._record(kind, group, batch.data, at, after, segment, base + at)
                 at, left = after, left - 1
-        except (ValueError, struct.error) as error:
+        except (ValueError, OverflowError, struct.error) as error:
             later = isinstance(error, UnknownFormat)
             raise CorruptRecord(segment.name, base + at, str(error), later=later) from None
         self.records += batch.header.records

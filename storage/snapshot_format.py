@@ -16,6 +16,7 @@ from zlib import crc32
 import attrs
 import cbor2
 
+from multiraft import cbor
 from multiraft.interfaces import File
 from multiraft.messages import Snapshot
 from multiraft.storage.format import UnknownFormat, encode_snapshot, snapshot_of
@@ -61,7 +62,7 @@ class SnapshotWriter:
         self._offset = 0
         self._chunks = 0
         self._chunk_bytes = 0
-        snapshot = cbor2.loads(encode_snapshot(head.snapshot))
+        snapshot = cbor.loads(encode_snapshot(head.snapshot))
         body = cbor2.dumps([head.group, head.generation, snapshot])
         fields = struct.pack("<8sII", SNAPSHOT_MAGIC, SNAPSHOT_VERSION, len(body))
         self._add(fields + _CRC.pack(crc32(body, crc32(fields))) + body)
@@ -169,8 +170,8 @@ def read_snapshot_head(file: File) -> SnapshotHead:
     if crc32(body, crc32(preamble[:_PREAMBLE_FIELDS])) != crc:
         raise ValueError("the head is damaged")
     try:
-        group, generation, snapshot = cbor2.loads(body)
-        head = SnapshotHead(int(group), int(generation), snapshot_of(snapshot))
+        group, generation, snapshot = cbor.loads(body)
+        head = SnapshotHead(cbor.unsigned(group), cbor.unsigned(generation), snapshot_of(snapshot))
     except (cbor2.CBORDecodeError, TypeError, ValueError) as error:
         raise ValueError(f"the head is damaged: {error}") from None
     return attrs.evolve(head, file_bytes=size, digest=_footer(file, size)[2])

@@ -19,6 +19,8 @@ from multiraft.transport.entrance import Stream
 from multiraft.transport.http2 import Receiving
 
 READ_BYTES: Final = 1 << 16
+BACKLOG_BYTES_MAX: Final = 4 << 20
+"""Frames that hypercorn has not read yet. Above this the connection ends."""
 
 
 class UnreadStream:
@@ -92,7 +94,8 @@ class AcceptedStream:
         await self._stream.aclose()
 
     def _put(self, data: bytes | bytearray) -> None:
-        if data:
+        # A lane keeps reading while hypercorn is blocked, for example on PING replies that are never read.
+        if data and len(self._others) <= BACKLOG_BYTES_MAX:
             others, taken = self._receiving.feed(bytes(data))
             self._others += others
             self._data += taken

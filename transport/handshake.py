@@ -18,6 +18,7 @@ from multiraft.errors import ConfigError, MultiraftError
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import Hello, Lane
 from multiraft.transport.frames import WireError, framed, loads
+from multiraft.transport.row_format import check_positions
 from multiraft.transport.snapshot_rows import read_snapshot, snapshot_row
 
 # The 1 is the version of the hello alone. The hello itself names the versions of all that follows.
@@ -116,6 +117,7 @@ def read_offer(offer: object) -> SnapshotOffer:
     try:
         struct.pack("5Qq", group, generation, sender, to, term, file_bytes)
         snapshot = read_snapshot(place)
+        check_positions(term)
     except struct.error:
         raise WireError("a snapshot offer has a number out of range") from None
     if snapshot is None or file_bytes < 0 or not 0 < len(digest) <= 64:

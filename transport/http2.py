@@ -232,7 +232,7 @@ class Receiving:
         if self._plain and not self._rest and data[3:HEAD_BYTES] == self._plain:
             # One frame, and all of it: what a lane that keeps up gets every time.
             size = int.from_bytes(data[:3], "big")
-            if len(data) == HEAD_BYTES + size:
+            if len(data) == HEAD_BYTES + size and size <= self._frame_bytes:
                 self._unread += size
                 return b"", data[HEAD_BYTES:]
         if self._passing:

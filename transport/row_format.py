@@ -62,6 +62,15 @@ PLAIN: Final = tuple(range(len(MessageType)))
 # Packing as unsigned 64-bit numbers is the range check: negative or larger raises struct.error.
 U64: Final = tuple(struct.Struct(f"{n}Q").pack for n in range(12))
 
+POSITION_MAX: Final = 10**18
+"""The largest term or index. No log gets there, and incrementing it cannot overflow 64 bits on disk."""
+
+
+def check_positions(*numbers: int) -> None:
+    """Check terms and indexes. Raises: WireError."""
+    if max(numbers) > POSITION_MAX:
+        raise WireError(f"term or index {max(numbers)} is out of range; the limit is {POSITION_MAX}")
+
 
 def misshapen(what: str, row: list[Any], shape: tuple[type, ...]) -> WireError:
     """What to raise for a row whose fields are not those of its shape."""

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from multiraft.messages import ConfState, Snapshot
 from multiraft.transport.frames import WireError
-from multiraft.transport.row_format import MAX_MEMBERS, U64, Row, misshapen
+from multiraft.transport.row_format import MAX_MEMBERS, U64, Row, check_positions, misshapen
 
 _SNAPSHOT_SHAPE: Final = (int, int, list, list, list, list, bool, bytes)
 
@@ -29,6 +29,7 @@ def read_snapshot(row: object) -> Snapshot | None:
         raise misshapen("snapshot", row if type(row) is list else [row], _SNAPSHOT_SHAPE)
     index, term, voters, learners, outgoing, learners_next, auto_leave, data = row
     U64[2](index, term)
+    check_positions(index, term)
     conf = ConfState(
         _read_ids(voters), _read_ids(learners), _read_ids(outgoing), _read_ids(learners_next), auto_leave
     )

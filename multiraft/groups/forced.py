@@ -18,6 +18,7 @@ from typing import Any, Final, cast
 import attrs
 import cbor2
 
+from multiraft import cbor
 from multiraft.errors import MembershipRejected, SnapshotInvalid
 from multiraft.groups.members import Membership
 from multiraft.groups.unions import without
@@ -45,7 +46,7 @@ class Forced:
         """What `change` carries, if it is of this kind."""
         if not change.context.startswith(_MARK):
             return None
-        _, member, address = cast("list[Any]", cbor2.loads(change.context))
+        _, member, address = cast("list[Any]", cbor.loads(change.context))
         return cls(int(member), str(address))
 
     def after(self, before: Membership, index: Index) -> Membership:

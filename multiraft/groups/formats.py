@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import cbor2
 
+from multiraft import cbor
 from multiraft.errors import LaterVersion
 
 FORMAT: Final = 6
@@ -38,7 +39,7 @@ def unpack(data: bytes, what: str) -> Sequence[Any]:
         ValueError: It was not made by `pack`.
     """
     try:
-        row = cbor2.loads(data)
+        row = cbor.loads(data, any_keys=True)
     except (cbor2.CBORDecodeError, TypeError, ValueError) as error:
         raise ValueError(str(error)) from None
     if type(row) is not list or not row or type(row[0]) is not int or row[0] < 1:

@@ -19,6 +19,7 @@ from typing import Any, Final, cast
 import attrs
 import cbor2
 
+from multiraft import cbor
 from multiraft.environment import Departed
 from multiraft.errors import ConfigError
 from multiraft.groups.group import Group
@@ -80,7 +81,7 @@ class Told:
     @staticmethod
     def decode(body: bytes) -> Told | None:
         try:
-            plan, rows, elsewhere = cast("list[Any]", cbor2.loads(body))
+            plan, rows, elsewhere = cast("list[Any]", cbor.loads(body))
             here = {
                 int(group): Here(int(gen), int(member), bool(known)) for group, gen, member, known in rows
             }
@@ -113,7 +114,7 @@ class Founding:
     def respond(self, peer: Hello, body: bytes) -> bytes | None:
         """What is here of the groups that `peer` wants to begin."""
         try:
-            asked = [int(group) for group in cast("list[Any]", cbor2.loads(body))[:GROUPS_ASKED_MAX]]
+            asked = [int(group) for group in cast("list[Any]", cbor.loads(body))[:GROUPS_ASKED_MAX]]
         except (cbor2.CBORDecodeError, TypeError, ValueError):
             return None
         rows: list[tuple[int, int, int, bool]] = []

@@ -270,6 +270,7 @@ class _Client:
             or headers.get(b"connection", b"keep-alive").lower() != b"keep-alive"
             or self._parser.get_http_version() != "1.1"
             or not length.isdigit()
+            or len(length) > 20  # int() raises on thousands of leading zeros
             or int(length) > REQUEST_BYTES_MAX
         ):
             return -1

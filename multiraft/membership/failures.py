@@ -15,6 +15,7 @@ from typing import Final, cast
 import attrs
 import cbor2
 
+from multiraft import cbor
 from multiraft.errors import StateMachineFailed
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
@@ -42,7 +43,7 @@ class _Asked:
 
     def resolve(self, value: object) -> None:
         with suppress(cbor2.CBORDecodeError, TypeError, ValueError):
-            for group, generation, member, reason in cbor2.loads(cast("bytes", value)):
+            for group, generation, member, reason in cbor.loads(cast("bytes", value)):
                 self.failures.found[group][generation, member] = f"{reason} (at {self.address})"
 
     def fail(self, error: Exception) -> None:
@@ -104,7 +105,7 @@ class Failures:
     def _answer(self, _: Hello, body: bytes) -> bytes | None:
         failed = []
         with suppress(cbor2.CBORDecodeError, TypeError, ValueError):
-            for group in map(self._host.groups.get, cbor2.loads(body)):
+            for group in map(self._host.groups.get, cbor.loads(body)):
                 if group is not None and isinstance(group.failed, StateMachineFailed):
                     reason = str(group.failed)[:REASON_MAX]
                     failed.append((group.id, group.generation, group.member_id, reason))

@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from multiraft.messages import APPEND_ACK_FIELDS, AppendAcks, AppendRow, Appends, EntryKind, Envelope, Run
+from multiraft.messages import AppendAcks, AppendRow, Appends, EntryKind, Envelope, Run
 from multiraft.transport.frames import WireError
+from multiraft.transport.row_format import POSITION_MAX
 from multiraft.transport.wire import decode, encode
 
 u64 = st.integers(0, (1 << 64) - 1)
@@ -20,10 +21,10 @@ PAYLOAD = b"x" * 16
 @st.composite
 def append_rows(draw: st.DrawFn) -> AppendRow:
     payloads = draw(st.lists(st.binary(max_size=300), min_size=1, max_size=30))
-    index = draw(st.integers(0, (1 << 64) - 1 - len(payloads)))
-    term = draw(u64)
+    index = draw(st.integers(0, POSITION_MAX - len(payloads)))
+    term, log_term, commit = (draw(st.integers(0, POSITION_MAX)) for _ in range(3))
     run = Run.of(payloads, first=index + 1, term=term, origin=draw(u64), sequence=draw(u64))
-    return (draw(u64), draw(u64), draw(u64), draw(u64), term, draw(u64), index, draw(u64), run)
+    return (draw(u64), draw(u64), draw(u64), draw(u64), term, log_term, index, commit, run)
 
 
 def plain(row: AppendRow) -> tuple[object, ...]:
@@ -41,9 +42,9 @@ def test_appends_arrive_as_they_were_sent(rows: list[AppendRow]) -> None:
     assert all(row[8].kind is EntryKind.NORMAL for row in message.rows)
 
 
-@given(st.lists(u64, min_size=APPEND_ACK_FIELDS, max_size=10 * APPEND_ACK_FIELDS))
-def test_answers_arrive_as_they_were_sent(numbers: list[int]) -> None:
-    rows = numbers[: len(numbers) // APPEND_ACK_FIELDS * APPEND_ACK_FIELDS]
+@given(st.lists(st.tuples(*[u64] * 4, *[st.integers(0, POSITION_MAX)] * 2), min_size=1, max_size=10))
+def test_answers_arrive_as_they_were_sent(acks: list[tuple[int, ...]]) -> None:
+    rows = [number for ack in acks for number in ack]
     items: list[Envelope] = [(0, 0, AppendAcks(rows))]
     assert decode(encode(items)) == items
 

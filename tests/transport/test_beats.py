@@ -9,13 +9,14 @@ from hypothesis import strategies as st
 
 from multiraft.messages import BEAT_ACK_FIELDS, BEAT_FIELDS, BeatAcks, Beats, Envelope
 from multiraft.transport.frames import WireError
+from multiraft.transport.row_format import POSITION_MAX
 from multiraft.transport.wire import decode, encode
 
 u64 = st.integers(0, (1 << 64) - 1)
 
 
 def rows(fields: int) -> st.SearchStrategy[list[int]]:
-    row = st.lists(u64, min_size=fields, max_size=fields)
+    row = st.tuples(*[u64] * 4, *[st.integers(0, POSITION_MAX)] * (fields - 4))
     return st.lists(row, min_size=1, max_size=20).map(lambda found: [n for each in found for n in each])
 
 

@@ -7,14 +7,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from multiraft.messages import PULSE_FIELDS, Pulse
+from multiraft.messages import Pulse
 from multiraft.transport.frames import WireError
+from multiraft.transport.row_format import POSITION_MAX
 from multiraft.transport.wire import decode, encode
 
 u64 = st.integers(0, (1 << 64) - 1)
-rows = st.lists(st.lists(u64, min_size=PULSE_FIELDS, max_size=PULSE_FIELDS), max_size=20).map(
-    lambda found: [number for row in found for number in row]
-)
+position = st.integers(0, POSITION_MAX)
+rows = st.lists(
+    st.tuples(u64, u64, u64, position, u64, position) | st.tuples(st.just(1), u64, u64, position, u64, u64),
+    max_size=20,
+).map(lambda found: [number for row in found for number in row])
 
 
 @given(st.builds(Pulse, u64, u64, u64, u64, u64, st.booleans(), rows))

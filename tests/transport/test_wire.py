@@ -34,6 +34,7 @@ from multiraft.messages import (
 )
 from multiraft.transport import wire
 from multiraft.transport.frames import FrameSplitter, WireError, framed
+from multiraft.transport.row_format import POSITION_MAX
 from multiraft.transport.wire import (
     MAX_CONTEXT_BYTES,
     MAX_FRAME_MESSAGES,
@@ -64,6 +65,7 @@ RARE = frozenset(
 )
 
 u64 = st.one_of(st.integers(0, 300), st.integers(0, (1 << 64) - 1))
+position = st.integers(0, POSITION_MAX)
 small = st.integers(0, 1 << 40)
 payloads = st.lists(st.binary(max_size=40), min_size=1, max_size=6)
 
@@ -121,19 +123,19 @@ def messages(draw: st.DrawFn) -> HostMessage:
     conf = st.builds(ConfState, ids, ids, ids, ids, st.booleans())
     index = draw(small)
     values: dict[str, Any] = {
-        "log_term": draw(u64),
+        "log_term": draw(position),
         "index": index,
-        "commit": draw(u64),
+        "commit": draw(position),
         "reject": draw(st.booleans()),
-        "reject_hint": draw(u64),
+        "reject_hint": draw(position),
         "vote": draw(u64),
         "context": draw(st.binary(max_size=40)),
-        "snapshot": draw(st.none() | st.builds(Snapshot, u64, u64, conf, st.binary(max_size=40))),
+        "snapshot": draw(st.none() | st.builds(Snapshot, position, position, conf, st.binary(max_size=40))),
         "runs": draw(runs_after(index, placed=choice is not M.PROP)),
     }
     carried = CARRIED.get(choice, RARE)
     values = {name: value for name, value in values.items() if name in carried}
-    return Message(choice, draw(u64), draw(u64), draw(u64), **values)
+    return Message(choice, draw(u64), draw(u64), draw(position), **values)
 
 
 envelopes = st.tuples(u64, u64, messages())
@@ -423,7 +425,39 @@ def test_numbers_beyond_64_bits_are_refused() -> None:
     for number in (1 << 64, -1, -(1 << 64), 1 << 200):
         with pytest.raises(WireError):
             decode(cbor2.dumps([[24, 1, 1, 2, 3, 4, number]]))
-    assert decode(cbor2.dumps([[24, 1, 1, 2, 3, 4, (1 << 64) - 1]]))
+    assert decode(cbor2.dumps([[24, 1, (1 << 64) - 1, 2, 3, 4, 5]]))
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        lambda n: [3, 1, 1, 2, 3, n, 1, 1, 1, []],
+        lambda n: [4, 1, 1, 2, 3, 1, 1, 1, 1, n, True],
+        lambda n: [5, 1, 1, 2, 3, n, 1, 1, 1, 0, 0, False, b"", [], []],
+        lambda n: [8, 1, 1, 2, 3, 1, n, b""],
+        lambda n: [24, 1, 1, 2, 3, 4, n],
+        lambda n: [33, [1, 1, 2, 3, n, 1]],
+        lambda n: [38, [1, 1, 2, 3, 1, 1, n - 1, 1, 1, 0, 0, 0, b"\x81\x40"]],
+        lambda n: [39, [1, 1, 2, 3, 1, n]],
+        lambda n: [42, 1, 1, 1, 1, 1, False, [4, 1, 1, 1, 1, n]],
+    ],
+)
+def test_terms_and_indexes_are_bounded(row):
+    assert decode(cbor2.dumps([row(POSITION_MAX)]))
+    with pytest.raises(WireError, match="term or index"):
+        decode(cbor2.dumps([row(POSITION_MAX + 1)]))
+
+
+def test_a_large_entry_cannot_be_announced_as_two():
+    blob = Run.of([bytes(LARGE_BYTES)]).blob
+    with pytest.raises(WireError, match="2 byte strings"):
+        decode(cbor2.dumps([[38, [1, 1, 2, 3, 1, 1, 1, 1, 2, LARGE_BYTES, 0, 0, blob]]]))
+
+
+def test_a_negative_kind_is_not_an_alias():
+    for kind in range(-64, 0):
+        with pytest.raises(WireError):
+            decode(cbor2.dumps([[kind, [1] * 6]]))
 
 
 def test_too_many_envelopes_are_refused() -> None:
