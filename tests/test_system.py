@@ -1,0 +1,101 @@
+"""Hosts without Linux's own calls. The kernel is still Linux, so this tests the fallbacks and not macOS."""
+
+import fcntl
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, closing
+
+import httpx
+import pytest
+
+from multiraft import system
+from tests.kv.hosts import free_addresses
+from tests.kv.redis.servers import Client, wait_for
+
+PORTABLE_MAIN = """
+import os, select, socket, sys, time, trio, types
+# trio stays on epoll. Modules imported from here on do not see it.
+sys.modules["select"] = portable = types.ModuleType("select")
+vars(portable).update({name: value for name, value in vars(select).items() if "epoll" not in name.lower()})
+del socket.TCP_KEEPIDLE, socket.TCP_USER_TIMEOUT, socket.TCP_CORK
+del os.eventfd, os.fdatasync, os.posix_fallocate, os.posix_fadvise, os.sched_getaffinity
+del time.CLOCK_BOOTTIME, time.pthread_getcpuclockid
+sys.platform = "darwin"
+import multiraft.system
+sys.platform = "linux"
+from multiraft.__main__ import main
+main()
+"""
+
+
+def retried(port, *words):
+    deadline = time.monotonic() + 60
+    with closing(Client(port)) as client:
+        while isinstance(reply := client(*words), Exception):
+            assert time.monotonic() < deadline, reply
+            time.sleep(0.05)
+    return reply
+
+
+@pytest.mark.slow
+def test_a_cluster_on_the_fallbacks_survives_a_kill_and_a_restart(tmp_path):
+    addresses = free_addresses(9)
+    peers, http, redis = addresses[:3], addresses[3:6], addresses[6:]
+    ports = [int(address.rpartition(":")[2]) for address in redis]
+    value = b"v" * 500_000
+    with ExitStack() as stack:
+
+        def start(n):
+            options = [f"--listen={peers[n]}", f"--http={http[n]}", f"--redis={redis[n]}"]
+            options += [f"--peers={','.join(peers)}", f"--data-dir={tmp_path}/{n}"]
+            host = stack.enter_context(
+                subprocess.Popen([sys.executable, "-c", PORTABLE_MAIN, "serve", *options])
+            )
+            stack.callback(host.kill)
+            return host
+
+        hosts = [start(n) for n in range(3)]
+        for host, port in zip(hosts, ports, strict=True):
+            wait_for(port, host.poll)
+        assert retried(ports[0], "SET", "before", value) == b"OK"
+        hosts[0].kill()
+        hosts[0].wait()
+        assert retried(ports[1], "SET", "after", "x") == b"OK"
+        hosts[0] = start(0)
+        wait_for(ports[0], hosts[0].poll)
+        # Larger than the socket's buffer, so the host has to wait until it can write.
+        assert retried(ports[0], "MGET", "after", *["before"] * 20) == [b"x", *[value] * 20]
+        assert httpx.get(f"http://{http[0]}/metrics", timeout=60, trust_env=False).status_code == 200
+        client = stack.enter_context(closing(Client(ports[0])))
+        assert b"used_memory:" in client("INFO")
+        hosts[0].terminate()
+        assert hosts[0].wait(60) == 0
+
+
+def test_the_pipe_never_blocks_and_is_quiet_once_drained(monkeypatch):
+    monkeypatch.setattr(system, "LINUX", False)
+    with closing(system.open_poll()) as poll:
+        wakeup = system.Wakeup(poll)
+        for _ in range(65_536):
+            wakeup.wake()
+        assert poll.poll(0, 1) == [(wakeup.pipe, system.READABLE)]
+        wakeup.drain()
+        assert poll.poll(0, 1) == []
+
+
+def test_syncing_flushes_the_drive_where_fsync_does_not(monkeypatch):
+    calls = []
+    monkeypatch.setattr(system, "LINUX", False)
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", lambda *arguments: calls.append(arguments))
+    system.sync_data(7)
+    assert calls == [(7, 51)]
+
+
+@pytest.mark.parametrize("statement", ["from multiraft import open_host", "import multiraft.__main__"])
+def test_other_systems_get_one_clear_sentence(statement):
+    program = f"import sys; sys.platform = 'win32'; {statement}"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert done.returncode == 1
+    assert "Linux and macOS, not on win32" in done.stderr.splitlines()[-1]
