@@ -9,6 +9,7 @@ import stat
 import threading
 from collections.abc import Callable
 
+from multiraft import system
 from multiraft.errors import NO_ROOM, DataDirInUse, StorageFailed, StorageFull
 
 __all__ = ["OsFile", "OsFiles", "storage_error"]
@@ -108,7 +109,7 @@ class OsFile:
         if size <= at:
             return
         try:
-            os.posix_fallocate(self._fd, 0, size)
+            system.allocate(self._fd, size)
         except OSError as error:
             if error.errno not in _MISSING:
                 raise
@@ -125,7 +126,7 @@ class OsFile:
 
     def sync(self) -> None:
         try:
-            os.fdatasync(self._fd)
+            system.sync_data(self._fd)
         except OSError as error:
             raise _lacking(error, "this file", "sync it") from error
 
@@ -171,7 +172,7 @@ class OsFiles:
     def sync_folder(self, path: str) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(fd)
+            system.sync_all(fd)
         except OSError as error:
             # Without this sync a power cut can take the name of a segment that others count on.
             raise _lacking(error, path, "sync folders") from error

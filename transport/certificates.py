@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 from typing import Final
 
 import attrs
-import structlog
 
 from multiraft.config import TlsConfig
 from multiraft.errors import ConfigError
+from multiraft.logs import get_logger
 from multiraft.text_files import read_text
 
 WARN_S: Final = 30 * 24 * 3600
@@ -21,7 +21,7 @@ WARN_FRACTION: Final = 0.25
 
 _PEM: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 @attrs.frozen

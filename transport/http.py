@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
 
 import attrs
-import structlog
 import trio
 
 from multiraft.config import normalize_address
 from multiraft.interfaces import Random, Receiver, SnapshotOffer
+from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane
 from multiraft.threads import run_in_thread
 from multiraft.transport.asgi import HttpServer
@@ -24,7 +24,7 @@ from multiraft.transport.snapshots import SnapshotReceiver, SnapshotSender
 from multiraft.transport.starts import KnownStarts
 from multiraft.transport.tls import CertificateWatch, Tls
 
-logger = structlog.get_logger(__name__)
+logger = get_logger(__name__)
 
 
 class HttpTransport:

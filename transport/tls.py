@@ -14,18 +14,18 @@ from collections.abc import Sequence
 from typing import Final, Never, cast
 
 import attrs
-import structlog
 import trio
 
 from multiraft.config import TlsConfig
 from multiraft.errors import ConfigError
+from multiraft.logs import get_logger
 from multiraft.threads import run_in_thread
 from multiraft.transport.certificates import read_expiries
 
 POLL_S: Final = 1.0
 REPEAT_S: Final = 24 * 3600
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 @attrs.frozen

@@ -11,6 +11,7 @@ from typing import BinaryIO
 
 import click
 
+from multiraft import system
 from multiraft.backup import INDEX, SUFFIX, BackupIndex, file_of, groups_in, read_index
 from multiraft.cli.admin import Api, HostRefused, asks_host, timeout_option
 from multiraft.cli.exits import DONE, INCOMPLETE
@@ -175,7 +176,7 @@ def _write(source: BinaryIO, file: Path, suffix: str = ".part") -> None:
     with open(part, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as writing:
         shutil.copyfileobj(source, writing)
         writing.flush()
-        os.fsync(writing.fileno())
+        system.sync_all(writing.fileno())
     part.rename(file)
     _sync(file.parent)
 
@@ -194,6 +195,6 @@ def _sync(folder: Path) -> None:
     """Have the names in it on disk."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        system.sync_all(descriptor)
     finally:
         os.close(descriptor)

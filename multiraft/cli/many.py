@@ -15,7 +15,6 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from typing import Any, Final, Literal
 
-import structlog
 import trio
 
 from multiraft.admin.serve import listening
@@ -24,6 +23,7 @@ from multiraft.config import normalize_address
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.kv.config import ServeConfig
 from multiraft.kv.stopping import stop_signals
+from multiraft.logs import get_logger
 from multiraft.spawn import python_command, python_environment
 
 HOSTS_MAX: Final = 64
@@ -36,7 +36,7 @@ AGAIN_S: Final = 1.0
 """Before a process that ended is started again; twice as long each time that it did not last."""
 AGAIN_S_MAX: Final = 30.0
 
-log = structlog.get_logger("multiraft.kv")
+log = get_logger("multiraft.kv")
 
 
 def cores() -> int:

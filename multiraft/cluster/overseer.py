@@ -20,6 +20,7 @@ import attrs
 import cbor2
 import trio
 
+from multiraft import cbor
 from multiraft.cluster.layout import ROOM_MAX
 from multiraft.cluster.loads import Loads
 from multiraft.cluster.machines import DIRECTORY
@@ -229,7 +230,7 @@ class Overseer:
         with trio.move_on_after(CALL_S):
             try:
                 answer = await self._host.call(address, REPORT, cbor2.dumps(report.encoded()))
-                return self._take(cbor2.loads(answer))
+                return self._take(cbor.loads(answer))
             except HostClosed:
                 raise
             except MultiraftError:
@@ -290,7 +291,7 @@ class Overseer:
 
     async def _reported(self, body: bytes) -> bytes:
         await trio.lowlevel.checkpoint()
-        return cbor2.dumps(self._hear(Report.decoded(cbor2.loads(body))))
+        return cbor2.dumps(self._hear(Report.decoded(cbor.loads(body, any_keys=True))))
 
     def _hear(self, report: Report) -> bool | list[int]:
         """False: others lead. Else the bytes of an average host, in a list; True where nobody knows them."""
@@ -471,7 +472,7 @@ class Overseer:
             return self._overview()
         with trio.move_on_after(CALL_S):
             try:
-                row = cbor2.loads(await self._host.call(leader.address, OVERVIEW, b""))
+                row = cbor.loads(await self._host.call(leader.address, OVERVIEW, b""), any_keys=True)
             except HostClosed:
                 raise
             except MultiraftError:

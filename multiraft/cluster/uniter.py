@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 import cbor2
 import trio
 
+from multiraft import cbor
 from multiraft.cluster.router import Router
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.sizes import QUARTER
@@ -182,7 +183,9 @@ class Uniter:
         async def ask(address: str, ids: set[GroupId]) -> None:
             with trio.move_on_after(ANSWER_S):
                 try:
-                    answer = cbor2.loads(await self._host.call(address, CALL, cbor2.dumps([*ids])))
+                    answer = cbor.loads(
+                        await self._host.call(address, CALL, cbor2.dumps([*ids])), any_keys=True
+                    )
                 except HostClosed:
                     raise
                 except MultiraftError:
@@ -197,7 +200,7 @@ class Uniter:
     async def _asked(self, body: bytes) -> bytes:
         await trio.lowlevel.checkpoint()
         settings = self._splitter.settings
-        now = {id_: self._small_now(id_, settings) for id_ in cbor2.loads(body) if id_ in self.small}
+        now = {id_: self._small_now(id_, settings) for id_ in cbor.loads(body) if id_ in self.small}
         return cbor2.dumps({id_: has for id_, has in now.items() if has is not None})
 
     # --- uniting ----------------------------------------------------------------------------------------

@@ -16,9 +16,9 @@ from functools import partial
 from typing import Any, Final, cast
 
 import cbor2
-import structlog
 import trio
 
+from multiraft import cbor
 from multiraft.config import ENTRY_BYTES_MAX, dialable
 from multiraft.errors import (
     ClusterMismatch,
@@ -32,6 +32,7 @@ from multiraft.groups.proposals import Waiter
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.call_frames import CallFrames
 from multiraft.host.farewell import Farewell
+from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.scheduler.scheduler import Scheduler
 
@@ -63,7 +64,7 @@ FULL_PAUSE_S: Final = 0.01
 
 Handler = Callable[[bytes], Awaitable[bytes]]
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 class Later:
@@ -525,7 +526,7 @@ def _failed(name: str, error: Exception) -> tuple[int, bytes]:
 
 def _row(body: bytes, shape: tuple[type, ...]) -> list[Any] | None:
     try:
-        row = cbor2.loads(body)
+        row = cbor.loads(body)
     except (cbor2.CBORDecodeError, TypeError, ValueError):
         return None
     return row if type(row) is list and tuple(map(type, row)) == shape else None

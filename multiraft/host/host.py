@@ -11,7 +11,6 @@ from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 
 import attrs
-import structlog
 
 from multiraft.config import HostConfig
 from multiraft.counts import count
@@ -30,6 +29,7 @@ from multiraft.host.registry import Registry
 from multiraft.host.tombstones import Tombstones
 from multiraft.interfaces import Tracer
 from multiraft.liveness.stalls import StateStore
+from multiraft.logs import get_logger
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.statistics import SchedulerStatistics, Timings
 from multiraft.status import GroupLoad, HostHealth
@@ -41,7 +41,7 @@ from multiraft.transport.link import LinkStatistics
 SAMPLED = frozenset("13579bdf")
 """Last digits of a `traceparent` whose client records the trace: the lowest bit is set."""
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 @attrs.frozen

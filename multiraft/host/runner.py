@@ -7,7 +7,6 @@ from functools import partial
 from time import thread_time
 from typing import Final, Protocol
 
-import structlog
 import trio
 
 from multiraft.errors import GroupNotFound, MultiraftError
@@ -17,6 +16,7 @@ from multiraft.host.disk_watch import DiskWatch
 from multiraft.host.process import Young
 from multiraft.host.sync_watch import SyncWatch
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
+from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane
 from multiraft.poller import Standby
 from multiraft.scheduler.scheduler import Scheduler
@@ -27,7 +27,7 @@ STILL_S: Final = 1.0
 CPU_SAMPLE_PASSES: Final = 17
 """Reading the CPU clock is a system call. A prime, so that samples do not follow the cycle of a write."""
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 class Log(Protocol):

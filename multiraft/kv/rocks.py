@@ -39,7 +39,6 @@ from itertools import islice
 from typing import Final
 
 import attrs
-import structlog
 from rocksdict import (
     BlockBasedOptions,
     Cache,
@@ -56,8 +55,9 @@ from rocksdict import (
 
 from multiraft.errors import StorageFailed, StorageFull
 from multiraft.kv.rows import Row
+from multiraft.logs import get_logger
 
-log = structlog.get_logger("multiraft.kv")
+log = get_logger("multiraft.kv")
 
 FOLDER: Final = "kv"
 """Where a host keeps the database, in its data folder."""

@@ -12,11 +12,10 @@ from collections.abc import Mapping
 from math import inf
 from typing import Final, Protocol
 
-import structlog
-
 from multiraft.errors import StorageFailed
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
+from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.peers.questions import Questions
 from multiraft.queues.log_batch import LogBatch
@@ -33,7 +32,7 @@ COUNTED_S_MAX: Final = 0.25
 CPU ticks late, and its writer thread had no chance to run either."""
 TRANSFERS_TICK_MAX: Final = 256
 
-log = structlog.get_logger("multiraft")
+log = get_logger("multiraft")
 
 
 class StateStore(Protocol):
