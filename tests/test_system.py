@@ -93,7 +93,10 @@ def test_syncing_flushes_the_drive_where_fsync_does_not(monkeypatch):
     assert calls == [(7, 51)]
 
 
-@pytest.mark.parametrize("statement", ["from multiraft import open_host", "import multiraft.__main__"])
+@pytest.mark.parametrize(
+    "statement",
+    ["from multiraft import open_host", "import multiraft.host.open", "import multiraft.__main__"],
+)
 def test_other_systems_get_one_clear_sentence(statement):
     program = f"import sys; sys.platform = 'win32'; {statement}"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)

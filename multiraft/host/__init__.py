@@ -2,3 +2,8 @@
 
 The only room that knows the concrete log and transport. Nothing here runs in every pass.
 """
+
+from multiraft import _UNSUPPORTED
+
+if _UNSUPPORTED:
+    raise ImportError(_UNSUPPORTED)

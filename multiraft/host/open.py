@@ -55,7 +55,7 @@ from multiraft.host.upgrade.directory import upgrade_directory
 from multiraft.host.upgrade.snapshots import ConvertingImporter
 from multiraft.host.workers import RightOfWay, ThreadExecutor
 from multiraft.interfaces import Executor, Files, MachineFactory, Tracer
-from multiraft.logs import default_to_stdlib, get_logger
+from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.peers.peer import FRAME_BYTES_MAX
 from multiraft.poller import current_poller
@@ -105,7 +105,6 @@ async def open_host(
         raise ConfigError("config", f"{config!r} is not a HostConfig")
     if not callable(machines):
         raise ConfigError("machines", f"{machines!r} cannot be called with a group id")
-    default_to_stdlib()
     look_up_in_own_threads()
     try:
         with tuned():
