@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterable
 
 import pytest
@@ -224,3 +225,26 @@ def test_a_full_disk_gets_back_the_tail_behind_a_snapshot_though_a_delete_follow
     host.tick(host.config.election_ticks)
     host.settle()
     assert group.log.first_index() > heavy
+
+
+class LargeState(Journal):
+    def snapshot(self):
+        return [random.Random(0).randbytes(2 << 20)]
+
+
+@pytest.mark.parametrize(
+    ("settings", "taken"), [({}, [1, 1, 1, 1, 2]), ({"snapshot_interval_entries": 9000}, [1, 2, 3, 4, 5])]
+)
+def test_default_snapshots_wait_for_as_many_bytes_as_the_state_has(settings, taken) -> None:
+    host = BenchHost(machines=lambda _: LargeState(), **settings)
+    group = host.create(7, hosts=3)
+    counts = []
+    for index in range(1, 50_000, 10_000):
+        run = Run.of([bytes(25)] * 10_000, first=index + 1, term=TERM, origin=2, sequence=index)
+        log_term = min(index, TERM)
+        host.hear(
+            group, 2, MessageType.APP, term=TERM, log_term=log_term, index=index, commit=run.last, runs=[run]
+        )
+        host.settle()
+        counts.append(host.scheduler.statistics().snapshots_taken)
+    assert counts == taken

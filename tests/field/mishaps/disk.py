@@ -101,10 +101,10 @@ def _take_room(path: Path, leave: int) -> None:
 
 
 @contextlib.contextmanager
-def small_disk(folder: Path) -> Iterator[bool]:
+def small_disk(folder: Path, mib: int = DISK_MIB) -> Iterator[bool]:
     """A file system of its own at `folder`; False where that is not allowed."""
     folder.mkdir()
-    mount = ["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "multiraft-field", str(folder)]
+    mount = ["mount", "-t", "tmpfs", "-o", f"size={mib}m", "multiraft-field", str(folder)]
     try:
         mounted = subprocess.run(mount, check=False, capture_output=True).returncode == 0
     except FileNotFoundError:

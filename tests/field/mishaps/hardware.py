@@ -1,0 +1,163 @@
+"""Disks that hang or corrupt data, and clocks that are wrong."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+from tests.field.lab import Wrong, until
+from tests.field.registry import mishap
+
+HANGING_SYNC = r"""
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+int fdatasync(int fd) {
+    char link[64], path[4096] = {0};
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    if (readlink(link, path, sizeof path - 1) > 0 && strstr(path, getenv("HANG_FILES")))
+        while (access("hang", F_OK) == 0) usleep(10000);
+    return ((int (*)(int))dlsym(RTLD_NEXT, "fdatasync"))(fd);
+}
+"""
+
+A_DAY_AHEAD = """
+import sys, time
+real = time.time
+time.time = lambda: real() + 86400
+from multiraft.cli.main import run
+sys.exit(run(sys.argv[1:]))
+"""
+
+
+def _wait_for(host, path, text):
+    until(lambda: text.encode() in host.ask("GET", path)[1], 60, f"{host.name}: no {text!r} in {path}")
+
+
+def _expect_status(lab, host, code, text):
+    status = lab.command("status", "--host", host.http)
+    if status.wait() != code or text not in status.said():
+        raise Wrong(f"status of {host.name} exits with {status.status}: {status.said()}")
+
+
+@mishap(short=True)
+def hung_log(lab):
+    """The leader's log stops syncing. Right: leadership leaves, writes continue, and the stall is visible."""
+    return _hang(lab, "/wal/", "Raft log")
+
+
+@mishap()
+def hung_state_store(lab):
+    """The leader's RocksDB stops syncing. Right: the same as for a hung log."""
+    return _hang(lab, ".sst", "state store")
+
+
+def _hang(lab, files, named):
+    if shutil.which("cc") is None:
+        return "skipped: no C compiler"
+    library = lab.folder / "hang.so"
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", "-o", library, "-xc", "-"], input=HANGING_SYNC.encode(), check=True
+    )
+    hung, other, _ = hosts = lab.hosts(3)
+    for host in hosts:
+        how = {"env": {"LD_PRELOAD": str(library), "HANG_FILES": files}} if host is hung else {}
+        host.start("--groups", 1, peers=hosts, settings={"segment_bytes": 2 << 20}, **how)
+    for host in hosts:
+        host.put("key", b"before")
+    hung.lead(1)
+    (lab.folder / "hang").touch()
+    for number in range(4):  # more than a memtable
+        other.put(f"large{number}", os.urandom(500_000))
+    until(lambda: hung.look("groups/1")["role"] == "follower", 60, "the stalled host keeps leading")
+    _wait_for(hung, "/ready", named)
+    _wait_for(hung, "/metrics", "multiraft_storage_stalled 1.0")
+    _wait_for(other, "/metrics", "multiraft_peers_stalled 1.0")
+    _expect_status(lab, hung, 4, named)
+    for host in hosts:
+        host.put("key", b"during")
+    (lab.folder / "hang").unlink()
+    hung.wait_ready()
+    until(lambda: hung.get("key", "stale") == b"during", 60, "the host does not catch up")
+    return "leadership left, every host served writes, and the host recovered"
+
+
+@mishap(short=True)
+def damaged_sst_file(lab):
+    """A bit flips in an SST file. Right: the host names it and stops; the documented repair loses nothing."""
+    return _damage_and_repair(lab, listed=True)
+
+
+@mishap()
+def damaged_sst_file_in_a_joined_cluster(lab):
+    """A bit flips in an SST file of a host that joined. Right: the same repair works."""
+    return _damage_and_repair(lab, listed=False)
+
+
+def _damage_and_repair(lab, listed):
+    first, _, damaged = hosts = lab.hosts(3)
+    flags = ("--peers", ",".join(host.listen for host in hosts)) if listed else ("--join", first.listen)
+    for host in hosts:
+        host.start(*(flags if listed or host is not first else ()))
+    values = {f"key{number}": os.urandom(10_000) for number in range(20)}
+    for key, value in values.items():
+        first.put(key, value)
+
+    def has_replicas():
+        groups = damaged.look("groups")["groups"]
+        if len(groups) < len(first.look("groups")["groups"]):
+            return False
+        members = [first.look(f"groups/{group['id']}/members")["members"] for group in groups]
+        return all([member["role"] for member in each] == ["voter"] * 3 for each in members) and all(
+            damaged.get(key, "stale") == value for key, value in values.items()
+        )
+
+    until(has_replicas, 90, "the third host gets no replicas")
+    damaged.stop()
+    file = max(damaged.data_dir.glob("*/*.sst"), key=os.path.getsize)
+    data = bytearray(file.read_bytes())
+    data[len(data) // 2] ^= 1
+    file.write_bytes(data)
+    damaged.start(*flags)
+
+    def has_stopped():
+        if any(damaged.get(key, "stale") not in (None, value) for key, value in values.items()):
+            raise Wrong("a damaged value was served")
+        return not damaged.runs
+
+    until(has_stopped, 60, "the host keeps running")
+    log = damaged.child.log.read_text()
+    if not damaged.child.status or file.name not in log or "other replicas" not in log or "Traceback" in log:
+        raise Wrong(f"it exits with {damaged.child.status}: {damaged.child.said(3)}")
+
+    damaged.data_dir.rename(lab.folder / "damaged")
+    damaged.start("--join", first.listen)
+    until(has_replicas, 90, "the replicas do not come back")
+    _wait_for(damaged, "/metrics", "multiraft_rocksdb_background_errors_total 0.0")
+    first.kill()
+    damaged.put("after", b"needs the repaired replica's vote")
+    return f"{file.name} was named, and all keys came back from the other replicas"
+
+
+@mishap(short=True)
+def wrong_clock(lab):
+    """One clock is a day ahead. Right: log, status and metrics name that host until its clock is fixed."""
+    first, second, ahead = hosts = lab.hosts(3)
+    first.start(peers=hosts)
+    second.start(peers=hosts)
+    flags = ("--listen", ahead.listen, "--http", ahead.http, "--data-dir", ahead.data_dir)
+    peers = ",".join(host.listen for host in hosts)
+    child = lab.run(sys.executable, "-c", A_DAY_AHEAD, "serve", *flags, "--peers", peers, name="ahead")
+    for host in hosts:
+        host.wait_ready()
+        _wait_for(host, "/metrics", f'multiraft_clock_outlier_seconds{{host="{ahead.listen}"}} 86')
+    _expect_status(lab, first, 3, f"the clock of {ahead.listen} is 24 h ahead")
+    until(lambda: "clock disagrees" in child.log.read_text(), 60, "the log does not mention the clock")
+    child.end()
+    ahead.start(peers=hosts)
+    _wait_for(first, "/metrics", "multiraft_clock_outliers 0.0")
+    return "every host named the outlier"
