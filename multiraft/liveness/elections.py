@@ -55,6 +55,10 @@ SOON_TICKS: Final = 3
 """The tick at which a member stands whose leader's process has ended, at the earliest. The next one may come
 at once, and the others need half an interval to find out."""
 
+RETRY_TICKS: Final = (10, 20, 40, 80, 160, 320)
+"""With a long election timeout, a candidate also repeats its requests at these ages. A voter whose link to it
+is not open yet drops its answer, and writes would wait for half the timeout."""
+
 STRAYS_MAX: Final = 16384
 """Requests for votes that are kept for groups that are not here yet. The oldest are dropped first."""
 
@@ -158,11 +162,12 @@ class Elections:
     def tick(self) -> None:
         """A tick has been counted: take back places that were held for too long, and give free ones to
         others."""
+        half = max(1, self._election_ticks // 2)
         for group, since in list(self._standing.items()):
             age = self._host.ticks - since
             if not _stands(group) or age >= 2 * self._election_ticks:
                 del self._standing[group]
-            elif age == max(1, self._election_ticks // 2):
+            elif age == half or (age < half and age in RETRY_TICKS):
                 self._ask_again(group, None)
         self.admit()
 

@@ -21,6 +21,7 @@ from multiraft.peers.routes import Routes
 from multiraft.queues.log_batch import LogBatch
 from multiraft.raft.confchange import restore as configuration_of
 from multiraft.raft.failures import ConfChangeRefused
+from multiraft.raft.progress import REPLICATE
 from multiraft.raft.trace import RaftRole
 from multiraft.types import DIRECTORY, MemberId, Role
 
@@ -74,6 +75,7 @@ class ConfChanges:
         before = dict(group.routes)
         led = raft.role is RaftRole.LEADER
         voted = group.successors() if led else {}
+        learners = [id_ for id_, progress in raft.progress.items() if progress.is_learner]
         try:
             membership = group.membership.after(change, run.last)
             # While this change waited for a worker the core may have taken a snapshot from behind it, which
@@ -95,7 +97,7 @@ class ConfChanges:
         if led:
             for id_ in before.keys() & membership.members.keys() - raft.progress.keys():
                 self._removals.tell_later(group, id_, before[id_].address)
-            _hand_to_new_voter(group, voted)
+            _hand_to_new_voter(group, voted, learners)
         self._steps.moved(group)  # called at the end of a pass: the next one handles what follows from it
         return None
 
@@ -121,7 +123,7 @@ class ConfChanges:
         self._splits.watch(group)
 
 
-def _hand_to_new_voter(group: Group, voted: Container[MemberId]) -> None:
+def _hand_to_new_voter(group: Group, voted: Container[MemberId], learners: Container[MemberId]) -> None:
     """A leader that is to lose its vote found no heir before the change, as all voters go (validation.py).
 
     Now, in the joint configuration, the new ones may lead. One of them completes the change. If the leader
@@ -130,9 +132,21 @@ def _hand_to_new_voter(group: Group, voted: Container[MemberId]) -> None:
 
     Args:
         voted: Who could have taken over before.
+        learners: The members that had no vote before.
     """
     raft, own = group.raft, group.membership.members.get(group.member_id)
     if raft.role is RaftRole.LEADER and raft.joint and (own is None or own.role is not Role.VOTER):
         heirs = {id_: match for id_, match in group.successors().items() if id_ not in voted}
+        # Each quorum check clears `recent_active`, and the change commits without the new voters. So it may
+        # be that none of them has answered since. There is no later chance, so a reachable host has to do.
+        heirs = heirs or {
+            id_: raft.progress[id_].match
+            for id_, member in group.membership.members.items()
+            if member.role is Role.VOTER
+            and id_ in learners
+            and id_ in raft.progress
+            and raft.progress[id_].state is REPLICATE
+            and group.hears(id_)
+        }
         if heirs:
             raft.transfer_leadership(max(heirs, key=heirs.__getitem__))

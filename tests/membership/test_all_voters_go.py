@@ -9,12 +9,15 @@ import pytest
 import trio
 
 from multiraft import MemberRemoved, OutcomeUnknown, Role
+from multiraft.membership.conf_change import ConfChanges
+from multiraft.messages import MessageType
+from multiraft.scheduler.scheduler import Scheduler
 from tests.host.helpers import cluster, create, leader_of, until
 
 pytestmark = pytest.mark.slow
 
-ELECTION_TICKS = 200
-"""Four seconds, with the ticks of tests."""
+ELECTION_TICKS = 1000
+"""20 s, with the ticks of tests: much longer than a handover takes on a busy machine."""
 
 
 @pytest.mark.parametrize("demote", [False, True])
@@ -28,7 +31,7 @@ async def test_a_new_voter_takes_over_half_way(tmp_path: Path, count: int, demot
             await leader.propose(b"before")
         await until(lambda: all(group.applied == leader.applied for group in new))
         term, going = leader.status().term, [group.member_id for group in old]
-        with trio.fail_after(ELECTION_TICKS * hosts[0].config.tick_interval_s * 0.75):
+        with trio.fail_after(ELECTION_TICKS * hosts[0].config.tick_interval_s * 0.45):
             await leader.change_membership(
                 promote=[group.member_id for group in new],
                 demote=going if demote else [],
@@ -36,6 +39,34 @@ async def test_a_new_voter_takes_over_half_way(tmp_path: Path, count: int, demot
             )
             assert await new[-1].propose(b"after") == (2, b"after")
         assert leader_of(new).status().term == term + 1
+
+
+async def test_a_lost_vote_is_asked_for_again_soon(tmp_path, monkeypatch):
+    """New voters may have no link to each other yet, and drop their answers."""
+    receive, lost = Scheduler.receive, []
+
+    def lossy(scheduler, peer, lane, items):
+        if not lost:
+            lost.extend(item for item in items if getattr(item[2], "type", None) is MessageType.VOTE_RESP)
+            items = [item for item in items if item not in lost]
+        receive(scheduler, peer, lane, items)
+
+    monkeypatch.setattr(Scheduler, "receive", lossy)
+    await test_a_new_voter_takes_over_half_way(tmp_path, 1, demote=True)
+    assert lost
+
+
+async def test_a_new_voter_takes_over_right_after_a_quorum_check(tmp_path, monkeypatch):
+    """The check marks all members inactive, and the change commits without an answer of the new voters."""
+    apply = ConfChanges.apply
+
+    def after_check(changes, group, run):
+        for _, progress in group.raft.tracker.others:
+            progress.recent_active = False
+        return apply(changes, group, run)
+
+    monkeypatch.setattr(ConfChanges, "apply", after_check)
+    await test_a_new_voter_takes_over_half_way(tmp_path, 1, demote=True)
 
 
 async def test_who_writes_to_the_leader_that_goes_knows_what_became_of_it(tmp_path: Path) -> None:
