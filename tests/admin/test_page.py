@@ -59,6 +59,7 @@ class Browser:
             errors: list[str] = []
             page.on("pageerror", lambda error: errors.append(str(error)))
             page.set_default_timeout(30_000)
+            playwright.expect.set_options(timeout=30_000)  # assertions have a default of their own, 5 s
             seen = scenario(page)
         finally:
             context.close()

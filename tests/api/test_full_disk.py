@@ -90,7 +90,7 @@ async def test_writes_stop_before_the_reserve_is_given_away_and_go_on_after_it_i
         files.host = host
         for number in range(2):
             await host.create_group(8 + number)
-            files.free = 1 << 16
+            files.free = 32 << 20  # with next to nothing left, deletes would stop too at the next tick
             await until(lambda: not (tmp_path / "a" / "reserve").exists())
             with pytest.raises(StorageFull, match="writes go on by themselves") as refused:
                 await group.propose(change(ann=1))

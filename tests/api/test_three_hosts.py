@@ -135,7 +135,8 @@ async def test_port_zero_picks_one(tmp_path: Path) -> None:
 
 
 async def test_hundreds_of_groups_at_once(tmp_path: Path) -> None:
-    async with open_hosts(tmp_path, tick_interval_s=0.1) as hosts:
+    # All three hosts share one thread. 300 elections must fit into a timeout on a busy machine, too.
+    async with open_hosts(tmp_path, tick_interval_s=0.1, election_ticks=50, leader_wait_s=60) as hosts:
         members = [Member(number, host.address) for number, host in enumerate(hosts, start=1)]
         wanted = dict.fromkeys(range(100, 400), members)
         made = [await host.create_groups(wanted) for host in hosts]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import random
 from collections import Counter
-from itertools import count
+from itertools import count, cycle
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +29,7 @@ pytestmark = pytest.mark.slow
 
 CERTAINLY_NOT_APPLIED = (ProposalDropped, NoLeader, NotLeader)
 SECONDS = 8.0
+ROUNDS_MAX = 8
 WRITERS = 4
 
 
@@ -79,10 +80,9 @@ class Writers:
 
 async def trouble(groups: list[Group], proxies: list[Proxy], source: random.Random) -> None:
     """A leader that hears nobody, links that break, leadership handed over, a follower left behind."""
-    while True:
+    for kind in cycle(("deaf", "cut", "behind", "deaf", "transfer")):
         led = [place for place, group in enumerate(groups) if group.status().role == "leader"]
         place = led[0] if led else 0
-        kind = source.choice(("deaf", "deaf", "cut", "transfer", "behind"))
         if kind == "transfer":
             other = groups[(place + 1) % 3]
             with contextlib.suppress(TransferFailed, NoLeader):
@@ -118,32 +118,39 @@ async def test_what_proposers_are_told_is_what_was_applied(tmp_path: Path) -> No
     writers = Writers()
     async with proxied(tmp_path, **settings) as (hosts, proxies):
         groups = await create(hosts, 7)
-        with trio.move_on_after(SECONDS):
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(trouble, groups, proxies, source)
-                for group in groups:
-                    nursery.start_soon(writers.batches, group)
-                    for _ in range(WRITERS):
-                        nursery.start_soon(writers.one, group, source)
-        for proxy in proxies:
-            proxy.go_on()
-        for group in groups:
-            await settled(group)
-        # What proposers gave up on may have been on its way still.
-        await until(
-            lambda: len({n for g in groups for n in (g.status().applied, g.status().last_index)}) == 1
-        )
-        machines = [group.machine for group in groups]
-        journals = [each.entries for each in machines if isinstance(each, Journal)]
-    assert [data for _, data in journals[0]] == [data for _, data in journals[1]]
-    assert [data for _, data in journals[0]] == [data for _, data in journals[2]]
-    applied = Counter(data for _, data in journals[0])
+        for _ in range(ROUNDS_MAX):  # until every outcome has occurred often enough
+            with trio.move_on_after(SECONDS):
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(trouble, groups, proxies, source)
+                    for group in groups:
+                        nursery.start_soon(writers.batches, group)
+                        for _ in range(WRITERS):
+                            nursery.start_soon(writers.one, group, source)
+            for proxy in proxies:
+                proxy.go_on()
+            for group in groups:
+                await settled(group)
+            # What proposers gave up on may have been on its way still.
+            await until(
+                lambda: len({n for g in groups for n in (g.status().applied, g.status().last_index)}) == 1
+            )
+            machines = [group.machine for group in groups]
+            journals = [each.entries for each in machines if isinstance(each, Journal)]
+            states = [[data for _, data in journal] for journal in journals]
+            assert states[0] == states[1] == states[2]
+            told = len(writers.done), len(writers.dropped), len(writers.unknown)
+            if min(told) > 10 and writers.unknown.keys() - states[0]:
+                break
+    # A late proposal may commit while the hosts close, and then miss the first to close.
+    states = [[data for _, data in journal] for journal in journals]
+    longest = max(states, key=len)
+    assert all(state == longest[: len(state)] for state in states)
+    applied = Counter(longest)
     assert max(applied.values()) == 1, "applied twice"
     assert not writers.done.keys() - applied.keys(), "acknowledged and lost"
     assert not writers.dropped.keys() & applied.keys(), "said to be dropped, and applied"
     for data, place in writers.done.items():
-        assert place in (0, [each for _, each in journals[0]].index(data) + 1)
-    told = len(writers.done), len(writers.dropped), len(writers.unknown)
+        assert place == 0 or longest[place - 1] == data
     assert all(number > 10 for number in told), f"not every outcome was put to the test: {told}"
     lost = sum(data not in applied for data in writers.unknown)
     assert lost, "some of the unknown were not applied, so nothing else could have been said"

@@ -46,6 +46,8 @@ async def test_hosts_without_a_copy_find_new_leaders_while_an_old_one_is_silent(
                 unknown.append(key)
         assert len(unknown) <= 1
         still.signal(signal.SIGCONT)
+        for key in unknown:  # it may never be applied
+            await write(client, outside, key, "after")
         for key in KEYS:
             await until(partial(has, client, still, key))
 

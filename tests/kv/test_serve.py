@@ -27,6 +27,7 @@ from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
 from multiraft.messages import Envelope, Hello, Lane
 from multiraft.types import Member
+from tests.host.helpers import until
 from tests.kv.hosts import config, free_addresses, open_one, three_hosts, wait_ready
 
 # --- one host --------------------------------------------------------------------------------
@@ -251,21 +252,23 @@ async def test_a_host_that_was_away_too_long_gets_snapshots(tmp_path: Path) -> N
     members = members_of(each.listen for each in settings)
     async with (
         open_one(settings[0], members=members) as (first, client),
-        open_one(settings[1], members=members) as (_, second),
+        open_one(settings[1], members=members) as (other, second),
     ):
         async with open_one(settings[2], members=members) as (_, third):
             await wait_ready(client, second, third)
             for key in "ahq":
                 assert (await client.put(f"/kv/{key}-old", content=b"old")).status_code == 204
                 assert (await third.get(f"/kv/{key}-old")).content == b"old"
+        # Until its next quorum check, a leader would write a snapshot for the member that has left.
+        away = next(member.id for member in members if member.address == settings[2].listen)
+        await until(lambda: is_missed(away, first.host, other.host), 60)
         wanted = {f"{key}{i}": b"%d" % i for i in range(60) for key in "ahq"}
         for key in "ahq":
-            await client.delete(f"/kv/{key}-old")
+            assert (await client.delete(f"/kv/{key}-old")).status_code == 204
         for key, value in wanted.items():
             assert (await client.put(f"/kv/{key}", content=value)).status_code == 204
-        last_seen = {group.id: group.status().first_index for group in first.host.groups.values()}
-        assert min(last_seen.values()) > 40, "the logs were compacted"
-        assert not files_below(tmp_path, "*.snap"), "and nothing was written for that"
+        await until(lambda: all(group.status().first_index > 40 for group in first.host.groups.values()), 60)
+        assert not files_below(tmp_path, "*.snap"), "the logs were compacted without a snapshot file"
         for _ in range(2):  # the second time from its own file and log
             async with open_one(settings[2], members=members) as (_, third):
                 await wait_ready(third)
@@ -397,6 +400,13 @@ async def main():
 trio.run(main)
 print("stopped")
 """
+
+
+def is_missed(member, *hosts):
+    """Whether all groups have a leader on these hosts that counts the member as inactive."""
+    led = [group for host in hosts for group in host.leading]
+    active = any(group.raft.progress[member].recent_active for group in led)
+    return len(led) == len(hosts[0].groups) and not active
 
 
 def files_below(folder: Path, pattern: str) -> list[Path]:

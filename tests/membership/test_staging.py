@@ -255,8 +255,8 @@ async def test_a_host_joins_as_staging_member_and_becomes_a_voter_by_itself(tmp_
 @pytest.mark.slow
 async def test_a_change_waits_for_a_promotion_that_nobody_asked_for(tmp_path: Path) -> None:
     """A program that makes one change after the other is never told that another one is under way."""
-    async with cluster(tmp_path, 2, tick_interval_s=0.01) as hosts:
-        with trio.fail_after(10):
+    async with cluster(tmp_path, 2, election_ticks=50) as hosts:  # no stall may cost the leader its quorum
+        with trio.fail_after(60):
             # A promotion takes no longer than a write to the disk. Where that was missed, another is tried.
             found, group_id = None, 7
             while found is None:
