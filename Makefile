@@ -2,7 +2,8 @@
 # that needs them installs the pinned dependencies into .venv, in this folder.
 #
 #   make demo     a cluster that runs itself: hosts join, die and leave          (ARGS="--groups 500")
-#   make test     every test, four side by side            (ARGS="-m 'not slow'", JOBS=0: one by one)
+#   make test     the quick tier of tests                  (ARGS=tests/raft, JOBS=0: one by one)
+#   make test-all every test
 #   make check    style, types, and who may import whom
 #   make model    the models of the protocols, if there is Java                (ARGS=--long)
 #   make bench    the load tester                                              (ARGS="--mode read --json")
@@ -18,24 +19,31 @@ PYTHON ?= $(shell \
   || ! /usr/bin/python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
   && echo python3 || echo /usr/bin/python3)
 ARGS ?=
-JOBS ?= 4
+JOBS ?= 3
 BIN := .venv/bin
 STAMP := .venv/.installed
 BENCH_STAMP := .venv/.installed-bench
 DOCS_STAMP := .venv/.installed-docs
+PYTEST := $(BIN)/python -m pytest -n $(JOBS) --dist worksteal
 PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 
 # Some images forbid Python to keep what it compiled: each of the hundreds of processes that tests start would do it anew.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test check model bench figures plots docs clean
+.PHONY: demo test test-all check model bench figures plots docs clean
 .DEFAULT_GOAL := demo
 
 demo: $(STAMP)
 	$(BIN)/multiraft demo $(ARGS)
 
 test: $(STAMP)
-	$(BIN)/python -m pytest -n $(JOBS) --dist worksteal $(ARGS)
+	$(PYTEST) -m "not full" $(ARGS)
+
+# Tests on real time get a run of their own, so that no simulation takes the processors from their hosts.
+# Status 5 means that ARGS selected nothing in one of the two runs.
+test-all: $(STAMP)
+	$(PYTEST) -m "not timing" $(ARGS); first=$$?; $(PYTEST) -m timing $(ARGS); \
+		case $$first-$$? in 0-0 $(if $(ARGS),| 0-5 | 5-0)) ;; *) exit 1 ;; esac
 
 check: $(STAMP)
 	$(BIN)/ruff check .

@@ -1,4 +1,4 @@
-"""The order of all tests, for `make test`."""
+"""The tiers and the order of all tests."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from itertools import islice
 import pytest
 
 from multiraft.logs import default_to_stdlib
+from tests import tiers
 
 
 def pytest_configure() -> None:
@@ -29,6 +30,11 @@ def pytest_collection_finish() -> None:
     gc.set_threshold(20_000, 10, 20)
 
 
+def pytest_itemcollected(item):
+    tiers.assign(item)
+
+
+@pytest.hookimpl(trylast=True)  # after -m has deselected
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Tests marked `waits` begin first, on half of the workers.
 

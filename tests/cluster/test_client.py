@@ -20,6 +20,7 @@ def hosts_of(cluster: Cluster) -> list[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 async def test_calls_outlive_a_host(tmp_path: Path) -> None:
     """What was acknowledged is there; the dead host costs a try, and no error."""
     async with serving(tmp_path) as cluster, Client(hosts_of(cluster), patience_s=30) as store:

@@ -88,6 +88,7 @@ async def assert_waits(acknowledged: Callable[[], bool]) -> None:
 
 
 @pytest.mark.parametrize("released", ["leader", "follower"])
+@pytest.mark.smoke
 async def test_write_waits_for_syncs_of_a_majority(tmp_path: Path, released: str) -> None:
     """One of three disks has it: not acknowledged. A second one, whichever it is: acknowledged."""
     with trio.fail_after(30):

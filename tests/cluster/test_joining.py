@@ -32,6 +32,7 @@ KEYS = [f"%{number:02X}key" for number in range(1, 256, 16)]
 
 
 @pytest.mark.waits
+@pytest.mark.smoke
 async def test_a_further_host_needs_an_address_and_answers_for_every_key(tmp_path: Path) -> None:
     async with processes(tmp_path, 4) as (hosts, client):
         peers = ",".join(host.address for host in hosts[:2])

@@ -122,6 +122,7 @@ async def test_leaders_killed_in_the_middle_of_writes(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 async def test_graceful_restart_keeps_the_data_of_fifty_groups(tmp_path: Path) -> None:
     """All three hosts stop cleanly and come back with every group and everything in it."""
     groups = range(1, 51)

@@ -43,6 +43,7 @@ async def pause_the_leader(cluster: Cluster) -> None:
     ("trouble", "read_mode"),
     [(kill_the_leader, "quorum"), (pause_the_leader, "quorum"), (pause_the_leader, "lease")],
 )
+@pytest.mark.smoke
 async def test_what_clients_are_told_is_linearizable(
     tmp_path: Path, trouble: Trouble, read_mode: str
 ) -> None:

@@ -185,6 +185,7 @@ async def test_a_damaged_file_is_named(tmp_path: Path, backup: Path) -> None:
 
 
 @pytest.mark.waits
+@pytest.mark.smoke
 async def test_a_store_is_restored_as_the_page_says(tmp_path: Path) -> None:
     """docs/backup.md: on a host that makes no groups, which then is a cluster that others join."""
     folder, groups = tmp_path / "saved", ("--groups", "4")

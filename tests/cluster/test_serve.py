@@ -20,6 +20,7 @@ from tests.transport.certificates import make_files
 
 @pytest.mark.waits
 @pytest.mark.slow
+@pytest.mark.smoke
 def test_serve_keeps_its_data_over_a_clean_stop(tmp_path: Path) -> None:
     """SIGTERM is status 0, and what was written is there the next time."""
     listen, http = free_ports(2)
