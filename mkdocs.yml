@@ -67,6 +67,7 @@ nav:
   - Tutorial: tutorial.md
   - How-to guides:
       - Deploy: deploy.md
+      - Security: security.md
       - Operate: operations.md
       - Upgrade: upgrading.md
       - Back up and restore: backup.md

@@ -8,6 +8,7 @@ import math
 import os
 import re
 import tomllib
+import unicodedata
 from collections.abc import Callable, Iterable, Mapping
 from difflib import get_close_matches
 from typing import Any
@@ -34,6 +35,9 @@ CLUSTER_ID_CHARS_MAX = 255
 _HOST = re.compile(r"[\w-]{1,63}(\.[\w-]{1,63})*\.?|\[[0-9a-fA-F:.]+(%[\w.-]+)?\]")
 
 _BARE_IPV6 = re.compile(r"[0-9a-fA-F.]*:[0-9a-fA-F:.]*(%[\w.-]+)?")
+
+# Lookalikes of spaces and quotes in text that was copied from a web page.
+_PASTED = re.compile(r"[\u00a0\u200b\u2018\u2019\u201c\u201d\ufeff]")
 
 _NUMBER = re.compile(r"[0-9]+|0x[0-9a-f]*")
 
@@ -248,6 +252,9 @@ class HostConfig:
     `listen`, as with 0.0.0.0. Default: `listen`, with the port that was picked."""
     http: str | None = attrs.field(default=None, validator=_address)
     """`host:port` for people and programs. Default: not served."""
+    probe_http: str | None = attrs.field(default=None, validator=_address)
+    """`host:port` that serves only `/health` and `/ready`, always in cleartext, for orchestrators and load
+    balancers that have no certificate for `http_tls`. Needs `http`. Default: not served."""
     cluster_id: str = attrs.field(default="multiraft", validator=_cluster_id)
     """Hosts with another id are refused. Default: "multiraft". At most 255 characters."""
 
@@ -358,6 +365,11 @@ class HostConfig:
         self._check_advertised()
         if self.http is not None:
             check_apart("http", self.http, "listen", self.listen)
+        if self.probe_http is not None:
+            if self.http is None:
+                raise ConfigError("probe_http", "needs `http`")
+            check_apart("probe_http", self.probe_http, "http", self.http)
+            check_apart("probe_http", self.probe_http, "listen", self.listen)
         if self.heartbeat_ticks >= self.election_ticks:
             raise ConfigError(
                 "heartbeat_ticks",
@@ -434,10 +446,13 @@ def read_toml(path: str | os.PathLike[str]) -> dict[str, Any]:
 
     Raises: ConfigError when `path` cannot be read or is not TOML.
     """
+    text = read_text(path, "config")
     try:
-        values = tomllib.loads(read_text(path, "config"))
+        values = tomllib.loads(text)
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        raise ConfigError("config", f"{os.fspath(path)} is not TOML: {error}") from None
+        pasted = _PASTED.search(text)
+        hint = f"; it contains a {unicodedata.name(pasted[0]).lower()}" if pasted else ""
+        raise ConfigError("config", f"{os.fspath(path)} is not TOML: {error}{hint}") from None
     folder = os.path.dirname(os.path.abspath(path))
     _place(values, ("data_dir", "admin_token_file"), folder)
     for name in _TABLES:
@@ -461,9 +476,15 @@ def setting_of(text: str) -> Any:
 
 
 def _variable(name: str, text: str) -> Any:
-    """A secret stays a string even if it consists of digits."""
+    """A secret is UTF-8 in any locale, and stays a string even if it consists of digits."""
+    if not name.endswith(("_token", "_password")):
+        return setting_of(text)
+    try:
+        text = text.encode(errors="surrogateescape").decode()
+    except UnicodeError:
+        raise ConfigError(name, "the environment variable is not UTF-8") from None
     value = setting_of(text)
-    return text if name.endswith(("_token", "_password")) and not isinstance(value, str) else value
+    return value if isinstance(value, str) else text
 
 
 def overridden(

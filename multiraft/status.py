@@ -186,15 +186,21 @@ class HostHealth:
     """Which storage of this host has stopped responding. None: all of it works."""
     stalled_peers: tuple[str, ...] = ()
     """Addresses of other hosts that report stalled storage."""
+    certificates: Mapping[str, float] = attrs.field(factory=dict)
+    """Seconds until each certificate file expires, by setting such as `tls.cert`. Negative: it has."""
+    warnings: tuple[str, ...] = ()
+    """What an operator should fix, such as expiring certificates or ports without credentials."""
 
     @property
     def verdict(self) -> Literal["healthy", "degraded", "failing"]:
         """In a word: `failing`: groups answer nothing, or are stopped, or the host is stalled or not serving.
-        `degraded`: some lack a copy, the disk is full, a peer is stalled, or a clock is wrong."""
+        `degraded`: some lack a copy, the disk is full, a peer is stalled, a clock is wrong, or this host's
+        certificate has expired."""
         if self.without_leader or self.stopped or self.serves_nothing or self.stalled:
             return "failing"
         degraded = self.under_replicated or self.behind or self.disk or self.clock_outliers
-        return "degraded" if degraded or self.stalled_peers else "healthy"
+        expired = any(left <= 0 for name, left in self.certificates.items() if name.endswith(".cert"))
+        return "degraded" if degraded or expired or self.stalled_peers else "healthy"
 
 
 @attrs.frozen

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import ssl
 import subprocess
 import textwrap
 from pathlib import Path
@@ -20,11 +21,13 @@ DEPLOY = Path(__file__).parents[1] / "docs" / "deploy"
 
 
 def test_the_container_is_told_the_rest_by_variables(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Those of the example in the Containerfile."""
     given = dict(re.findall(r"-e (MULTIRAFT_\w+)='?([^' ]+)'?", (DEPLOY / "Containerfile").read_text()))
-    assert given.keys() == {"MULTIRAFT_ADVERTISE", "MULTIRAFT_KV_PEERS"}
+    assert given.keys() == {"MULTIRAFT_ADVERTISE", "MULTIRAFT_KV_PEERS", "MULTIRAFT_KV_HTTP_TOKEN_FILE"}
+    (tmp_path / "token").write_text("x" * 64)
+    given["MULTIRAFT_KV_HTTP_TOKEN_FILE"] = str(tmp_path / "token")
     for name, value in given.items():
         monkeypatch.setenv(name, value)
     assert main.run(["config", "show", str(DEPLOY / "host.toml"), "--json"]) == 0
@@ -60,6 +63,18 @@ def test_pods_begin_a_cluster_or_join_it(pod: str, said: str) -> None:
     assert config.host.advertise == f"{pod}.multiraft:7001"
 
 
+def test_pods_have_a_token_and_a_probe_port(tmp_path: Path) -> None:
+    text = (DEPLOY / "kubernetes.yaml").read_text().replace("/run/secrets/multiraft", str(tmp_path))
+    for name in re.findall(r"--from-literal=([\w-]+)=", text):
+        (tmp_path / name).write_text(name * 4)
+    variables = dict(re.findall(r"name: (MULTIRAFT_\w+), value: (.*)}", text))
+    config = load_serve_config(DEPLOY / "host.toml", variables | {"MULTIRAFT_ADVERTISE": "pod:7001"})
+    assert config.access.token == "http-token" * 4
+    ports = dict(re.findall(r"name: (\w+), containerPort: (\d+)", text))
+    probed = [f"0.0.0.0:{ports[name]}" for name in re.findall(r"httpGet: .*port: (\w+)", text)]
+    assert probed == [config.host.probe_http] * 2
+
+
 def test_the_user_of_the_image_may_write_the_volume_of_a_pod() -> None:
     """And is a number, or Kubernetes refuses it under `runAsNonRoot`."""
     user = re.search(r"^USER (\d+):(\d+)$", (DEPLOY / "Containerfile").read_text(), re.MULTILINE)
@@ -77,7 +92,10 @@ def test_certificates_of_the_page_will_do(tmp_path: Path) -> None:
     (tmp_path / "host.toml").write_text(f'data_dir = "data"\nlisten = "10.0.0.1:7001"\n{settings}')
     config = load_config(tmp_path / "host.toml")
     assert config.tls is not None
-    assert own_fault(load_tls(config.tls), "10.0.0.1") is None
+    tls = load_tls(config.tls)
+    for context in (tls.client, tls.server):
+        context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
+    assert own_fault(tls, "10.0.0.1") is None
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")

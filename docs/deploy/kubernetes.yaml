@@ -1,5 +1,6 @@
 # Three hosts of the key-value store; with more replicas, further ones join them. See docs/deploy.md.
-#   kubectl create secret generic multiraft --from-literal=token=$(openssl rand -hex 32)
+#   kubectl create secret generic multiraft --from-literal=token=$(openssl rand -hex 32) \
+#     --from-literal=http-token=$(openssl rand -hex 32)
 #   kubectl apply -f kubernetes.yaml
 apiVersion: v1
 kind: Service
@@ -20,6 +21,24 @@ spec:
   selector: {app: multiraft}
   ports:
     - {name: http, port: 8001}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: multiraft
+spec:
+  podSelector:
+    matchLabels: {app: multiraft}
+  policyTypes: [Ingress]
+  ingress:  # the kubelet's probes need no rule
+    - from:
+        - podSelector:
+            matchLabels: {app: multiraft}
+      ports: [{port: 7001}, {port: 8001}]
+    - from:
+        - podSelector:
+            matchLabels: {multiraft-client: "true"}
+      ports: [{port: 8001}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -48,6 +67,7 @@ spec:
       securityContext:  # what the strictest of Kubernetes' policies ("restricted") asks for
         runAsNonRoot: true
         fsGroup: 999  # the image's user
+        fsGroupChangePolicy: OnRootMismatch  # keeps data files private across restarts
         seccompProfile: {type: RuntimeDefault}
       affinity:  # to try it on a single node, take this out
         podAntiAffinity:
@@ -75,13 +95,19 @@ spec:
               exec multiraft serve --config /etc/multiraft/host.toml
           env:
             - {name: MULTIRAFT_ADMIN_TOKEN_FILE, value: /run/secrets/multiraft/token}
+            - {name: MULTIRAFT_KV_HTTP_TOKEN_FILE, value: /run/secrets/multiraft/http-token}
+            - {name: MULTIRAFT_PROBE_HTTP, value: "0.0.0.0:9001"}
+          resources:
+            requests: {cpu: "1", memory: 512Mi}
+            limits: {memory: 1Gi}
           ports:
             - {name: hosts, containerPort: 7001}
             - {name: http, containerPort: 8001}
+            - {name: probes, containerPort: 9001}  # cleartext even with http_tls
           readinessProbe:
-            httpGet: {path: /ready, port: http}
+            httpGet: {path: /ready, port: probes}
           livenessProbe:
-            httpGet: {path: /health, port: http}
+            httpGet: {path: /health, port: probes}
             initialDelaySeconds: 10
             failureThreshold: 6
           volumeMounts:
@@ -89,7 +115,7 @@ spec:
             - {name: token, mountPath: /run/secrets/multiraft, readOnly: true}
       volumes:
         - name: token
-          secret: {secretName: multiraft}
+          secret: {secretName: multiraft, defaultMode: 0440}
   volumeClaimTemplates:
     - metadata:
         name: data

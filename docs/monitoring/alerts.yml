@@ -73,6 +73,15 @@ groups:
           summary: "One sync in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}"
           description: "Every write waits for the log's disk. Give it one that nobody else uses."
 
+      - alert: MultiraftCertificateExpires
+        expr: multiraft_certificate_expiry_seconds < 14 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.setting }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace the file. The host reloads it without a restart."
+
       - alert: MultiraftFilesUsedUp
         expr: process_open_fds{job="multiraft"} / process_max_fds > 0.8
         for: 5m

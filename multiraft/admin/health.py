@@ -74,6 +74,8 @@ HEALTH: Final = Record(
             ),
             "All groups that are not well.",
         ),
+        Field("certificates", Open(), "Seconds until each certificate file expires, by setting."),
+        Field("warnings", Many(Text(1 << 16), 100), "What an operator should fix."),
         Field("lags", Open(), "Members of groups led here, by how many entries they lack at the most."),
         Field("lag_entries", COUNT, "What all of them lack together."),
         Field("disk", Maybe(Text()), "Why the host takes no writes, and what to do. Null: it has room."),

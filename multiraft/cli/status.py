@@ -63,6 +63,8 @@ def status(api: Api, as_json: bool) -> int:
             print(f"  {reason}" if address in reason else f"  {address}: {reason}")
     for line in (*trouble_lines(health), *advice(api, health)):
         print(f"  {line}")
+    for warning in health.get("warnings", ()):
+        print(f"warning: {warning}")
     print(verdict_line(health))
     return VERDICTS[health["verdict"]]
 
@@ -170,6 +172,7 @@ def verdict_line(health: dict[str, Any]) -> str:
     told = [
         text for text in (health.get("serves_nothing"), health.get("stalled"), health.get("disk")) if text
     ]
+    told += [f"{name} has expired" for name, left in health.get("certificates", {}).items() if left <= 0]
     told += [f"the storage of {address} is stalled" for address in health.get("stalled_peers", ())]
     told += [f"{number:,} of {count(health['groups'], 'group')} {what}" for number, what in counted if number]
     told += [f"{' and '.join(silent)} not heard"] if silent else []

@@ -37,6 +37,7 @@ from multiraft.storage.importer import Importer
 from multiraft.storage.store import Store, StoreStatistics
 from multiraft.transport.http import HttpTransport
 from multiraft.transport.link import LinkStatistics
+from multiraft.transport.tls import CertificateWatch
 
 SAMPLED = frozenset("13579bdf")
 """Last digits of a `traceparent` whose client records the trace: the lowest bit is set."""
@@ -69,6 +70,10 @@ class Host(RecoveryCalls):
     """Why this host serves no more although it runs: its cluster has removed it. None: it has not."""
     why_closed: Callable[[], str | None] | None = None
     """Says why the program on this host answers no requests yet, whatever its groups do; None: it does."""
+    config_warnings: tuple[str, ...] = ()
+    """The application's warnings about its configuration, which `health` reports."""
+    http_certificates: CertificateWatch | None = None
+    """The certificates of `http_tls`, while `http` is served."""
 
     def __init__(
         self,
@@ -239,8 +244,11 @@ class Host(RecoveryCalls):
             each if each.silent_s is None else attrs.evolve(each, refused=self._why_unheard(each.address))
             for each in health.hosts
         ]
+        watches = [each for each in (self._transport.certificates, self.http_certificates) if each]
         return attrs.evolve(
             health,
+            certificates={name: left for each in watches for name, left in each.remaining_s().items()},
+            warnings=(*self.config_warnings, *(text for each in watches for text in each.warnings())),
             hosts=tuple(hosts),
             serves_nothing=self._serves_nothing,
             clock_outliers=self._scheduler.clocks.outliers,

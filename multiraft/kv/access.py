@@ -50,6 +50,16 @@ def key_guard(config: HostConfig, access: HttpAccess, admin: Guard) -> KeyGuard:
 def access_warnings(
     config: HostConfig, access: HttpAccess, redis: RedisPort | None, *, loopback: bool
 ) -> tuple[str, ...]:
+    """Describe likely mistakes in the access settings."""
+    found = _unguarded(config, access, redis, loopback=loopback)
+    if redis is not None and redis.password is not None and redis.password != redis.password.strip():
+        found += ("kv.redis_password starts or ends with white space, which clients must send too",)
+    return found
+
+
+def _unguarded(
+    config: HostConfig, access: HttpAccess, redis: RedisPort | None, *, loopback: bool
+) -> tuple[str, ...]:
     """Describe each port that serves keys without credentials where the operator may not expect it."""
     if config.http is None or config.http_tls is not None:
         return ()

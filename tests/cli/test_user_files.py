@@ -40,6 +40,16 @@ def test_byte_order_marks_and_line_endings(tmp_path, encoding, newline):
     assert (found.site.zone, found.redis.password, found.access.token) == ("Zürich", "pass wörd", TOKEN)
 
 
+def test_invisible_mistakes_are_named(tmp_path, capsys):
+    path = tmp_path / "host.toml"
+    path.write_text(SETTINGS.replace("= ", "=\u00a0"), encoding="utf-8")
+    with pytest.raises(ConfigError, match="no-break space"):
+        load_serve_config(path)
+    path.write_text(f'{SETTINGS}redis_password = "secret "', encoding="utf-8")
+    assert main.run(["config", "check", str(path)]) == 0
+    assert "ends with white space" in capsys.readouterr().out
+
+
 def test_other_encodings_are_not_guessed(tmp_path):
     (tmp_path / "host.toml").write_text(SETTINGS, encoding="cp1252")
     with pytest.raises(ConfigError, match=r"line 5 of .*save the file as UTF-8"):
