@@ -243,7 +243,14 @@ def wal_seeds():
 PUT = b"PUT /kv/a%%20b HTTP/1.1\r\nHost: localhost\r\nContent-Length: %b\r\n\r\nabc"
 GET = b"GET /kv/a HTTP/1.1\r\nHost: [::1]:80\r\nConnection: keep-alive\r\ntraceparent: 00\r\n\r\n"
 TARGETS = {
-    "resp": (resp, [b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n*0\r\n", b"SET 'a b' \"\\x41\"\r\n*1\r\n$0\r\n\r\n"]),
+    "resp": (
+        resp,
+        [
+            b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$12\r\nvalue\nvalue!\r\n",
+            b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n*0\r\n",
+            b"SET 'a b' \"\\x41\"\r\n*1\r\n$0\r\n\r\n",
+        ],
+    ),
     "http": (http, [PUT % b"3" + GET + b"POST", GET * 2, PUT % (b"0" * 4400 + b"3")]),
     "http2": (
         http2_frames,

@@ -24,6 +24,12 @@ HTTP_WORDS: Final = frozenset({b"post", b"host:"})
 _HEADER_BYTES_MAX: Final = 23
 _match_array: Final = re.compile(rb"\*(-?[0-9]{1,19})\r\n").match
 _match_bulk: Final = re.compile(rb"\$([0-9]{1,19})\r\n").match
+_match_get_or_set: Final = re.compile(
+    rb"\*(?:(3)|2)\r\n\$3\r\n(...)\r\n\$([0-9]{1,3})\r\n([^\r]{0,999}+)\r\n"
+    rb"(?(1)\$([0-9]{1,3})\r\n([^\r]{0,999}+)\r\n)"
+).match
+"""A fast path for the most common commands. A match counts only if its lengths are right."""
+_LENGTHS: Final = [b"%d" % length for length in range(1000)]
 _INLINE: Final = re.compile(rb"""\s*(?:"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'|([^\s"']\S*))(?=\s|$)""")
 _ESCAPE: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)")
 _CONTROLS: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
@@ -72,6 +78,13 @@ class RequestParser:
             return None
         data, offset, count = self._data, self._offset, self._count
         if not count:
+            if (short := _match_get_or_set(data, offset)) is not None:
+                _, name, key_length, key, value_length, value = short.groups()
+                if key_length == _LENGTHS[len(key)] and (
+                    value is None or value_length == _LENGTHS[len(value)]
+                ):
+                    self._advance(short.end())
+                    return [name, key] if value is None else [name, key, value]
             header = _match_array(data, offset)
             if header is None:
                 if data[offset] != ord("*"):
