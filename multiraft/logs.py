@@ -163,23 +163,6 @@ def get_logger(name: str = "multiraft") -> Any:
     return _Logger(name)
 
 
-def default_to_stdlib() -> None:
-    """Configure structlog, unless somebody did: hosts log as `logging` is told to."""
-    import structlog
-
-    if structlog.is_configured():
-        return
-    structlog.configure(
-        processors=[
-            structlog.stdlib.filter_by_level,
-            structlog.processors.format_exc_info,
-            _line,
-        ],
-        logger_factory=structlog.stdlib.LoggerFactory(),
-        wrapper_class=structlog.stdlib.BoundLogger,
-    )
-
-
 def _line(_: Any, __: str, about: MutableMapping[str, Any]) -> str:
     """What happened, then what about it; a traceback on lines of its own."""
     trace = about.pop("exception", None)

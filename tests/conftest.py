@@ -6,18 +6,22 @@ import gc
 from itertools import islice
 
 import pytest
+import structlog
 
-from multiraft.logs import default_to_stdlib
+from multiraft.logs import _line
 from tests import tiers
 
 
 def pytest_configure() -> None:
     """Hosts in a test's own process log as they do in a program.
 
-    Without this `structlog.testing.capture_logs` would leave another configuration behind, which prints,
-    where it runs before the first host is opened.
+    Without this `structlog.testing.capture_logs` would leave another configuration behind, which prints.
     """
-    default_to_stdlib()
+    structlog.configure(
+        processors=[structlog.stdlib.filter_by_level, structlog.processors.format_exc_info, _line],
+        logger_factory=structlog.stdlib.LoggerFactory(),
+        wrapper_class=structlog.stdlib.BoundLogger,
+    )
 
 
 def pytest_collection_finish() -> None:

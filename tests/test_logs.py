@@ -58,15 +58,13 @@ def test_a_reader_that_is_gone_is_no_error() -> None:
 
 PROGRAM = """
 import logging, sys
-import structlog
 import multiraft
 from multiraft import logs
 if sys.argv[1] != "embedded":
     multiraft.log_to_stderr("warning", json=sys.argv[1] == "json")
 else:
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
-    logs.default_to_stdlib()
-log = structlog.get_logger("multiraft")
+log = logs.get_logger("multiraft")
 log.info("not asked for")
 log.warning("peer down", address="10.0.0.2:7001", reason="no route", groups=3, error=None)
 if sys.argv[1] != "embedded":
@@ -96,6 +94,26 @@ def test_a_line_a_fact() -> None:
     assert found["time"].endswith("Z")
     (line,) = lines_of("embedded")
     assert re.fullmatch(r"\d{4}-.* WARNING peer down address=10\.0\.0\.2:7001 .*", line)
+
+
+APPLICATION = """
+import sys, structlog, trio
+from multiraft import HostConfig, open_host
+async def main():
+    async with open_host(HostConfig(data_dir=sys.argv[1], listen="127.0.0.1:0"), machines=lambda _: None):
+        structlog.get_logger().info("from the application")
+trio.run(main)
+assert not structlog.is_configured()
+"""
+
+
+@pytest.mark.slow
+def test_opening_a_host_leaves_the_applications_logging_alone(tmp_path):
+    done = subprocess.run(
+        [sys.executable, "-c", APPLICATION, tmp_path], capture_output=True, text=True, check=True
+    )
+    (line,) = done.stdout.splitlines()
+    assert "from the application" in line
 
 
 def test_an_unknown_level_is_named() -> None:
