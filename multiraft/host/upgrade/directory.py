@@ -38,6 +38,7 @@ from multiraft.storage.store import read_log, wal_folder
 STAGED: Final = ".upgrade"
 _JOURNAL_FORMAT: Final = 2
 _SQLITE: Final = "kv.sqlite3"
+_SQLITE_FILES: Final = (_SQLITE, f"{_SQLITE}-wal", f"{_SQLITE}-shm")
 _ROCKSDB: Final = "kv"
 _BLOCK_BYTES: Final = 4096
 
@@ -121,7 +122,7 @@ def _install(files: Files, data_dir: str, journal: _Journal) -> None:
 
 
 def _sync_folders(files: Files, data_dir: str, journal: _Journal) -> None:
-    for folder in sorted({os.path.dirname(f"{data_dir}/{name}") for name in journal.renames}):
+    for folder in sorted({os.path.dirname(f"{data_dir}/{name}") for name in (IDENTITY, *journal.renames)}):
         files.sync_folder(folder)
 
 
@@ -153,11 +154,16 @@ class _Staging:
             is_old = [convert_meta(each.meta) != each.meta for each in groups.values() if each.meta]
             if identity is None and not any(is_old):
                 return False
-            # The first release rewrites host.json before it fails on a newer directory. Only that file is
-            # old then, and commands must not be converted twice.
+            # Before the first release fails on a newer directory, it rewrites host.json and creates an empty
+            # SQLite file. Nothing else is old then, and commands must not be converted twice.
             if all(is_old):
                 self._stage_or_discard(groups)
+            elif self._has_database() and not database_bytes(self._sqlite):
+                self._journal.removals += _SQLITE_FILES
         return True
+
+    def _has_database(self) -> bool:
+        return self._files.exists(self._sqlite) and is_store_database(self._sqlite)
 
     def _stage_or_discard(self, groups: Groups) -> None:
         log.info("migrating a data directory of release 4801187", data_dir=self._dir, groups=len(groups))
@@ -173,7 +179,7 @@ class _Staging:
 
     def _stage(self, groups: Groups, snapshots: list[SnapshotFile]) -> None:
         files = self._files
-        has_database = files.exists(self._sqlite) and is_store_database(self._sqlite)
+        has_database = self._has_database()
         self._check_space(groups, snapshots, database_bytes(self._sqlite) if has_database else 0)
         self._stage_tombstones()
         if has_database:
@@ -213,7 +219,6 @@ class _Staging:
                 )
 
     def _stage_tombstones(self) -> None:
-        """Written even if empty: the first release stops at this file, before it loads any group."""
         path = f"{self._dir}/{TOMBSTONES}"
         data = read_file(self._files, path)
         try:
@@ -238,7 +243,7 @@ class _Staging:
                 file.sync()
         self._files.sync_folder(target + STAGED)
         self._journal.renames[_ROCKSDB + STAGED] = _ROCKSDB
-        self._journal.removals += _SQLITE, f"{_SQLITE}-wal", f"{_SQLITE}-shm"
+        self._journal.removals += _SQLITE_FILES
 
     def _stage_snapshot(self, file: SnapshotFile) -> None:
         old = os.path.relpath(file.path, self._dir)

@@ -1,0 +1,197 @@
+"""The data and the public surface of every release, as recorded by record.py, still work."""
+
+import re
+import sys
+import tarfile
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+
+import attrs
+import httpx
+import pytest
+import redis
+import trio
+
+from multiraft import (
+    GroupStatus,
+    HostConfig,
+    HostStatistics,
+    Member,
+    MembershipRejected,
+    Role,
+    StateMachineFailed,
+    open_host,
+)
+from multiraft.cluster import ClusterConfig, open_cluster
+from multiraft.kv.config import RedisPort, members_of
+from multiraft.kv.ranges import Ranges
+from multiraft.kv.serve import open_kv
+from tests.formats.record import EXPIRES_MS, ITEMS, KEYS, SMALL, SURFACE_PATHS, machines, surface
+from tests.kv.hosts import config, free_addresses, open_one, wait_ready
+
+pytestmark = pytest.mark.slow
+
+FIXTURES = Path(__file__).with_name("releases")
+FIRST = "4801187"
+RELEASES = sorted(path.stem for path in FIXTURES.glob("*.surface"))
+WITH_CLUSTERS = [each for each in RELEASES if each != FIRST]
+SUPERSEDED = re.compile(r"multiraft\.(Group\.bond|GroupStatus takes \w+ at)")
+"""Where 56a5f20c contradicts the first release; see docs/upgrading.md."""
+
+
+def extract(release, folder):
+    with tarfile.open(FIXTURES / f"{release}.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since 3.11.4
+        archive.extractall(folder)
+
+
+def library_config(folder, **fields):
+    return HostConfig(data_dir=str(folder), listen="127.0.0.1:0", tick_interval_s=0.03, **SMALL, **fields)
+
+
+async def check_library(host):
+    assert sorted(host.groups) == [1, 2, 3]
+    for group in host.groups.values():
+        assert await group.query(None) == ITEMS
+        roles = {id_: member.role for id_, member in group.members.items()}
+        assert roles == {70: Role.VOTER, 71: Role.REMOVED, 72: Role.REMOVED}
+        assert group.meta.limits == {"snapshot_interval_entries": 5000}
+    assert host.group(3).meta.former
+    with pytest.raises(MembershipRejected):
+        await host.create_group(4, [Member(70, host.address), Member(71, "127.0.0.1:1")])
+
+
+async def with_redis(served, use):
+    def run():
+        with redis.Redis.from_url(f"redis://{served.redis}", decode_responses=True) as client:
+            return use(client)
+
+    return await trio.to_thread.run_sync(run)
+
+
+async def values(client, keys, consistency="linearizable"):
+    return {key: (await client.get(f"/kv/{key}?consistency={consistency}")).text for key in keys}
+
+
+async def wait_for_values(client, wanted, consistency):
+    with trio.fail_after(60):
+        while await values(client, wanted, consistency) != wanted:  # noqa: ASYNC110 - polls a server
+            await trio.sleep(0.05)
+
+
+@asynccontextmanager
+async def open_store(folder, addresses):
+    options = {
+        "members": members_of(addresses),
+        "ranges": Ranges.even(4),
+        "redis": RedisPort(address="127.0.0.1:0"),
+    }
+    async with AsyncExitStack() as stack:
+        hosts = [
+            await stack.enter_async_context(open_one(folder / str(n), listen=address, **options, **SMALL))
+            for n, address in enumerate(addresses)
+        ]
+        await wait_ready(*(client for _, client in hosts))
+        yield hosts
+
+
+def test_the_fixtures_are_found():
+    assert {FIRST, "56a5f20c"} <= set(RELEASES)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+async def test_a_library_directory_opens_and_its_snapshot_restores(release, tmp_path):
+    extract(release, tmp_path)
+    for _ in range(2):
+        async with open_host(library_config(tmp_path / "library"), machines) as host:
+            await check_library(host)
+    async with open_host(library_config(tmp_path / "new"), machines) as host:
+        group = await host.restore_group(9, snapshot=tmp_path / "library.snap")
+        assert await group.query(None) == ITEMS[:5]
+
+
+@pytest.mark.parametrize("release", WITH_CLUSTERS)
+async def test_a_cluster_directory_opens(release, tmp_path):
+    extract(release, tmp_path)
+    host = attrs.evolve(library_config(tmp_path / "cluster"), listen=free_addresses(1)[0])
+    async with open_cluster(ClusterConfig(host=host, boundaries=[b"m"]), machines) as cluster:
+        await cluster.propose(b"z", b"new")
+        assert await cluster.query(b"a", None) == ITEMS
+        assert await cluster.query(b"z", None) == [*ITEMS, "new"]
+
+
+@pytest.mark.parametrize("release", WITH_CLUSTERS)
+async def test_a_killed_store_opens_and_a_lagging_replica_agrees_on_watched_keys(release, tmp_path):
+    extract(release, tmp_path)
+    addresses = sorted(free_addresses(3))
+    watched = dict.fromkeys(["02-1", "a2-1"], "new")  # host 2 gets one in a snapshot, the other in an entry
+
+    def replace_watched(client):
+        for key, value in watched.items():
+            with client.pipeline() as transaction:
+                transaction.watch(key)
+                transaction.multi()
+                transaction.set(key, value).execute()
+
+    async with open_store(tmp_path / "store", addresses) as hosts:
+        for served, client in hosts:
+            assert await values(client, KEYS) == KEYS
+            assert await with_redis(served, lambda r: set(r.scan_iter())) - {"hash"} == set(KEYS)
+        if release != FIRST:
+            found = await with_redis(served, lambda r: (r.hgetall("hash"), r.pexpiretime("hash")))
+            assert found == ({"field": "value"}, EXPIRES_MS)
+        await with_redis(hosts[0][0], replace_watched)
+        for _, client in hosts:
+            await wait_for_values(client, KEYS | watched, "stale")
+    async with open_store(tmp_path / "store", addresses) as hosts:
+        assert await values(hosts[2][1], KEYS) == KEYS | watched
+
+
+async def test_a_store_snapshot_of_the_first_release_restores(tmp_path):
+    extract(FIRST, tmp_path)
+    async with (
+        open_kv(config(tmp_path / "new", **SMALL), join=True, groups=4) as served,
+        httpx.AsyncClient(base_url=f"http://{served.http}", trust_env=False, timeout=30) as client,
+    ):
+        await served.host.restore_group(1, snapshot=tmp_path / "store.snap")
+        await wait_for_values(client, {key: KEYS[key] for key in KEYS if key[0] == "0"}, "linearizable")
+
+
+@pytest.mark.parametrize("release", WITH_CLUSTERS)
+async def test_a_backup_restores(release, tmp_path):
+    extract(release, tmp_path)
+    async with (
+        open_kv(config(tmp_path / "new", **SMALL), join=True) as served,
+        httpx.AsyncClient(base_url=f"http://{served.http}", trust_env=False, timeout=30) as client,
+    ):
+        restore = ["restore", tmp_path / "backup", "--host", served.http]
+        await trio.run_process([sys.executable, "-m", "multiraft", *restore])
+        await wait_for_values(client, KEYS, "linearizable")
+
+
+@pytest.mark.parametrize("release", RELEASES)
+async def test_the_public_surface_is_kept(release, tmp_path):
+    then = set((FIXTURES / f"{release}.surface").read_text().splitlines())
+    extract("56a5f20c", tmp_path)
+    async with open_store(tmp_path / "store", sorted(free_addresses(3))) as [(_, client), *_]:
+        (await client.put("/kv/key", content="value")).raise_for_status()
+        now = surface(*[await client.get(path) for path in SURFACE_PATHS])
+    gone = {line for line in then - now if " requires " not in line}
+    assert sorted(line for line in gone if not (release == FIRST and SUPERSEDED.match(line))) == []
+    assert sorted(line for line in now - then if line.partition(" requires ")[0] in then) == []
+
+
+async def test_results_are_built_and_read_as_in_the_first_release(tmp_path):
+    async with open_host(library_config(tmp_path), machines) as host:
+        group = await host.create_group(1)
+        for _ in range(50):
+            await group.propose(b"item")
+        status, counted = group.status(), host.statistics()
+    fields = attrs.asdict(status, recurse=False)
+    del fields["frozen"]
+    assert GroupStatus(**fields) == status
+    assert HostStatistics(counted.scheduler, counted.log, (), 0, 0.0).timings.writes.count == 0
+    assert StateMachineFailed("reason", 2).args == ("reason", 2)
+    assert str(StateMachineFailed()) == ""
+    assert counted.scheduler.pass_cpu_ms_max > 0
+    assert 1 < sum(counted.scheduler.pass_cpu_histogram_ms.values()) < counted.scheduler.passes
