@@ -212,7 +212,8 @@ class _Sharing:
 def _entries(proposals: Sequence[bytes]) -> list[Entry]:
     """With gaps, as raft has entries of its own, and with terms that rise."""
     source = random.Random(1)
-    index, term, entries = 0, 1, []
+    index, term = 0, 1
+    entries: list[Entry] = []
     for data in proposals:
         index += source.choice((1, 1, 1, 2, 5))
         if len(entries) in (len(proposals) // 2, len(proposals) - 1):

@@ -30,7 +30,8 @@ async def test_hosts_without_a_copy_find_new_leaders_while_an_old_one_is_silent(
         await command("cluster", "pause", "--host", outside.http)  # else it is given copies of all
         for key in KEYS:
             await write(client, outside, key, "before")  # so it knows where each group is led
-        still, other, _ = carriers
+        led = {host: len(await led_by(client, host, host)) for host in carriers}
+        _, other, still = sorted(carriers, key=led.get)  # first elections need not come out even
         assert len(await led_by(client, other, still)) > 1
         still.signal(signal.SIGSTOP)
 

@@ -76,15 +76,15 @@ async def test_no_request_fails_and_no_write_is_lost(tmp_path: Path) -> None:
 async def test_halves_are_led_by_all_hosts_in_turn(tmp_path: Path) -> None:
     """Whoever divides a group leads both halves at first."""
     async with serving(tmp_path, "balance_leaders=true") as cluster:
-        for at in ("b", "c", "d", "e", "f"):
-            await split(cluster, at)
+        # The two initial groups stay with whichever member won their first election.
+        halves = {await split(cluster, at) for at in "bcdef"}
         async with httpx.AsyncClient(trust_env=False, verify=False, timeout=30) as client:
             with trio.fail_after(60):
                 while True:
                     groups = (await client.get(f"{cluster.hosts[0].url}/admin/groups")).json()["groups"]
-                    assert len(groups) > 5
+                    groups = [group for group in groups if group["id"] in halves]
                     leaders = [group["leader"] and group["leader"]["id"] for group in groups]
-                    if leaders == [1 + group["id"] % 3 for group in groups]:
+                    if len(groups) == 5 and leaders == [1 + group["id"] % 3 for group in groups]:
                         break
                     await trio.sleep(0.1)
 
