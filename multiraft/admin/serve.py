@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Final
 
@@ -22,9 +22,10 @@ from multiraft.host.open import bare
 from multiraft.threads import run_in_thread
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.listening import listen_on
-from multiraft.transport.tls import load_tls
+from multiraft.transport.tls import CertificateWatch, load_tls
 
 CONNECTIONS_MAX: Final = 4096
+PROBE_CONNECTIONS_MAX: Final = 32
 DRAIN_S: Final = 5.0
 """How long closing waits for requests that are under way."""
 PROTOCOLS: Final = ("h2", "http/1.1")
@@ -42,6 +43,8 @@ class Door:
     server: HttpServer
     tls: ssl.SSLContext | None
     """Of `http_tls`, for whatever else is served to people and programs."""
+    certificates: CertificateWatch | None
+    probes: HttpServer | None
 
     @property
     def address(self) -> str:
@@ -95,6 +98,7 @@ async def open_door(config: HostConfig, shared: str | None = None) -> AsyncItera
         tls = await run_in_thread(partial(load_tls, config.http_tls, "http_tls", PROTOCOLS))
     if config.admin_token_file is not None:
         token = await run_in_thread(read_token, config.admin_token_file)
+    certificates = None if tls is None else await run_in_thread(CertificateWatch, tls)
     listeners = await listen_on(normalize_address(config.http, "http"), "http")
     try:
         if shared is not None:
@@ -108,7 +112,14 @@ async def open_door(config: HostConfig, shared: str | None = None) -> AsyncItera
             idle_timeout_s=config.http_idle_timeout_s,
             ssl_context=None if tls is None else tls.server,
         )
-        async with trio.open_nursery() as nursery:
+        async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
+            probes = None
+            if config.probe_http is not None:
+                bound = await stack.enter_async_context(listening(config.probe_http, "probe_http"))
+                probes = HttpServer(front.probes_only, bound, max_connections=PROBE_CONNECTIONS_MAX)
+                nursery.start_soon(probes.serve)
+            if certificates is not None:
+                nursery.start_soon(certificates.run)
             nursery.start_soon(server.serve)
             yield Door(
                 listeners,
@@ -116,6 +127,8 @@ async def open_door(config: HostConfig, shared: str | None = None) -> AsyncItera
                 front,
                 server,
                 None if tls is None else tls.server,
+                certificates,
+                probes,
             )
             nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
@@ -147,6 +160,7 @@ async def serving(
 
     host.http_address, host.why_closed = door.address, not_ready
     log.info("http open", address=door.address, tls=door.server.secure, admin=not door.guard.closed)
+    host.config_warnings, host.http_certificates = warnings, door.certificates
     for warning in warnings:
         log.warning("insecure configuration", reason=warning)
     door.front.open(app, host.not_ready, partial(metrics.answer, host), notes)
@@ -154,6 +168,8 @@ async def serving(
         nursery.start_soon(app.run_beside)
         yield
         door.server.stop_listening()
+        if door.probes is not None:
+            door.probes.stop_listening()
         with trio.move_on_after(DRAIN_S):
             await door.server.let_go()
             await app.finish()

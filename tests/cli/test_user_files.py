@@ -122,3 +122,12 @@ async def test_children_ignore_the_working_directory(tmp_path, monkeypatch):
     ):
         await redis.send_all(b"*3\r\n$4\r\nEVAL\r\n$8\r\nreturn 1\r\n$1\r\n0\r\n")
         assert await redis.receive_some() == b":1\r\n"
+
+
+async def test_status_warns_of_unguarded_keys(tmp_path, capsys):
+    async with open_kv(config(tmp_path), redis=RedisPort(address="127.0.0.1:0", password="secret")) as served:
+        await cli(served, "status")
+    assert any(
+        line.startswith("warning:") and "kv.http_token" in line
+        for line in capsys.readouterr().out.splitlines()
+    )
