@@ -209,6 +209,8 @@ class Appender:
 
         A segment whose room is not reserved is as safe: a batch that finds no room fails, as any write may.
         """
+        if self._reserve.given and self._reserve.free() < size + self._reserve.last:
+            return  # the remaining space is shared with the state machines
         for last in (False, True):
             try:
                 file.allocate(size)

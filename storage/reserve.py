@@ -50,7 +50,8 @@ class Reserve:
         # Smaller than a segment, so that the largest files of a data folder are still those of its log.
         part = min(segment_bytes, self.low)
         self.size = part - part // 16
-        self.last = part // 16
+        self.last = self.low * 3 // 16  # state machines still have to flush what they applied
+        self._disk_bytes = whole
         self.given = False
         self.held = files.exists(self._path)
         if self.held and free < self.low:
@@ -63,6 +64,16 @@ class Reserve:
     def enough(self) -> int:
         """Free room with which the file is made anew: what is left then is twice what takes it away."""
         return self.size + 2 * self.low
+
+    def fit(self, segment_bytes: int, total_bytes: int) -> tuple[int, int]:
+        """Scale the segment size and the log's budget down to a small disk.
+
+        Otherwise allocating one segment could take the disk from above `low` to completely full.
+        """
+        disk = self._disk_bytes
+        if not disk:  # the file system reports no size
+            return segment_bytes, total_bytes
+        return min(segment_bytes, max(1 << 20, disk // 32)), min(total_bytes, disk // 4)
 
     def free(self) -> int:
         """Bytes that may still be written, the reserve left out. Raises: StorageFailed."""

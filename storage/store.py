@@ -223,6 +223,7 @@ def open_store(
         try:
             # This comes before any write: on a full disk it provides the room.
             reserve = Reserve(files, data_dir, segment_bytes)
+            segment_bytes, total_bytes = reserve.fit(segment_bytes, total_bytes)
             found = read_log(files, data_dir, cache_bytes, segment_bytes, recovery, reached, random, progress)
             shelf, groups, recovered, repaired = found
             if before_first is not None and recovered.report.segments == 0:

@@ -23,9 +23,9 @@ from typing import Final, Protocol
 import trio
 
 from multiraft.errors import StorageFailed
-from multiraft.groups.host_state import HostState
 from multiraft.host.handover import give_way
 from multiraft.logs import get_logger
+from multiraft.scheduler.scheduler import Scheduler
 from multiraft.threads import run_in_thread
 
 RETRY_S: Final = 5.0
@@ -33,6 +33,8 @@ RETRY_S: Final = 5.0
 STUCK_S: Final = 1.0
 """The host's thread looks ten times as often, unless something holds it up."""
 MIB: Final = 1 << 20
+AMPLE_BYTES: Final = 4 << 30
+"""With more free space, no burst between two checks can fill the disk."""
 
 log = get_logger("multiraft")
 
@@ -74,7 +76,7 @@ class Store(Protocol):
 class DiskWatch:
     """Compares free room with what the host needs, when asked to."""
 
-    def __init__(self, host: HostState, store: Store, folder: str, nursery: trio.Nursery) -> None:
+    def __init__(self, host: Scheduler, store: Store, folder: str, nursery: trio.Nursery) -> None:
         self._host = host
         self._store = store
         self._reserve = store.reserve
@@ -98,6 +100,7 @@ class DiskWatch:
             return
         host.disk_free_bytes = free
         host.disk_spent = not reserve.held and free < reserve.last
+        self._grant(free)
         if host.disk_full is not None and not self._gives_way:
             self._gives_way = True
             self._nursery.start_soon(self._give_way)
@@ -113,6 +116,16 @@ class DiskWatch:
             self._refuse(free)
         elif host.clock.now() >= self._retry_at:
             self._change(give=False)
+
+    def _grant(self, free: int) -> None:
+        """Limit the bytes that are accepted until the next check."""
+        host, reserve = self._host, self._reserve
+        if free >= AMPLE_BYTES or not reserve.low:
+            host.proposal_credit = host.append_credit = None
+        else:
+            fits = (free - reserve.last) // 2  # each byte goes to both the log and the state
+            host.proposal_credit = fits - max(host.budget.used, host.log_backlog_bytes)
+            host.append_credit = fits - host.log_backlog_bytes
 
     async def _give_way(self) -> None:
         await give_way(self._host)

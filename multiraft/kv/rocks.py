@@ -30,6 +30,7 @@ from __future__ import annotations
 import contextlib
 import os
 import resource
+import shutil
 import threading
 import time
 from bisect import bisect_left, bisect_right
@@ -127,7 +128,6 @@ class Database:
 
     def __init__(self, path: str, *, cache_bytes: int, table_bytes: int = TABLE_BYTES) -> None:
         self.path = path
-        self._table_bytes = max(table_bytes, TABLE_BYTES_MIN)
         self._unlogged = WriteOptions()
         # rocksdict's stubs have this one property as a method.
         self._unlogged.disable_wal = True  # type: ignore[assignment, method-assign]
@@ -145,6 +145,8 @@ class Database:
             # RocksDB's files follow the umask, and earlier releases left the directory readable.
             with suppress(OSError):
                 os.chmod(path, 0o700)
+            # On a small disk, several memtables must fit into what is free when writes are refused.
+            self._table_bytes = max(min(table_bytes, shutil.disk_usage(path).total // 64), TABLE_BYTES_MIN)
             options = _options(cache_bytes, self._table_bytes)
             self._merging = _free(path) >= MERGE_BYTES
             options.set_disable_auto_compactions(not self._merging)

@@ -42,7 +42,7 @@ from multiraft.membership.joining import Joining
 from multiraft.membership.removal import Removals
 from multiraft.membership.splits import Splits
 from multiraft.membership.staging import Staging
-from multiraft.messages import WELCOME, Envelope, Hello, Lane, has_entries
+from multiraft.messages import WELCOME, Envelope, Hello, Lane, entry_bytes, has_entries
 from multiraft.peers.bindings import Bindings
 from multiraft.peers.clocks import Clocks
 from multiraft.peers.greetings import Greetings
@@ -429,10 +429,17 @@ class Scheduler(HostState):
         """Queue one frame for the next pass. A word that needs none, and has nothing before it, is heard."""
         if not self._inbox.weight and self.failure is None and self.questions.hear(peer, items):
             return
-        if self.disk_spent or self._log.waiting_bytes > LOG_BYTES_WAITING_MAX:
+        credit = self.append_credit
+        if (
+            self.disk_spent
+            or (credit is not None and credit <= 0)
+            or self._log.waiting_bytes > LOG_BYTES_WAITING_MAX
+        ):
             # Drop the appends. To their leaders they are lost on the way, and are sent again. What is already
             # committed still reaches state machines, and votes and beats go on.
             items = [item for item in items if not has_entries(item[2])]
+        elif credit is not None:
+            self.append_credit = credit - entry_bytes(items)
         self._inbox.put(peer, lane, items)
         self.need_pass()
 
@@ -443,6 +450,11 @@ class Scheduler(HostState):
         self._routes.peer_up(peer, lane)
         if lane is Lane.LIVENESS:
             self.call_soon(partial(self.elections.reached, peer.address))
+
+    @property
+    def log_backlog_bytes(self) -> int:
+        """Payload that was submitted to the log and is not on disk yet."""
+        return self._log.waiting_bytes
 
     @property
     def has_room(self) -> bool:

@@ -7,6 +7,7 @@ import json
 import os
 import subprocess
 from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +29,45 @@ def full_disk(lab: Lab) -> str:
 def full_disk_beside_a_small_log(lab: Lab) -> str:
     """As above, where the log needs less room than the store's tables."""
     return _filled(lab, 200 * MIB, {"segment_bytes": 4 * MIB, "max_log_bytes": 64 * MIB})
+
+
+@mishap(short=True)
+def burst_fills_a_small_disk(lab: Lab) -> str:
+    """Concurrent writes fill a disk smaller than a default segment. Right: they are refused, reads work."""
+    return _burst(lab, 1, 48)
+
+
+@mishap()
+def replication_fills_a_small_disk(lab: Lab) -> str:
+    """One of three hosts has a small disk. Right: it stops following, stays up and serves reads."""
+    return _burst(lab, 3, 100)
+
+
+def _burst(lab: Lab, count: int, disk_mib: int) -> str:
+    hosts = lab.hosts(count)
+    small, value = hosts[-1], os.urandom(VALUE)
+    with small_disk(small.data_dir, disk_mib) as mounted:
+        if not mounted:
+            return "skipped: a file system cannot be mounted here"
+        for host in hosts:
+            host.start("--groups", 1, peers=hosts)
+        small.put("first", b"value")
+        hosts[0].lead(1)
+
+        def burst() -> bool:
+            keys = [f"/kv/{os.urandom(8).hex()}" for _ in range(3 * disk_mib)]
+            with ThreadPoolExecutor(32) as pool:
+                answers = set(pool.map(lambda key: hosts[0].ask("PUT", key, value, timeout=60), keys))
+            if any(status in (0, 500) for status, _ in answers):
+                raise Wrong(f"writes are answered {answers}: {small.child.said(3)}")
+            return "writes are refused" in small.child.log.read_text()
+
+        until(burst, 120, "the disk is never reported full")
+        until(lambda: small.get("first") == b"value", 60, "reads are not served")
+        if b"rocksdb_background_errors_total 0" not in small.ask("GET", "/metrics")[1]:
+            raise Wrong("the log left RocksDB no space")
+        small.kill()
+    return "the host stayed up and served reads"
 
 
 def _filled(lab: Lab, leave: int, settings: Mapping[str, object]) -> str:
