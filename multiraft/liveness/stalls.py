@@ -81,8 +81,6 @@ class Stalls:
 
     def _count_waiting(self, now: float) -> None:
         host, worker = self._host, self._host.apply_executor
-        elapsed_s = min(now - self._ticked_at, max(COUNTED_S_MAX, 2 * host.config.tick_interval_s))
-        self._ticked_at = now
         progress: dict[str, object] = {}
         if self._log.under_way:
             progress["a write to the Raft log"] = self._log.completed
@@ -92,6 +90,8 @@ class Stalls:
         if self.store is not None and not host.disk_full and (mark := self.store.pending_write()) is not None:
             progress["a write to the state store"] = mark
         if progress or self._progress:
+            elapsed_s = min(now - self._ticked_at, max(COUNTED_S_MAX, 2 * host.config.tick_interval_s))
+            self._ticked_at = now
             self._waited_s = {
                 what: self._waited_s.get(what, 0.0) + elapsed_s
                 for what, mark in progress.items()
