@@ -64,6 +64,24 @@ groups:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B left"
           description: "With less than 128 MiB the host takes no writes."
 
+      - alert: MultiraftStorageStalled
+        expr: multiraft_storage_stalled > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The storage of {{ $labels.instance }} does not respond"
+          description: "Check its disk, or replace the host."
+
+      - alert: MultiraftWrongClock
+        expr: max by (job) (multiraft_clock_outliers) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} hosts have a wrong clock"
+          description: "`multiraft status` names them. Fix their time synchronization."
+
       - alert: MultiraftSlowDisk
         expr: histogram_quantile(0.99, rate(multiraft_sync_seconds_bucket[5m])) > 0.2
         for: 10m
