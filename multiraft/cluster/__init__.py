@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 __all__ = ["Cluster", "ClusterConfig", "open_cluster"]
 
 if TYPE_CHECKING:
+    from multiraft.cluster.cluster import Cluster as Cluster
     from multiraft.cluster.config import ClusterConfig as ClusterConfig
-    from multiraft.cluster.open import Cluster as Cluster
     from multiraft.cluster.open import open_cluster as open_cluster
 else:
 

@@ -22,14 +22,14 @@ from multiraft.admin.kinds import BadRequest
 from multiraft.admin.live import with_text_ids
 from multiraft.admin.web import HttpApp
 from multiraft.cluster import by_hand
+from multiraft.cluster.bootstrap.identity import PROGRAM
 from multiraft.cluster.status import OUTDATED, UNLED
 from multiraft.cluster.table import HostState
-from multiraft.cluster.which import PROGRAM
 from multiraft.errors import MultiraftError
 from multiraft.threads import run_in_thread
 
 if TYPE_CHECKING:
-    from multiraft.cluster.open import Cluster
+    from multiraft.cluster.cluster import Cluster
 
 PATH: Final = "/admin/cluster"
 TIMEOUT_S: Final = 30.0

@@ -25,8 +25,8 @@ from multiraft.cli import many, serve
 from multiraft.cli.exits import REMOVED
 from multiraft.cli.many import command_of
 from multiraft.cli.ports import free_ports, reserve
-from multiraft.cluster import dismissal
-from multiraft.cluster.dismissal import Dismissed
+from multiraft.cluster.bootstrap import dismissal
+from multiraft.cluster.bootstrap.dismissal import Dismissed
 from multiraft.config import setting_of
 from multiraft.errors import AddressInUse, ConfigError, MultiraftError
 from multiraft.kv import serve as kv_serve

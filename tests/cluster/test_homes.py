@@ -14,7 +14,7 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from multiraft.cluster import homes
+from multiraft.cluster.bootstrap import homes
 from multiraft.config import HostConfig
 from multiraft.kv.config import members_of
 from multiraft.kv.ranges import FIRST_GROUP

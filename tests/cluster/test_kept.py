@@ -24,10 +24,10 @@ from multiraft import (
     open_host,
 )
 from multiraft.cluster import ClusterConfig, open_cluster
+from multiraft.cluster.bootstrap.identity import FORCED, OTHER
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.standing import TAGS
 from multiraft.cluster.status import UNLED
-from multiraft.cluster.which import FORCED, OTHER
 from multiraft.types import Entry, Member, Role
 from tests.cluster.gate import Gated
 from tests.cluster.test_any_key import Words, until, words

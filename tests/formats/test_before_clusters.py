@@ -18,10 +18,10 @@ import trio
 import trio.testing
 
 from multiraft import ConfigError, Host
+from multiraft.cluster.bootstrap.legacy import begun_with, tell_keys
 from multiraft.cluster.standing import key_range
 from multiraft.kv.commands import encode_put
 from multiraft.kv.config import KvTable, members_of
-from multiraft.kv.earlier import begun_with, tell_keys
 from multiraft.kv.ranges import Ranges, encode_key
 from multiraft.kv.serve import open_kv
 from tests.formats.make import HERE, config
@@ -134,7 +134,7 @@ async def test_a_start_judges_the_folder_only_when_its_log_is_replayed(
         group = served.host.group(5)
         told, index = group.membership, group.applied + 1
         group.membership = attrs.evolve(told, key_range=None)  # as before the entry that tells them
-        monkeypatch.setattr("multiraft.kv.earlier.committed", lambda _: index)
+        monkeypatch.setattr("multiraft.cluster.bootstrap.legacy.committed", lambda _: index)
 
         async def replay() -> None:
             await trio.testing.wait_all_tasks_blocked()

@@ -6,9 +6,9 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from multiraft.cluster.bootstrap.directory import DirectoryFounding
 from multiraft.cluster.site import Site
 from multiraft.kv.commands import GetFounders, encode_found
-from multiraft.kv.founding import DirectoryFounding
 from multiraft.kv.ranges import Ranges
 from tests.kv.hosts import open_one, wait_ready
 

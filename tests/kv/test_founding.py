@@ -13,14 +13,14 @@ import trio
 from structlog.testing import capture_logs
 
 from multiraft import Member, Role
-from multiraft.cluster.homes import STRANGE
+from multiraft.cluster.bootstrap.directory import DirectoryFounding
+from multiraft.cluster.bootstrap.homes import STRANGE
 from multiraft.cluster.machines import DIRECTORY, Directory
 from multiraft.cluster.reconciler import Reconciler
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.calls import Later
 from multiraft.kv.commands import CLEAR_PROTOCOL, FOUND_PROTOCOL, GetFounders
 from multiraft.kv.config import RedisPort, members_of
-from multiraft.kv.founding import DirectoryFounding
 from multiraft.kv.ranges import FIRST_GROUP, Ranges
 from multiraft.kv.serve import Served, open_kv
 from tests.cluster.test_any_key import until

@@ -10,7 +10,7 @@ import attrs
 import cbor2
 
 from multiraft.cluster import moves, planner, reconciler, standing
-from multiraft.cluster.homes import Home
+from multiraft.cluster.bootstrap.homes import Home
 from multiraft.cluster.machines import Guarded
 from multiraft.cluster.reconciler import Reconciler
 from multiraft.cluster.router import Router

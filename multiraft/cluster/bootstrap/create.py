@@ -8,9 +8,9 @@ from typing import Final
 
 import structlog
 
+from multiraft.cluster.bootstrap.restore import restore_groups
 from multiraft.cluster.config import ClusterConfig
 from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.restore import restore_groups
 from multiraft.host.host import Host
 from multiraft.types import GroupId, KeyRange, Member
 

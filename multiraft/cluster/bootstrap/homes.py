@@ -18,8 +18,8 @@ import cbor2
 import structlog
 import trio
 
+from multiraft.cluster.bootstrap.identity import cluster_of, shares
 from multiraft.cluster.router import Router
-from multiraft.cluster.which import cluster_of, shares
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.host.host import Host
 from multiraft.types import GroupId

@@ -12,12 +12,12 @@ from typing import Final, cast
 import structlog
 import trio
 
+from multiraft.cluster.partition import FIRST_GROUP, GROUPS_MAX, Ranges
 from multiraft.cluster.standing import committed, is_member, key_range
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.kv.commands import GetClaim
-from multiraft.kv.ranges import FIRST_GROUP, GROUPS_MAX, Ranges
 from multiraft.types import GroupId, KeyRange
 
 POLL_S: Final = 0.01

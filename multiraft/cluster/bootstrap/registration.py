@@ -11,11 +11,11 @@ import cbor2
 import structlog
 import trio
 
+from multiraft.cluster.bootstrap.identity import CALL
 from multiraft.cluster.machines import DIRECTORY, MOVE
 from multiraft.cluster.reconciler import ANSWER_S, Reconciler, propose
 from multiraft.cluster.router import Router
 from multiraft.cluster.site import Site
-from multiraft.cluster.which import CALL
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.host.host import Host
 

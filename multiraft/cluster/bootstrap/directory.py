@@ -20,11 +20,12 @@ import cbor2
 import structlog
 import trio
 
-from multiraft.cluster.dismissal import dismiss
+from multiraft.cluster.bootstrap.dismissal import dismiss
+from multiraft.cluster.bootstrap.registration import was_given_up
+from multiraft.cluster.cluster import Cluster
 from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.open import Cluster
+from multiraft.cluster.partition import FIRST_GROUP
 from multiraft.cluster.reconciler import propose
-from multiraft.cluster.registration import was_given_up
 from multiraft.cluster.site import Site
 from multiraft.cluster.standing import is_blank, is_member, present
 from multiraft.errors import HostClosed, MultiraftError
@@ -32,7 +33,6 @@ from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.kv.claims import FOUNDED, MEMBERS, SAID_IN, number_in
 from multiraft.kv.commands import FOUND_PROTOCOL, GetFounders, Refused, encode_found
-from multiraft.kv.ranges import FIRST_GROUP
 from multiraft.types import Member, Role
 
 CALL: Final = "kv-founders"

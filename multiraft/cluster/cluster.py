@@ -1,0 +1,487 @@
+"""`Cluster`: what applications and operators call on a running host."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from typing import Any, Final
+
+import attrs
+import cbor2
+import structlog
+import trio
+
+from multiraft.cluster.addresses import awaits_folder, awaits_lists
+from multiraft.cluster.bootstrap.homes import STRANGE, Home, belongs
+from multiraft.cluster.bootstrap.identity import PROGRAM, check_alike, tell_which
+from multiraft.cluster.bootstrap.registration import answer_hosts, put_host
+from multiraft.cluster.machines import DIRECTORY
+from multiraft.cluster.outcomes import plain
+from multiraft.cluster.overseer import COPIES, Overseer, Overview
+from multiraft.cluster.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, propose
+from multiraft.cluster.router import Router
+from multiraft.cluster.settings import SHARES, SHARES_PROTOCOL, Settings
+from multiraft.cluster.site import Site
+from multiraft.cluster.splitter import Splitter
+from multiraft.cluster.standing import is_blank, key_range, own_groups, present, stamp
+from multiraft.cluster.status import ClusterStatus
+from multiraft.cluster.table import HostRow, HostState
+from multiraft.cluster.uniter import Uniter
+from multiraft.cluster.verbs import PROGRAM_VERBS, VERBS, propose_in_order
+from multiraft.config import dialable
+from multiraft.errors import (
+    ConfigError,
+    HostClosed,
+    HostUnreachable,
+    MembershipRejected,
+    MultiraftError,
+    NoLeader,
+    OutcomeUnknown,
+)
+from multiraft.groups.group import Group
+from multiraft.groups.host_state import as_keeper
+from multiraft.host.host import Host
+from multiraft.types import GroupId, KeyRange, Role
+
+JOIN: Final = "cluster-join"
+TOLD: Final = "it was told to begin a cluster, and is about to"
+JOIN_S: Final = 5.0
+"""How long one address may take to let a host in, before the next is asked."""
+PAUSE_S: Final = 0.25
+
+log = structlog.get_logger("multiraft.cluster")
+
+
+@attrs.frozen
+class Part:
+    """What one group answered to `Cluster.scan`."""
+
+    start: bytes
+    end: bytes | None
+    """None: there are no keys behind it."""
+    answer: Any
+    """Other parts speak for keys before `start`, or from `end` on, should this one have any of those, too."""
+
+
+class Cluster:
+    """An open host of a cluster. Made by `open_cluster`."""
+
+    def __init__(
+        self, host: Host, key_ranges: Callable[[Group], KeyRange | None] = key_range, runs: str = PROGRAM
+    ) -> None:
+        self.host, self.runs = host, runs
+        self.router = Router(host, key_ranges)
+        self.reconciler = Reconciler(self.router, key_ranges)
+        self.splitter = Splitter(self.router)
+        self.uniter = Uniter(self.router, self.splitter)
+        self.overseer = Overseer(self.router, self.reconciler, self.uniter, self.splitter)
+        self.router.verbs.update(VERBS | {"forget": self.reconciler.forget})
+        self.router.verbs.update(PROGRAM_VERBS if runs == PROGRAM else {})
+        self.router.reading.add("query")
+        begun = "a new one begins with " + ("`multiraft cluster init`" if runs == PROGRAM else "--peers")
+        self.wanted: Callable[[], str] = lambda: f"this host is not in a cluster itself yet; {begun}"
+        """Called when another host wants to join, and there is no directory here yet; it says why not."""
+        host.answer(JOIN, self._let_in)
+        answer_hosts(self.router)
+        tell_which(host, runs)
+        self.home = Home(host)
+        self.may_begin = False
+        """Whether this host makes a new cluster, should nobody let it in."""
+        host.keep(self)
+
+    # --- what programs call -----------------------------------------------------------------------
+
+    async def propose(self, key: bytes, data: bytes) -> Any:
+        """Have `data` applied by the group that has `key`, wherever that is; what its `apply` returned there.
+
+        Raises:
+            NoLeader, ProposalDropped, ProposalTooLarge: As `Group.propose`; it was certainly not applied.
+            OutcomeUnknown: It may have been applied.
+            TypeError: Key or data are not bytes; or CBOR does not have the result, which was applied then.
+        """
+        _check_bytes(key, "a key")
+        _check_bytes(data, "a proposal")
+        return await self.router.at_key(key, "propose", [key, data], again=False)
+
+    async def propose_many(self, proposals: Sequence[tuple[bytes, bytes]]) -> list[Any]:
+        """Several at once, for any keys; their results in order.
+
+        Those of one key are applied in order. If one fails, others may be applied. Raises: As `propose`.
+        """
+        pairs, places = list(proposals), dict[bytes, list[int]]()
+        for place, pair in enumerate(pairs):
+            if not isinstance(pair, (tuple, list)) or len(pair) != 2:
+                raise TypeError(f"a proposal here is a key and data, not {pair!r:.80}")
+            _check_bytes(pair[0], "a key")
+            _check_bytes(pair[1], "a proposal")
+            places.setdefault(pair[0], []).append(place)
+        results: list[Any] = [None] * len(pairs)
+
+        async def of_key(key: bytes, places: list[int]) -> None:
+            data = [pairs[place][1] for place in places]
+            for place, result in zip(places, await propose_in_order(self.router, key, data), strict=True):
+                results[place] = result
+
+        try:
+            async with trio.open_nursery() as nursery:
+                for each in places.items():
+                    nursery.start_soon(of_key, *each)
+        except BaseExceptionGroup as errors:
+            raise _first(errors) from None
+        return results
+
+    async def query(self, key: bytes, request: Any, *, stale: bool = False) -> Any:
+        """Ask the machine of the group that has `key`, linearizably; `stale`: the nearest copy, as it is.
+
+        Raises:
+            NoLeader: As `Group.query`.
+            TypeError: CBOR does not have the request or the answer.
+        """
+        _check_bytes(key, "a key")
+        return await self.router.at_key(key, "query", [key, plain(request), stale], again=True, stale=stale)
+
+    async def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
+        """Ask each group with keys from `start`, included, to `end`, excluded; in the order of their keys.
+
+        Each part is linearizable, the whole is not that of one moment.
+        """
+        _check_bytes(start, "a key")
+        if end is not None:
+            _check_bytes(end, "a key")
+        request = plain(request)
+        at: bytes | None = start
+        while at is not None and (end is None or at < end):
+            keys, answer = await self.router.at_key(at, "query", [at, request, False, True], again=True)
+            upper = keys if end is None or (keys is not None and keys < end) else end
+            yield Part(at, upper, answer)
+            at = keys
+
+    async def split(self, key: bytes) -> GroupId:
+        """Divide the group that has `key`: a new one gets the keys from there on. Clients notice nothing.
+
+        The program's machines get `key` as their request. Most groups need none of this: they divide by
+        themselves when they are large or busy (`Settings`).
+
+        Returns:
+            The new group's id.
+
+        Raises:
+            MembershipRejected: As `Group.split`. NoLeader, OutcomeUnknown: As `propose`.
+        """
+        _check_bytes(key, "a key")
+        new: GroupId = await self.router.at_key(key, "split", key, again=False)
+        return new
+
+    async def merge(self, key: bytes) -> GroupId:
+        """Take back a `split`: the group that begins at `key` goes into the one before it.
+
+        Clients notice nothing.
+
+        Small neighbours unite by themselves (`Settings`).
+
+        Returns:
+            The id of the group that has the keys of both.
+
+        Raises:
+            MembershipRejected: No group begins there, or as `Group.merge`: the two may be on different hosts
+                (`move`). NoLeader, OutcomeUnknown: As `propose`.
+        """
+        _check_bytes(key, "a key")
+        taker: GroupId = await self.router.at_key(key, "merge", key, again=False)
+        return taker
+
+    async def move(self, group: GroupId, to: Sequence[int | str]) -> None:
+        """Say which hosts are to carry a group, by number or address. Returns once that is decided; `status`
+        says how far it is. Of an even number of hosts one keeps a copy without a vote.
+
+        Raises:
+            MembershipRejected: There is no such group or host, or one is named twice.
+            NoLeader: The directory has no quorum; nothing was changed.
+            TypeError: `group` is no id, or `to` no list of hosts.
+        """
+        if type(group) is not int or isinstance(to, (str, bytes)):
+            raise TypeError(f"give a group's id and a list of hosts, not {group!r:.40} and {to!r:.40}")
+        if not 0 < group <= DIRECTORY:
+            raise MembershipRejected(f"there is no such group: ids go from 1 to {DIRECTORY}")
+        await propose(self.router, "target", group, [self._number(each) for each in to])
+
+    @property
+    def hosts(self) -> Mapping[int, HostRow]:
+        """The hosts of the cluster, by number."""
+        return dict(sorted(self.router.table.hosts.items()))
+
+    def status(self, overview: Overview | None = None) -> ClusterStatus:
+        """Hosts, groups and what they wait for, from this host's table; asks nobody.
+
+        Args:
+            overview: What `overview` returned: then it also says what other hosts wait for.
+        """
+        return self.overseer.status(overview)()
+
+    async def overview(self) -> Overview | None:
+        """Who is heard, leads and does how much, as the host that leads the directory knows; None: nobody
+        leads it."""
+        return await self.overseer.overview()
+
+    # --- what people tell it ----------------------------------------------------------------------
+
+    async def configure(self, /, **settings: object) -> Settings:
+        """Change settings of the whole cluster: `Settings` has them. Returns all of them.
+
+        Raises:
+            ConfigError: There is no such setting, or its value makes no sense.
+            MembershipRejected: A host runs a version that does not know it.
+            NoLeader: The directory has no quorum; nothing was changed.
+        """
+        Settings().changed(settings)
+        while self.router.table.settings is None:  # the directory's leader says the first word
+            await self.host.group(DIRECTORY).read_barrier()  # or there is none, and never will be
+            await trio.sleep(PAUSE_S)
+        later = ", ".join(sorted(SHARES.intersection(settings)))
+        if later and (older := self.host.group(DIRECTORY).older_host(SHARES_PROTOCOL)) is not None:
+            # It would refuse the whole entry, and its table would differ from then on.
+            raise MembershipRejected(f"the host at {older} runs a version that does not know {later}")
+        await self._tell("settings", settings)
+        return self.router.table.settings
+
+    async def drain(self, host: int | str | None = None) -> None:
+        """Have all that a host carries taken over by others, so that it can be switched off for good.
+
+        It leads nothing after a moment. Returns when it has no copy and no vote in the directory, and each
+        group that it left has all its copies elsewhere. That needs room on other hosts, and lasts until there
+        is some: `status` says what is missing. Who gives up waiting changes nothing; `resume` does.
+
+        Args:
+            host: Its number or address. Default: this one.
+
+        Raises:
+            MembershipRejected: There is no such host, or it was told to stay meanwhile.
+            NoLeader: The directory has no quorum; nothing was changed.
+        """
+        number = self._number(host)
+        await self.mark(number, HostState.DRAINING)
+        while await self.left_on(number):
+            row = self.router.table.hosts.get(number)
+            if row is None:
+                return  # and somebody has removed it already
+            if row.state is HostState.UP:
+                raise MembershipRejected(f"host {number} was told to stay, or came back after it was gone")
+            await trio.sleep(PAUSE_S)
+
+    async def resume(self, host: int | str | None = None) -> None:
+        """Take back `drain`: the host keeps what it has, and gets more. Raises: As `drain`."""
+        await self.mark(self._number(host), HostState.UP)
+
+    async def mark(self, host: int | str, state: HostState) -> None:
+        """Say what is to become of a host's copies, and wait for nothing. Raises: As `drain`."""
+        await self._tell("state", self._number(host), state.value)
+
+    async def remove_host(self, host: int | str) -> None:
+        """Forget a host that was drained, or that is dead for good: then its copies are made anew at once,
+        without the time that it has to come back. Returns when the cluster knows it no more.
+
+        Raises:
+            MembershipRejected: It answers, and still has copies; or it is this one; or there is none.
+            NoLeader: The directory has no quorum; nothing was changed.
+        """
+        number = self._number(host)
+        while not await self.forget_host(number):
+            await trio.sleep(PAUSE_S)  # others make its copies anew
+            if number not in self.router.table.hosts:
+                return  # somebody else was first
+
+    async def forget_host(self, host: int | str) -> bool:
+        """One step of `remove_host`. Returns whether it was the last: others may have to make copies anew."""
+        number = self._number(host)
+        if self.reconciler.own is not None and self.reconciler.own.number == number:
+            raise MembershipRejected("a host cannot remove itself: ask another one")
+        if await self.left_on(number):
+            if await self._copies(self.router.table.hosts[number], ANSWER_S_MAX) is not None:
+                raise MembershipRejected(f"host {number} answers, and still has copies: drain it first")
+            await self.mark(number, HostState.GONE)
+            return False
+        directory = self.host.group(DIRECTORY)
+        for member in present(directory):
+            if self.router.table.places().get(member.address) == number:
+                with as_keeper():
+                    await directory.change_membership(remove=[member.id], forget_removed=True)
+        try:
+            await self._tell("forget", number)
+        except MembershipRejected:  # only now the table has a copy there, or nobody knows the host any more
+            return False
+        return True
+
+    async def left_on(self, number: int) -> int:
+        """What a host still has: copies, and its vote in the directory."""
+        table = self.router.table
+        row = table.hosts.get(number)
+        if row is None:
+            return 0
+        voters = (each.address for each in present(self.host.group(DIRECTORY)) if each.role is Role.VOTER)
+        left = table.carried_by(number) + sum(table.places().get(address) == number for address in voters)
+        if left == 0 and row.state is not HostState.GONE:
+            # The table forgets a copy before its host has deleted it.
+            left = await self._copies(row) or 0
+        return left
+
+    async def _copies(self, row: HostRow, patience_s: float = ANSWER_S) -> int | None:
+        """What a host says that it has. None: it does not answer, or cannot follow the table any more."""
+        if self.router.table.host_at(row.address) != row:
+            return None  # another one is there
+        if row.address == self.host.address:
+            return sum(group != DIRECTORY for group in self.host.groups)
+        with trio.move_on_after(patience_s):
+            try:
+                found = cbor2.loads(await self.host.call(row.address, COPIES, b""))
+                is_other = row.id not in (0, self.host.met(row.address))  # a new folder that waits there
+                return None if found is None or is_other else int(found)
+            except HostClosed:
+                raise
+            except MultiraftError:
+                return None
+        return None
+
+    async def _tell(self, *command: object) -> None:
+        """Change the table, and wait until it is changed here."""
+        await propose(self.router, *command)
+        await self.host.group(DIRECTORY).read_barrier()
+
+    def instead(self, group: GroupId) -> str | None:
+        """What to use where programs or people would place a group. None: nobody else does that."""
+        directory = self.host.groups.get(DIRECTORY)
+        if directory is None or directory.leader is None:
+            return None  # without its directory the cluster does nothing, and somebody may have to
+        here, row = self.host.groups.get(group), self.router.table.groups.get(group)
+        if here is not None:
+            if row is None and group != DIRECTORY and key_range(here) is None:
+                return None  # it is no group of the cluster's, and nothing else takes it away
+            if here.failed is not None or (row is not None and row.stamp[0] > stamp(here, row)[0]):
+                return None  # it is stopped, or went on alone elsewhere: somebody has to look at what is here
+        return (
+            f"the cluster keeps the members of group {group} itself: use `multiraft cluster move`, "
+            "`drain` or `remove`"
+        )
+
+    def hosts_of(self, group: GroupId) -> list[str]:
+        """See `Keeper`."""
+        row = self.router.table.group(group)
+        return [] if row is None else [each.address for each in row.members]
+
+    def _number(self, host: int | str | None) -> int:
+        """Raises: MembershipRejected."""
+        if host is None:
+            if self.reconciler.own is None:
+                raise MembershipRejected("this host is not in the cluster's table yet")
+            return self.reconciler.own.number
+        if isinstance(host, int):
+            if isinstance(host, bool) or host not in self.router.table.hosts:
+                raise MembershipRejected(f"there is no host {host}")
+            return host
+        found = self.router.table.host_at(dialable(host, "host"))
+        if found is None:
+            raise MembershipRejected(f"there is no host at {host}; `multiraft cluster status` lists all")
+        return found.number
+
+    # --- how hosts come ---------------------------------------------------------------------------
+
+    async def _let_in(self, body: bytes) -> bytes:
+        """A host wants to be in the table."""
+        id_, address, empty, groups, *site = cbor2.loads(body)  # as `_enter_by` made it
+        group = self.host.groups.get(DIRECTORY)
+        if group is None or is_blank(group):
+            if not belongs(self.router, id_, address, groups):
+                return cbor2.dumps(STRANGE)
+            return cbor2.dumps(TOLD if self.may_begin else self.wanted())
+        if not belongs(self.router, id_, address, groups):
+            return cbor2.dumps(STRANGE)
+        if empty and (reason := awaits_lists(group, self.router.table, address)) is not None:
+            return cbor2.dumps(reason)
+        if empty and (reason := awaits_folder(self.host, self.router.table, id_, address)) is not None:
+            return cbor2.dumps(reason)
+        try:
+            if empty:
+                for member in present(group):
+                    if member.address == address and (empty is True or member.id != empty):
+                        await self.reconciler.forget(group, [member.id])
+            return cbor2.dumps(await put_host(self.router, id_, address, *site))
+        except MultiraftError as error:
+            return cbor2.dumps(str(error))
+
+    async def enter(
+        self,
+        join: Sequence[str],
+        site: Site,
+        tell: Callable[[str], None] = lambda _: None,
+        *,
+        ours: bool = False,
+    ) -> bool:
+        """Come to be in the cluster's table, and have it here. Asks until somebody lets this host in.
+
+        Args:
+            join: Whom to ask.
+            site: Where this host stands.
+            tell: Called with what keeps it outside.
+            ours: It is known that the groups here are the cluster's.
+
+        Returns:
+            False: none of them did, and this host was told to begin a cluster (`multiraft cluster init`).
+
+        Raises:
+            ClusterMismatch: One of the addresses is of another cluster, or of another program.
+        """
+        said: dict[str, str] = {}
+        others = [address for address in join if address != self.host.address]
+        if not others:
+            raise ConfigError("join", "names this host alone, which is in no cluster")
+        while True:
+            # Two that are told at once must not both begin. Each asks the others after it was told, so one
+            # at least hears of the other. That one does not begin, and the higher id gives way.
+            told = self.may_begin
+            for address in others:
+                reason = await self._enter_by(address, site, [] if ours else own_groups(self.host))
+                if reason is None:
+                    return True
+                if reason.endswith(TOLD):
+                    told = False
+                    self.may_begin &= self.host.id < self.host.met(address)
+                if reason != said.get(address):
+                    said[address] = reason
+                    tell(f"it is not in the cluster yet: {reason}")
+                    log.warning("not in the cluster yet", by=address, reason=reason)
+            if told:
+                return False
+            await trio.sleep(PAUSE_S)
+
+    async def _enter_by(self, address: str, site: Site, groups: Sequence[tuple[GroupId, int]]) -> str | None:
+        """Why not, if so."""
+        host = self.host
+        known = host.groups.get(DIRECTORY)
+        # Members that were at this address before have to leave the directory. Whoever lets this host in may
+        # not know of all of them yet: it is told again until the directory is here. This host's own stays.
+        empty = known is None or (is_blank(known) and known.member_id)
+        body = cbor2.dumps([host.id, host.address, empty, groups, *attrs.astuple(site)])
+        with trio.move_on_after(JOIN_S + host.config.leader_wait_s):
+            try:
+                await check_alike(host, self.runs, address)
+                answer = cbor2.loads(await host.call(address, JOIN, body))
+                if isinstance(answer, str):
+                    return f"{address}: {answer}"
+                with as_keeper():  # an earlier try may have come so far that the directory is at work here
+                    await host.join_group(DIRECTORY, address, role=Role.LEARNER)
+            except (HostClosed, ConfigError):
+                raise
+            except (HostUnreachable, MembershipRejected, NoLeader, OutcomeUnknown) as error:
+                return str(error)  # to be asked twice does no harm
+            return None
+        return f"{address} does not answer"
+
+
+def _check_bytes(value: object, what: str) -> None:
+    if not isinstance(value, bytes):
+        raise TypeError(f"{what} is bytes, not {type(value).__name__}")
+
+
+def _first(errors: BaseExceptionGroup[BaseException]) -> BaseException:
+    error: BaseException = errors
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
