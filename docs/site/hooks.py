@@ -56,14 +56,16 @@ REFERENCE = {
     "State machines": "StateMachine Entry KeyRange testing.check_machine",
     "Configuration": "HostConfig TlsConfig ReadMode RecoveryMode",
     "Clusters": "cluster.open_cluster cluster.ClusterConfig cluster.Cluster",
+    "Building on clusters": "cluster.open_node cluster.Node cluster.PeersConfig cluster.BootstrapState cluster.Site",
     "The client of the key-value store": "client.Client client.StoreRefused",
 }
 """Where names stand. Events and errors are found by what they are, and all others follow."""
 NOT_FOR_PROGRAMS = {
     "Cluster": (
         "enter forget_host home instead left_on mark may_begin overseer reconciler registered router site "
-        "wanted"
+        "wanted directory_request"
     ),
+    "Node": "running",
     "EventReader": "put wake",
     "Group": (
         "awaited check_running has_say leader_changed limit makes_room members_changed set_removed stop warn "

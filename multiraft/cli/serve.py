@@ -152,7 +152,7 @@ def _traces(config: HostConfig) -> AbstractContextManager[None]:
 
 async def _serve(wanted: ServeConfig, shared_http: str | None, shares_late: bool) -> int:
     """Returns the exit status."""
-    from multiraft.cluster.dismissal import Dismissed  # not for who only asks for help
+    from multiraft.cluster.bootstrap.dismissal import Dismissed  # not for who only asks for help
     from multiraft.kv.serve import serve_kv
 
     try:

@@ -6,12 +6,29 @@ of them is asked for, as in `multiraft`: the command line knows a module here, a
 
 from typing import TYPE_CHECKING, Any
 
-__all__ = ["Cluster", "ClusterConfig", "open_cluster"]
+__all__ = [
+    "BootstrapState",
+    "Cluster",
+    "ClusterConfig",
+    "Dismissed",
+    "Node",
+    "PeersConfig",
+    "Site",
+    "open_cluster",
+    "open_node",
+]
+_MODULES = {"BootstrapState": "bootstrap.state", "Dismissed": "bootstrap.dismissal", "Site": "site"}
 
 if TYPE_CHECKING:
+    from multiraft.cluster.bootstrap.dismissal import Dismissed as Dismissed
+    from multiraft.cluster.bootstrap.node import Node as Node
+    from multiraft.cluster.bootstrap.peers import PeersConfig as PeersConfig
+    from multiraft.cluster.bootstrap.state import BootstrapState as BootstrapState
     from multiraft.cluster.cluster import Cluster as Cluster
     from multiraft.cluster.config import ClusterConfig as ClusterConfig
     from multiraft.cluster.open import open_cluster as open_cluster
+    from multiraft.cluster.open import open_node as open_node
+    from multiraft.cluster.site import Site as Site
 else:
 
     def __getattr__(name: str) -> Any:
@@ -19,4 +36,4 @@ else:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from importlib import import_module
 
-        return getattr(import_module("multiraft.cluster.open"), name)
+        return getattr(import_module(f"{__name__}.{_MODULES.get(name, 'open')}"), name)

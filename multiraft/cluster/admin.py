@@ -22,7 +22,6 @@ from multiraft.admin.kinds import BadRequest
 from multiraft.admin.live import with_text_ids
 from multiraft.admin.web import HttpApp
 from multiraft.cluster import by_hand
-from multiraft.cluster.bootstrap.identity import PROGRAM
 from multiraft.cluster.status import OUTDATED, UNLED
 from multiraft.cluster.table import HostState
 from multiraft.errors import MultiraftError
@@ -113,7 +112,7 @@ class _Routes:
         if self._cluster.router.has_table:
             reason = "this host is in a cluster already"
             raise Refused(Failure(409, "MembershipRejected", reason))
-        if self._cluster.runs == PROGRAM:
+        if self._cluster.directory_request is None:
             self._cluster.may_begin = True
         else:
             await self._found()

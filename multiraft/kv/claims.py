@@ -1,28 +1,32 @@
 """What the hosts of a store have to agree on, once, for ever: the first word counts.
 
 The first group has both in one row: how keys are divided, then who founds the cluster's directory. A backup
-has the second of another cluster: whoever says it anew there names what that is to replace (founding.py).
+has the second of another cluster: whoever says it anew there names what that is to replace.
 """
 
 from __future__ import annotations
 
-from io import BytesIO
-from typing import Final
+from typing import Final, cast
 
-import cbor2
-
-from multiraft.kv.commands import CLAIM_KEY, Claim, Found, GetClaim, GetFounders, Refused
+from multiraft.cluster.bootstrap.state import FOUNDED, INSTEAD_OF, number_in
+from multiraft.errors import ProposalDropped
+from multiraft.groups.group import Group
+from multiraft.kv.commands import (
+    CLAIM_KEY,
+    FOUND_PROTOCOL,
+    Claim,
+    Found,
+    GetClaim,
+    GetFounders,
+    List,
+    Refused,
+    encode_claim,
+    encode_found,
+)
 from multiraft.kv.keyspace import Keyspace
 
 CLAIM_BYTES: Final = 32
 """Of the first part. What follows it there is the second."""
-
-FOUNDED, MEMBERS, SAID_IN, INSTEAD_OF = range(4)
-"""What is said of the founders: the directory's generation; its first members; the generation of the group in
-which it is said; and the generation of another cluster's directory, whose founders stood there, or 0.
-
-The last two are a list of their own behind the first: a host of an earlier version that was away when that
-was said reads the first alone."""
 
 
 def claim(keys: Keyspace, command: Claim | Found) -> object:
@@ -48,11 +52,25 @@ def standing(keys: Keyspace, request: GetClaim | GetFounders) -> bytes | None:
     return (row[:CLAIM_BYTES] if isinstance(request, GetClaim) else row[CLAIM_BYTES:]) or None
 
 
-def number_in(founders: bytes, place: int) -> int | None:
-    """A part of what was said of them. None: it has none, as an earlier version did not add it."""
-    decoder = cbor2.CBORDecoder(BytesIO(founders))
-    try:
-        parts = decoder.decode()
-        return int(parts[place] if place < SAID_IN else decoder.decode()[place - SAID_IN])
-    except (cbor2.CBORDecodeError, IndexError, TypeError, ValueError):
-        return None
+class StoreState:
+    """The store's `BootstrapState`."""
+
+    def claim(self, group: Group) -> bytes | None:
+        return cast("bytes | None", group.stale_query(GetClaim()))
+
+    def founders(self, group: Group) -> bytes | None:
+        return cast("bytes | None", group.stale_query(GetFounders()))
+
+    async def propose_claim(self, group: Group, value: bytes) -> bytes:
+        return cast("bytes", await group.propose(encode_claim(value)))
+
+    async def propose_founders(self, group: Group, value: bytes) -> bytes:
+        if (older := group.older_host(FOUND_PROTOCOL)) is not None:  # it would stop at this entry
+            raise ProposalDropped(f"the host at {older} runs an earlier version")
+        stored = await group.propose(encode_found(value))
+        if isinstance(stored, Refused):
+            raise ProposalDropped(stored.reason)
+        return cast("bytes", stored)
+
+    def is_empty(self, group: Group) -> bool:
+        return not group.machine.query(List(count=1))

@@ -256,7 +256,7 @@ async def test_a_host_that_is_started_again_leaves_clients_to_the_others_until_i
         with socket.socket() as probe:
             refused.append(probe.connect_ex(("127.0.0.1", int(shared.partition(":")[2]))) != 0)
 
-    monkeypatch.setattr(kv_serve, "check_kept", while_it_starts)
+    monkeypatch.setattr("multiraft.cluster.bootstrap.node.check_kept", while_it_starts)
     for again in (False, True):
         async with (
             kv_serve.open_kv(config(tmp_path), shared_http=shared, shares_late=again),

@@ -20,6 +20,7 @@ import trio.testing
 from multiraft import ConfigError, Host
 from multiraft.cluster.bootstrap.legacy import begun_with, tell_keys
 from multiraft.cluster.standing import key_range
+from multiraft.kv.claims import StoreState
 from multiraft.kv.commands import encode_put
 from multiraft.kv.config import KvTable, members_of
 from multiraft.kv.ranges import Ranges, encode_key
@@ -121,7 +122,7 @@ async def test_a_group_from_an_old_backup_gets_no_keys_that_another_has_by_now(f
         await group.split(b"A5", at=b"A5")
         group.membership = attrs.evolve(group.membership, key_range=None)  # as such a backup has it
         with trio.fail_after(10):
-            await tell_keys(served.host, Ranges.even(16))
+            await tell_keys(served.host, StoreState(), Ranges.even(16))
         assert key_range(group) is None
 
 
@@ -144,4 +145,4 @@ async def test_a_start_judges_the_folder_only_when_its_log_is_replayed(
         with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(replay)
-                assert await begun_with(served.host, SILENT) == SILENT
+                assert await begun_with(served.host, StoreState(), SILENT) == SILENT

@@ -7,7 +7,9 @@ from types import SimpleNamespace
 from typing import Any
 
 from multiraft.cluster.bootstrap.directory import DirectoryFounding
+from multiraft.cluster.bootstrap.join import DirectoryRequest
 from multiraft.cluster.site import Site
+from multiraft.kv.claims import StoreState
 from multiraft.kv.commands import GetFounders, encode_found
 from multiraft.kv.ranges import Ranges
 from tests.kv.hosts import open_one, wait_ready
@@ -27,6 +29,7 @@ async def test_founders_that_are_said_while_a_host_asks_around_stay(tmp_path: Pa
         # The host answers the calls of its own founding already.
         second = SimpleNamespace(groups=host.groups, address=host.address, id=host.id, answer=lambda *_: None)
         cluster: Any = SimpleNamespace(host=second)
-        founding = Overtaken(cluster, Site())
-        founding._want()
+        request = DirectoryRequest()
+        founding = Overtaken(cluster, Site(), StoreState(), request)
+        request.made.set()
         assert [await founding._known()] == said == [group.stale_query(GetFounders())]

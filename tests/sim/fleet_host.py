@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
-from multiraft.cluster import Cluster, ClusterConfig
+from multiraft.cluster import Cluster, ClusterConfig, Node
 from multiraft.cluster.machines import guarded, machines_of
-from multiraft.cluster.open import on_host
 from multiraft.errors import HostClosed
 from multiraft.groups.members import Membership
 from multiraft.groups.meta import GroupMeta, Origin
@@ -135,7 +134,7 @@ class FleetHost(SimHost):
                     await trio.sleep_forever()
 
     def _running(self, host: Host, config: ClusterConfig):
-        return on_host(host, config, Cluster(host))
+        return Node(host, config).running()
 
     def _host(self, scheduler: Scheduler, nursery: trio.Nursery) -> Host:
         """As `open_host` makes it."""

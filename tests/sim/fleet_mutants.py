@@ -208,7 +208,7 @@ def an_even_number_votes() -> Iterator[None]:
 def who_begins_alone_does_not_listen() -> Iterator[None]:
     """The cluster that it was in cannot tell it that."""
 
-    async def listen(_: Home) -> None:
+    async def listen(*_: object) -> None:
         pass
 
     with replaced(Home, "listen", listen):

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import trio
 
-from multiraft.cluster.open import Cluster, on_host
+from multiraft.cluster import Node
 from multiraft.kv import machine
 from multiraft.kv.cleaner import Cleaner
 from multiraft.kv.commands import Ask
@@ -46,7 +46,7 @@ def make_machines(patch, rows, submit):
 async def open_on(host, config, machines):
     """Yield the cluster, and the server that `pipeline` connects to."""
     async with (
-        on_host(host, config, Cluster(host, runs=RUNS)) as cluster,
+        Node(host, config, RUNS).running() as cluster,
         open_store(cluster, Ranges(), machines) as store,
     ):
         server = SimpleNamespace(store=store, gathered=Gathered(store), about=About(0, None))

@@ -1,46 +1,82 @@
-"""The first host of a program's cluster makes its groups, and the directory."""
+"""The first host of a cluster creates its groups, empty or from a backup, and then the directory group."""
 
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
 from typing import Final
 
 import structlog
+import trio
 
-from multiraft.cluster.bootstrap.restore import restore_groups
+from multiraft.backup import groups_in
 from multiraft.cluster.config import ClusterConfig
-from multiraft.cluster.machines import DIRECTORY
+from multiraft.cluster.partition import Ranges
+from multiraft.cluster.standing import key_range
+from multiraft.errors import ConfigError, MultiraftError
 from multiraft.host.host import Host
-from multiraft.types import GroupId, KeyRange, Member
+from multiraft.threads import run_in_thread
+from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
 
-FIRST_GROUP: Final[GroupId] = 1
+AT_ONCE: Final = 16
 
 log = structlog.get_logger("multiraft.cluster")
 
 
-async def begin(host: Host, config: ClusterConfig) -> None:
-    """A new cluster of this host alone. The directory comes last: with it, all is there."""
+async def create_cluster(host: Host, config: ClusterConfig) -> None:
+    """The directory group comes last: a restart that finds it takes the other groups to be complete."""
     if config.restore is None:
-        groups = await _divide(host, config.boundaries)
+        spans, source = Ranges(config.boundaries).spans(), random.SystemRandom()
+        # As low as the ids that joining hosts pick: so the group forgets this one, too, once it is removed.
+        members = [Member(source.getrandbits(40) + 1, host.address)]
+        missing = {group: members for group in spans if group not in host.groups}
+        await host.create_groups(missing, generation=source.getrandbits(62) + 1, key_ranges=spans)
+        groups = len(spans)
     else:
         groups = await restore_groups(host, config.restore)
     await host.create_group(DIRECTORY)
     log.warning("made a new cluster", data_dir=host.config.data_dir, groups=groups, restored=config.restore)
 
 
-async def _divide(host: Host, boundaries: Sequence[bytes]) -> int:
-    """Make the groups; how many there are."""
-    starts, ends = [b"", *boundaries], [*boundaries, None]
-    ranges = {
-        FIRST_GROUP + place: KeyRange(*each) for place, each in enumerate(zip(starts, ends, strict=True))
-    }
-    source = random.SystemRandom()
-    # As low as the ids that joining hosts pick: so the group forgets this one, too, once it is removed.
-    members = [Member(source.getrandbits(40) + 1, host.address)]
-    await host.create_groups(
-        {group: members for group in ranges if group not in host.groups},
-        generation=source.getrandbits(62) + 1,
-        key_ranges=ranges,
-    )
-    return len(ranges)
+async def restore_groups(host: Host, folder: str) -> int:
+    """Make all groups of a backup here; returns how many. What an earlier call made is left as it is.
+
+    Raises:
+        ConfigError: A file cannot be used, or the backup lacks keys, or has some twice. Some groups may be
+            here then.
+    """
+    files = await run_in_thread(partial(groups_in, folder))
+    limit = trio.CapacityLimiter(AT_ONCE)
+    failed: list[str] = []
+
+    async def restore(group_id: GroupId, file: Path) -> None:
+        async with limit:
+            try:
+                await host.restore_group(group_id, snapshot=file)
+            except MultiraftError as error:
+                failed.append(f"group {group_id}: {error}")
+
+    async with trio.open_nursery() as nursery:
+        for group_id, file in files.items():
+            if group_id not in host.groups:
+                nursery.start_soon(restore, group_id, file)
+    if failed:
+        raise ConfigError("restore", failed[0])
+    _check_keys({group_id: key_range(host.group(group_id)) for group_id in files}, folder)
+    return len(files)
+
+
+def _check_keys(ranges: dict[GroupId, KeyRange | None], folder: str) -> None:
+    """Each key belongs to one group. Raises: ConfigError."""
+    reached: bytes | None = b""
+    for group_id, keys in sorted(ranges.items(), key=lambda each: each[1].start if each[1] else b""):
+        if keys is None:
+            raise ConfigError("restore", f"{folder}: group {group_id} is none of a cluster")
+        if reached is None or keys.start < reached:
+            raise ConfigError("restore", f"{folder} has keys from {keys.start!r} on in two groups")
+        if keys.start > reached:
+            raise ConfigError("restore", f"{folder} lacks the group with keys from {reached!r} on")
+        reached = keys.end
+    if reached is not None:
+        raise ConfigError("restore", f"{folder} lacks the group with keys from {reached!r} on")

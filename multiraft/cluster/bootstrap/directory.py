@@ -14,14 +14,16 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping, Sequence
-from typing import Final, cast
+from typing import Final
 
 import cbor2
 import structlog
 import trio
 
 from multiraft.cluster.bootstrap.dismissal import dismiss
+from multiraft.cluster.bootstrap.join import DirectoryRequest
 from multiraft.cluster.bootstrap.registration import was_given_up
+from multiraft.cluster.bootstrap.state import FOUNDED, MEMBERS, SAID_IN, BootstrapState, number_in
 from multiraft.cluster.cluster import Cluster
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.partition import FIRST_GROUP
@@ -31,8 +33,6 @@ from multiraft.cluster.standing import is_blank, is_member, present
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
-from multiraft.kv.claims import FOUNDED, MEMBERS, SAID_IN, number_in
-from multiraft.kv.commands import FOUND_PROTOCOL, GetFounders, Refused, encode_found
 from multiraft.types import Member, Role
 
 CALL: Final = "kv-founders"
@@ -48,19 +48,13 @@ log = structlog.get_logger("multiraft.kv")
 class DirectoryFounding:
     """One host's part in it."""
 
-    def __init__(self, cluster: Cluster, site: Site) -> None:
-        self._cluster = cluster
-        self._host = cluster.host
-        self._site = site
-        self._wanted = trio.Event()
-        self._waits = "they are being asked"
-        cluster.wanted = self._want
+    def __init__(
+        self, cluster: Cluster, site: Site, state: BootstrapState, request: DirectoryRequest
+    ) -> None:
+        self._cluster, self._host, self._site = cluster, cluster.host, site
+        self._state, self._request = state, request
+        request.waits = "they are being asked"
         self._host.answer(CALL, self._asked)
-
-    def _want(self) -> str:
-        """Somebody wants to join. Returns what that waits for."""
-        self._wanted.set()
-        return f"the hosts of this cluster have to agree to that, once: {self._waits}"
 
     async def run(self) -> None:
         """Wait until somebody wants to join, anywhere, then have the directory here."""
@@ -74,12 +68,12 @@ class DirectoryFounding:
                 except HostClosed:
                     raise
                 except MultiraftError as error:
-                    self._waits = str(error)
-                if self._wanted.is_set():
+                    self._request.waits = str(error)
+                if self._request.made.is_set():
                     await trio.sleep(LOOK_S)
                 else:
                     with trio.move_on_after(LOOK_S):
-                        await self._wanted.wait()
+                        await self._request.made.wait()
             await self._name_all()
         except HostClosed:
             pass
@@ -92,28 +86,19 @@ class DirectoryFounding:
         founders = self._founders(group)
         if founders is None and group.leader is None:
             founders = await self._told_by_others()  # the group may have left all hosts that it knows here
-        if founders is None and self._wanted.is_set():
-            if (earlier := group.older_host(FOUND_PROTOCOL)) is not None:
-                # It would not know the entry, or not apply it as the others do, and would stop.
-                self._waits = f"the host at {earlier} runs an earlier version"
-                return None
+        if founders is None and self._request.made.is_set():
             answers = await self._ask({each.address for each in present(group) if each.role is Role.VOTER})
             # Another host's founders may have been applied meanwhile. `_proposed` would take them for those
             # of another cluster and replace them, and there would be two directories.
             known = self._founders(group) or next((said for _, said in answers.values() if said), None)
-            told = known or await group.propose(encode_found(self._proposed(group, answers)))
-            if isinstance(told, Refused):
-                self._waits = told.reason
-                return None
-            assert isinstance(told, bytes)
-            founders = told
+            founders = known or await self._state.propose_founders(group, self._proposed(group, answers))
         return founders
 
     def _proposed(self, group: Group, answers: Mapping[str, tuple[int, bytes | None]]) -> bytes:
-        """See claims.py. Of each member: its id, its address, and the host's id."""
+        """See state.py. Of each member: its id, its address, and the host's id."""
         hosts = {address: id_ for address, (id_, _) in answers.items()} | {self._host.address: self._host.id}
         members = [[place, address, id_] for place, (address, id_) in enumerate(sorted(hosts.items()), 1)]
-        before = cast("bytes | None", group.stale_query(GetFounders()))  # another cluster's, if any
+        before = self._state.founders(group)  # another cluster's, if any
         instead_of = 0 if before is None else number_in(before, FOUNDED)
         founders = [random.SystemRandom().getrandbits(62) + 1, members]
         return cbor2.dumps(founders) + cbor2.dumps([group.generation, instead_of])
@@ -121,9 +106,9 @@ class DirectoryFounding:
     async def _told_by_others(self) -> bytes | None:
         """The first group does not tell this host: it is not here, or has no leader."""
         if not self._host.groups:
-            self._waits = "this one has no groups yet"
+            self._request.waits = "this one has no groups yet"
         hosts = {each.address for group in self._host.groups.values() for each in present(group)}
-        for _, founders in (await self._ask(hosts, wanted=self._wanted.is_set())).values():
+        for _, founders in (await self._ask(hosts, wanted=self._request.made.is_set())).values():
             if founders is not None:
                 return founders
         return None
@@ -152,7 +137,7 @@ class DirectoryFounding:
     async def _asked(self, body: bytes) -> bytes:
         await trio.lowlevel.checkpoint()
         if cbor2.loads(body):
-            self._wanted.set()
+            self._request.made.set()
         group = self._host.groups.get(FIRST_GROUP)
         known = None if group is None or not is_member(group) else self._founders(group)
         if known is None and self._cluster.router.has_table:
@@ -204,7 +189,7 @@ class DirectoryFounding:
 
     def _founders(self, group: Group) -> bytes | None:
         """What the first group says of them. None: nothing, or it has the word of another cluster."""
-        founders = cast("bytes | None", group.stale_query(GetFounders()))
+        founders = self._state.founders(group)
         if founders is None:
             return None
         said_in = number_in(founders, SAID_IN)

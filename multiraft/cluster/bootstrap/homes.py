@@ -11,7 +11,8 @@ the word may come from hosts that were given up long ago, or that were told a wr
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import cbor2
@@ -19,6 +20,8 @@ import structlog
 import trio
 
 from multiraft.cluster.bootstrap.identity import cluster_of, shares
+from multiraft.cluster.bootstrap.state import BootstrapState
+from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.router import Router
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.host.host import Host
@@ -26,6 +29,7 @@ from multiraft.types import GroupId
 
 CALL: Final = "cluster-home"
 ANSWER_S: Final = 2.0
+BARRIER_S: Final = 1.0
 LOOK_S: Final = 5.0
 """Between two looks while no link opens: the table may have changed."""
 LISTEN_S: Final = 2.0
@@ -43,15 +47,15 @@ log = structlog.get_logger("multiraft.cluster")
 class Home:
     """What others say of this host's address."""
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
+    def __init__(self, host: Host, state: BootstrapState | None, *, joins: bool) -> None:
+        self._host, self._state = host, state
         self._told = trio.Event()
-        self.joins = False
+        self.joins = joins
         """This host was told whom to join, so it begins nothing."""
         self.taken = ""
         """Why this host begins nothing although it joins nobody. Empty: it may."""
-        self.take_back: Callable[[str], Awaitable[bool]] | None = None
-        """Forgets what was begun a moment ago, if nothing is lost by that. It sets `taken`."""
+        self._may_undo = False
+        """This process started with an empty data directory, and created its groups alone."""
         host.answer(CALL, self._hear)
 
     async def _hear(self, body: bytes) -> bytes:
@@ -70,7 +74,7 @@ class Home:
             )
             if not self._host.groups:
                 self.taken = reason
-            elif self.take_back is None or not await self.take_back(reason):
+            elif not await self._undo(reason):
                 log.error(
                     "another cluster knows this host by another data folder: if it belongs there, bring the "
                     "right folder back, or have it join with an empty one; else have that cluster forget it",
@@ -82,15 +86,35 @@ class Home:
             self._told.set()
         return cbor2.dumps("it was started with an empty folder, and waits")
 
-    async def listen(self, tell: Callable[[str], None] = lambda _: None) -> None:
+    async def _undo(self, reason: str) -> bool:
+        """Delete the groups that this process created, if no host has joined and nothing was written."""
+        groups = [*self._host.groups.values()]
+        if self._is_unused():
+            self.taken = reason  # refuse new requests first, then wait for those in flight
+            for group in groups:
+                with trio.move_on_after(BARRIER_S), suppress(MultiraftError):
+                    await group.read_barrier()
+            if self._is_unused():
+                for group in groups:
+                    await self._host.remove_group(group.id)
+                return True
+        self.taken, self._may_undo = "", False
+        return False
+
+    def _is_unused(self) -> bool:
+        if not self._may_undo or self._state is None or DIRECTORY in self._host.groups:
+            return False
+        return all(map(self._state.is_empty, self._host.groups.values()))
+
+    async def listen(self, tell: Callable[[str], None]) -> None:
         """Return when this host may begin alone; never, if somebody said that it belongs elsewhere."""
-        if self._host.config.listen.endswith(":0"):
-            return  # nobody knows this address yet
-        with trio.move_on_after(LISTEN_S):
-            await self._told.wait()
-        if self.taken:
-            tell(self.taken)
-            await trio.sleep_forever()
+        if not self._host.config.listen.endswith(":0"):  # otherwise no host knows this address yet
+            with trio.move_on_after(LISTEN_S):
+                await self._told.wait()
+            if self.taken:
+                tell(self.taken)
+                await trio.sleep_forever()
+        self._may_undo = True
 
 
 def belongs(router: Router, id_: int, address: str, groups: Sequence[tuple[GroupId, int]]) -> bool:

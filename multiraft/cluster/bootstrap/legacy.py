@@ -1,23 +1,23 @@
 """How a store from before there were clusters goes over: its groups are told their keys.
 
 Such groups take any key for theirs. Their hosts had the division of the keys in their settings, and the first
-group has a fingerprint of it (claims.py). A wrong range would hide keys for good. So only a division with
+group has a fingerprint of it (state.py). A wrong range would hide keys for good. So only a division with
 that fingerprint is ever given to the groups. From then on they are like all others.
 """
 
 from __future__ import annotations
 
-from typing import Final, cast
+from typing import Final
 
 import structlog
 import trio
 
+from multiraft.cluster.bootstrap.state import BootstrapState
 from multiraft.cluster.partition import FIRST_GROUP, GROUPS_MAX, Ranges
 from multiraft.cluster.standing import committed, is_member, key_range
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
-from multiraft.kv.commands import GetClaim
 from multiraft.types import GroupId, KeyRange
 
 POLL_S: Final = 0.01
@@ -29,10 +29,10 @@ AT_ONCE: Final = 64
 log = structlog.get_logger("multiraft.kv")
 
 
-def claimed(host: Host) -> bytes | None:
+def claimed(host: Host, state: BootstrapState) -> bytes | None:
     """What the store was begun with, if the first group is here and was told."""
     try:
-        return cast("bytes | None", host.group(FIRST_GROUP).stale_query(GetClaim()))
+        return state.claim(host.group(FIRST_GROUP))
     except MultiraftError:
         return None  # it is not here, or its member here was removed
 
@@ -53,14 +53,14 @@ async def _replayed(host: Host) -> None:
             await trio.sleep(POLL_S)
 
 
-async def begun_with(host: Host, told: Ranges) -> Ranges:
+async def begun_with(host: Host, state: BootstrapState, told: Ranges) -> Ranges:
     """How the groups here divide the keys, where they do not know it; `told`, if the folder says no other.
 
     The settings may be silent: the number of groups had another default.
     """
     await _replayed(host)
     ids = {group.id for group in keyless(host)}
-    if not ids or (claim := claimed(host)) == told.fingerprint():
+    if not ids or (claim := claimed(host, state)) == told.fingerprint():
         return told
     ids.update(id_ for id_ in host.groups if id_ <= GROUPS_MAX)
     even = (Ranges.even(last) for last in sorted(ids) if last + 1 not in ids)  # more may be made by hand
@@ -77,12 +77,12 @@ def _free(host: Host, spans: dict[GroupId, KeyRange]) -> dict[GroupId, KeyRange]
     return {group: keys for group, keys in spans.items() if group not in taken}
 
 
-async def tell_keys(host: Host, ranges: Ranges) -> None:
+async def tell_keys(host: Host, state: BootstrapState, ranges: Ranges) -> None:
     """Return when the groups here know their keys. That waits until all of their hosts are of this version.
 
     Every host tells all of its groups, and the first word counts: any of them may be the only one that knows.
     """
-    if not keyless(host) or claimed(host) != ranges.fingerprint():
+    if not keyless(host) or claimed(host, state) != ranges.fingerprint():
         return
     spans, reasons, logged = _free(host, ranges.spans()), list[str](), ""
     turns = trio.Semaphore(AT_ONCE)

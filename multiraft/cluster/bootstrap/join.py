@@ -1,0 +1,162 @@
+"""Both sides of joining: a new host asks to be added to the routing table, and a member adds it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import attrs
+import cbor2
+import structlog
+import trio
+
+from multiraft.cluster.addresses import awaits_folder, awaits_lists
+from multiraft.cluster.bootstrap.homes import STRANGE, Home, belongs
+from multiraft.cluster.bootstrap.identity import check_alike, tell_which
+from multiraft.cluster.bootstrap.registration import answer_hosts, put_host
+from multiraft.cluster.machines import DIRECTORY
+from multiraft.cluster.reconciler import Reconciler
+from multiraft.cluster.router import Router
+from multiraft.cluster.site import Site
+from multiraft.cluster.standing import is_blank, own_groups, present
+from multiraft.errors import (
+    ConfigError,
+    HostClosed,
+    HostUnreachable,
+    MembershipRejected,
+    MultiraftError,
+    NoLeader,
+    OutcomeUnknown,
+)
+from multiraft.groups.host_state import as_keeper
+from multiraft.types import GroupId, Role
+
+JOIN: Final = "cluster-join"
+TOLD: Final = "it was told to begin a cluster, and is about to"
+JOIN_S: Final = 5.0
+"""How long one address may take to let a host in, before the next is asked."""
+PAUSE_S: Final = 0.25
+
+log = structlog.get_logger("multiraft.cluster")
+
+
+@attrs.define
+class DirectoryRequest:
+    """Asks a cluster that started from a list of peers to create its directory group."""
+
+    made: trio.Event = attrs.Factory(trio.Event)
+    waits: str | None = None
+    """What the creation is waiting for. None: this host takes no part in it."""
+
+
+class Joining:
+    """The part of `Cluster` that joins a cluster and admits other hosts."""
+
+    def __init__(
+        self, router: Router, reconciler: Reconciler, runs: str, home: Home, request: DirectoryRequest | None
+    ) -> None:
+        self.host, self.router, self.reconciler = router.host, router, reconciler
+        self.runs, self.home, self.directory_request = runs, home, request
+        self.may_begin = False
+        """Whether this host creates a new cluster if no other host admits it."""
+        self.host.answer(JOIN, self._let_in)
+        answer_hosts(router)
+        tell_which(self.host, runs)
+
+    def wanted(self) -> str:
+        """Ask for the directory group to be created. Returns why this host does not have it yet."""
+        request = self.directory_request
+        if request is None or request.waits is None:
+            how = "`multiraft cluster init`" if request is None else "--peers"
+            return f"this host is not in a cluster itself yet; a new one begins with {how}"
+        request.made.set()
+        return f"the hosts of this cluster have to agree to that, once: {request.waits}"
+
+    async def _let_in(self, body: bytes) -> bytes:
+        """A host wants to be in the table."""
+        id_, address, empty, groups, *site = cbor2.loads(body)  # as `_enter_by` made it
+        group = self.host.groups.get(DIRECTORY)
+        if not belongs(self.router, id_, address, groups):
+            return cbor2.dumps(STRANGE)
+        if group is None or is_blank(group):
+            return cbor2.dumps(TOLD if self.may_begin else self.wanted())
+        if empty and (reason := awaits_lists(group, self.router.table, address)) is not None:
+            return cbor2.dumps(reason)
+        if empty and (reason := awaits_folder(self.host, self.router.table, id_, address)) is not None:
+            return cbor2.dumps(reason)
+        try:
+            if empty:
+                for member in present(group):
+                    if member.address == address and (empty is True or member.id != empty):
+                        await self.reconciler.forget(group, [member.id])
+            return cbor2.dumps(await put_host(self.router, id_, address, *site))
+        except MultiraftError as error:
+            return cbor2.dumps(str(error))
+
+    async def enter(
+        self,
+        join: Sequence[str],
+        site: Site,
+        tell: Callable[[str], None] = lambda _: None,
+        *,
+        ours: bool = False,
+    ) -> bool:
+        """Come to be in the cluster's table, and have it here. Asks until somebody lets this host in.
+
+        Args:
+            join: Whom to ask.
+            site: Where this host stands.
+            tell: Called with what keeps it outside.
+            ours: It is known that the groups here are the cluster's.
+
+        Returns:
+            False: none of them did, and this host was told to begin a cluster (`multiraft cluster init`).
+
+        Raises:
+            ClusterMismatch: One of the addresses is of another cluster, or of another program.
+        """
+        said: dict[str, str] = {}
+        others = [address for address in join if address != self.host.address]
+        if not others:
+            raise ConfigError("join", "names this host alone, which is in no cluster")
+        while True:
+            # Two that are told at once must not both begin. Each asks the others after it was told, so one
+            # at least hears of the other. That one does not begin, and the higher id gives way.
+            told = self.may_begin
+            for address in others:
+                reason = await self._enter_by(address, site, [] if ours else own_groups(self.host))
+                if reason is None:
+                    return True
+                if reason.endswith(TOLD):
+                    told = False
+                    self.may_begin &= self.host.id < self.host.met(address)
+                if reason != said.get(address):
+                    said[address] = reason
+                    tell(f"it is not in the cluster yet: {reason}")
+                    log.warning("not in the cluster yet", by=address, reason=reason)
+            if told:
+                return False
+            await trio.sleep(PAUSE_S)
+
+    async def _enter_by(self, address: str, site: Site, groups: Sequence[tuple[GroupId, int]]) -> str | None:
+        """Why not, if so."""
+        host = self.host
+        known = host.groups.get(DIRECTORY)
+        # Members that were at this address before have to leave the directory. Whoever lets this host in may
+        # not know of all of them yet: it is told again until the directory is here. This host's own stays.
+        empty = known is None or (is_blank(known) and known.member_id)
+        body = cbor2.dumps([host.id, host.address, empty, groups, *attrs.astuple(site)])
+        with trio.move_on_after(JOIN_S + host.config.leader_wait_s):
+            try:
+                await check_alike(host, self.runs, address)
+                answer = cbor2.loads(await host.call(address, JOIN, body))
+                if isinstance(answer, str):
+                    return f"{address}: {answer}"
+                with as_keeper():  # an earlier try may have come so far that the directory is at work here
+                    await host.join_group(DIRECTORY, address, role=Role.LEARNER)
+            except (HostClosed, ConfigError):
+                raise
+            except (HostUnreachable, MembershipRejected, NoLeader, OutcomeUnknown) as error:
+                return str(error)  # to be asked twice does no harm
+            return None
+        return f"{address} does not answer"

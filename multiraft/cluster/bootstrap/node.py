@@ -1,0 +1,115 @@
+"""The steps from an open host to a running member of a cluster, for every way to start one."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from math import inf
+from typing import Final
+
+import trio
+
+from multiraft.cluster.bootstrap.create import create_cluster
+from multiraft.cluster.bootstrap.dismissal import check_kept, tell_of_removal
+from multiraft.cluster.bootstrap.homes import Home, tell_strangers
+from multiraft.cluster.bootstrap.identity import PROGRAM, compare
+from multiraft.cluster.bootstrap.join import DirectoryRequest
+from multiraft.cluster.bootstrap.peers import Peers, PeersConfig
+from multiraft.cluster.bootstrap.registration import meet_moved, register
+from multiraft.cluster.cluster import Cluster
+from multiraft.cluster.config import ClusterConfig
+from multiraft.cluster.standing import is_blank, key_range
+from multiraft.errors import (
+    ConfigError,
+)
+from multiraft.groups.host_state import as_keeper
+from multiraft.host.host import Host
+from multiraft.types import GroupId, KeyRange
+
+POLL_S: Final = 0.025
+KNOWN_S: Final = 2.0
+"""How long a restarted host waits for its routing table. It can serve its own groups without it."""
+
+
+class Node:
+    """A host's `Cluster`, and whether it is ready. Made by `open_node`."""
+
+    def __init__(
+        self,
+        host: Host,
+        config: ClusterConfig | PeersConfig,
+        kind: str = PROGRAM,
+        report: Callable[[str], None] | None = None,
+    ) -> None:
+        self._host, self._config, self._listener = host, config, report
+        self._starting: str | None = "it is not in the cluster yet"
+        self.initial_spans = spans = dict[GroupId, KeyRange]()
+        """Key ranges of the groups at startup, with a `PeersConfig`. Complete once the node is ready."""
+        peers = config if isinstance(config, PeersConfig) else None
+        home = Home(host, peers.state if peers else None, joins=bool(config.join))
+        request = DirectoryRequest() if peers else None
+        self.cluster = Cluster(
+            host, lambda group: key_range(group) or spans.get(group.id), kind, home, request
+        )
+        self._peers = Peers(self.cluster, peers, spans) if peers else None
+
+    def not_ready(self) -> str | None:
+        """Why requests must be refused now, or None."""
+        return self._host.dismissed or self._starting or (self._peers.not_ready() if self._peers else None)
+
+    def unhealthy(self) -> str | None:
+        """Why a load balancer should avoid this host, or None. It may still serve some keys."""
+        return self.not_ready() or (self._peers.unreachable() if self._peers else None)
+
+    def _report(self, reason: str) -> None:
+        self._starting = reason
+        if self._listener is not None:
+            self._listener(reason)
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[Cluster]:
+        """Create, join or rejoin the cluster, and run its background tasks until the block ends."""
+        host, cluster, config, peers = self._host, self.cluster, self._config, self._peers
+        check_kept(host)
+        host.why_closed = self.unhealthy
+        restarted = cluster.router.has_table
+        join = () if isinstance(config.join, bool) else config.join
+        needs_table = not isinstance(config.join, bool)
+        cluster.overseer.starting = cluster.runs != PROGRAM  # other kinds register their RPC methods later
+        if peers:
+            await peers.start(self._report)
+        if needs_table and not restarted:
+            await self._join_or_create(join)
+        async with trio.open_nursery() as nursery:
+            with as_keeper():
+                for part in (cluster.reconciler, cluster.overseer, cluster.splitter, cluster.uniter):
+                    nursery.start_soon(part.run)
+                nursery.start_soon(meet_moved, cluster.router)
+                nursery.start_soon(register, cluster.router, cluster.reconciler, config.site, join)
+                # A peer that does not have the new directory group yet would look like another cluster.
+                nursery.start_soon(compare, host, join if restarted or not peers else ())
+                nursery.start_soon(tell_strangers, cluster.router)
+                nursery.start_soon(tell_of_removal, host)
+            if needs_table:
+                with trio.move_on_after(KNOWN_S if restarted else inf):
+                    while cluster.reconciler.own is None or not cluster.router.table.complete:  # noqa: ASYNC110 - it comes with the log
+                        await trio.sleep(POLL_S)
+                if peers:
+                    await peers.joined(self._report)
+            if peers:
+                nursery.start_soon(peers.run)
+            self._starting, cluster.overseer.starting = None, False
+            yield cluster
+            await host.stop_answering()
+            nursery.cancel_scope.cancel()
+
+    async def _join_or_create(self, join: Sequence[str]) -> None:
+        host, cluster, config = self._host, self.cluster, self._config
+        if isinstance(config, PeersConfig):
+            await cluster.enter(join, config.site, self._report)
+        elif any(key_range(each) is None for each in host.groups.values() if not is_blank(each)):
+            raise ConfigError("data_dir", f"{host.config.data_dir} has groups of a program: use open_host")
+        elif not (join and await cluster.enter(join, config.site, self._report)):
+            if not (join or host.groups):
+                await cluster.home.listen(self._report)
+            await create_cluster(host, config)
