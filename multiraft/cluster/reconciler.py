@@ -484,6 +484,8 @@ class Reconciler:
 
     def _is_left_over(self, group: Group) -> bool:
         """Whether the group was taken into one that was here, and moved on while this host was away."""
+        if isinstance(group.removed, MemberRemoved) and not group.frozen:
+            return True  # it left before the merge, so no replica of the merged group needs it
         here = {
             each.id: keys
             for each in self._host.groups.values()

@@ -34,6 +34,7 @@ CHANGES: dict[str, dict[str, Any]] = {
     "a_half_gets_the_votes_that_its_learners_were_about_to_get": {"hosts": 3},
     "a_wrong_way_is_no_wrong_answer": {"groups": 2},
     "a_copy_goes_that_others_united_while_its_host_was_away": {"groups": 2, "unite_every_s": 1.0},
+    "a_replica_removed_just_before_a_merge_is_deleted": {"groups": 2, "unite_every_s": 1.0},
     "a_lost_answer_is_not_asked_for_again": {"burst": 10, "operation_every_s": 0.01, "latency_s": 0.02},
 }
 """Of the plan."""
@@ -222,6 +223,26 @@ async def a_copy_goes_that_others_united_while_its_host_was_away(stage: FleetSta
     await stage.until("the host has no place", lambda: stage.voting(left) == {"h1:1", "h2:1", "h4:1"})
     third.restart()
     await stage.until("its copies are gone", lambda: third.ready and not stage.carries(3, left, right))
+
+
+@scene
+async def a_replica_removed_just_before_a_merge_is_deleted(stage: FleetStage) -> None:
+    """The merged group moves back to its host before the reconciler there gets to the old replica."""
+    await stage.place(1, 2, 3)
+    left, right = sorted(stage.group_ids)
+    first, third = stage.host(1), stage.host(3)
+    busy, groups = third.node.reconciler._busy, first.scheduler.groups
+    busy.add(right)
+    stage.order(1, 2, 4)
+    await stage.until("it is removed", lambda: third.scheduler.groups[right].removed is not None)
+    await stage.wait(3.0)
+    first.tasks.start_soon(stage.unions.unite, first, groups[left], groups[right])
+    await stage.until("they are merged", lambda: right in stage.merges.merged)
+    await stage.wait(5.0)
+    stage.order(1, 2, 3)
+    await stage.until("the merged group is back", lambda: "h3:1" in stage.voting(left))
+    busy.discard(right)
+    await stage.until("the old replica is deleted", lambda: not stage.carries(3, right))
 
 
 @scene
