@@ -56,7 +56,9 @@ REFERENCE = {
     "State machines": "StateMachine Entry KeyRange testing.check_machine",
     "Configuration": "HostConfig TlsConfig ReadMode RecoveryMode",
     "Clusters": "cluster.open_cluster cluster.ClusterConfig cluster.Cluster",
-    "Building on clusters": "cluster.open_node cluster.Node cluster.PeersConfig cluster.BootstrapState cluster.Site",
+    "Building on clusters": (
+        "cluster.open_node cluster.Node cluster.PeersConfig cluster.BootstrapState cluster.Site"
+    ),
     "The client of the key-value store": "client.Client client.StoreRefused",
 }
 """Where names stand. Events and errors are found by what they are, and all others follow."""
