@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
-import cbor2
 import trio
 
+from multiraft import cbor
 from multiraft.cluster.bootstrap.homes import Home
 from multiraft.cluster.bootstrap.identity import PROGRAM
 from multiraft.cluster.bootstrap.join import DirectoryRequest, Joining
@@ -313,7 +313,7 @@ class Cluster(Joining):
             return sum(group != DIRECTORY for group in self.host.groups)
         with trio.move_on_after(patience_s):
             try:
-                found = cbor2.loads(await self.host.call(row.address, COPIES, b""))
+                found = cbor.loads(await self.host.call(row.address, COPIES, b""))
                 is_other = row.id not in (0, self.host.met(row.address))  # a new folder that waits there
                 return None if found is None or is_other else int(found)
             except HostClosed:

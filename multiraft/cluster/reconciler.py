@@ -18,9 +18,9 @@ from typing import Any, Final
 
 import attrs
 import cbor2
-import structlog
 import trio
 
+from multiraft import cbor
 from multiraft.cluster.addresses import is_unsure, moved, next_address, tell
 from multiraft.cluster.layout import HostView, crowding
 from multiraft.cluster.machines import DIRECTORY, FORMAT
@@ -50,6 +50,7 @@ from multiraft.events import Event, GroupUnited
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.calls import Later
+from multiraft.logs import get_logger
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
 CALL: Final = "cluster-member"
@@ -82,7 +83,7 @@ SAVE_S_MAX: Final = 10.0
 OUTDATED: Final = "its copy here is from before the group went on alone elsewhere: `multiraft remove` it"
 """Nothing deletes such a copy by itself: it may have acknowledged writes that the group lacks."""
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 async def propose(router: Router, *command: object) -> object:
@@ -509,7 +510,7 @@ class Reconciler:
 
         async def ask(member: Member) -> None:
             try:
-                row = cbor2.loads(await self._host.call(homes.get(member.id, member.address), CALL, body))
+                row = cbor.loads(await self._host.call(homes.get(member.id, member.address), CALL, body))
             except MultiraftError:
                 return
             known = len(Stand._fields)  # later versions may say more; one that says less counts as silent
@@ -528,7 +529,7 @@ class Reconciler:
 
     def _stands(self, body: bytes) -> Later:
         """How this host's member of a group stands. Nothing, if it isn't here or does not run."""
-        group_id, asker = cbor2.loads(body)
+        group_id, asker = cbor.loads(body)
         group = self._host.groups.get(group_id)
         if group is None or not is_member(group):
             return Later.of(cbor2.dumps(None))

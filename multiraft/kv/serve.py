@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 import attrs
-import structlog
 import trio
 
 from multiraft.admin.guard import OPEN_ADDRESS
@@ -29,13 +28,14 @@ from multiraft.kv.rocks import FOLDER, TABLE_BYTES
 from multiraft.kv.single import open_singles
 from multiraft.kv.stopping import Stopping
 from multiraft.kv.store import LocalStore
+from multiraft.logs import get_logger
 from multiraft.threads import run_in_thread
 from multiraft.types import Member
 
 REMOVAL_S = 1.0
 RUNS = "the key-value store"
 
-log = structlog.get_logger("multiraft.kv")
+log = get_logger("multiraft.kv")
 
 
 @attrs.frozen

@@ -7,7 +7,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-import structlog
 import trio
 
 from multiraft.backup import groups_in
@@ -16,12 +15,13 @@ from multiraft.cluster.partition import Ranges
 from multiraft.cluster.standing import key_range
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.host.host import Host
+from multiraft.logs import get_logger
 from multiraft.threads import run_in_thread
 from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
 
 AT_ONCE: Final = 16
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 async def create_cluster(host: Host, config: ClusterConfig) -> None:

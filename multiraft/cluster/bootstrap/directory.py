@@ -17,9 +17,9 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 import cbor2
-import structlog
 import trio
 
+from multiraft import cbor
 from multiraft.cluster.bootstrap.dismissal import dismiss
 from multiraft.cluster.bootstrap.join import DirectoryRequest
 from multiraft.cluster.bootstrap.registration import was_given_up
@@ -33,6 +33,7 @@ from multiraft.cluster.standing import is_blank, is_member, present
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
+from multiraft.logs import get_logger
 from multiraft.types import Member, Role
 
 CALL: Final = "kv-founders"
@@ -42,7 +43,7 @@ ANSWER_S: Final = 2.0
 TOLD_AT_ONCE: Final = 64
 """Groups that are told where their host has moved."""
 
-log = structlog.get_logger("multiraft.kv")
+log = get_logger("multiraft.kv")
 
 
 class DirectoryFounding:
@@ -121,7 +122,7 @@ class DirectoryFounding:
 
         async def ask(address: str) -> None:
             try:
-                id_, founders = cbor2.loads(await self._host.call(address, CALL, cbor2.dumps(wanted)))
+                id_, founders = cbor.loads(await self._host.call(address, CALL, cbor2.dumps(wanted)))
             except HostClosed:
                 raise
             except MultiraftError:
@@ -136,7 +137,7 @@ class DirectoryFounding:
 
     async def _asked(self, body: bytes) -> bytes:
         await trio.lowlevel.checkpoint()
-        if cbor2.loads(body):
+        if cbor.loads(body):
             self._request.made.set()
         group = self._host.groups.get(FIRST_GROUP)
         known = None if group is None or not is_member(group) else self._founders(group)

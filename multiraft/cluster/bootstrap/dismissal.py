@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
-import structlog
 import trio
 
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.errors import ConfigError
 from multiraft.host.host import Host
+from multiraft.logs import get_logger
 
 REMOVAL_S: Final = 1.0
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 class Dismissed(ConfigError):

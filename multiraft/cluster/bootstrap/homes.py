@@ -16,15 +16,16 @@ from contextlib import suppress
 from typing import Final
 
 import cbor2
-import structlog
 import trio
 
+from multiraft import cbor
 from multiraft.cluster.bootstrap.identity import cluster_of, shares
 from multiraft.cluster.bootstrap.state import BootstrapState
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.router import Router
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.host.host import Host
+from multiraft.logs import get_logger
 from multiraft.types import GroupId
 
 CALL: Final = "cluster-home"
@@ -41,7 +42,7 @@ STRANGE: Final = (
     "it with an empty folder; or, to have it go on with what it has, without --join"
 )
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 class Home:
@@ -61,7 +62,7 @@ class Home:
     async def _hear(self, body: bytes) -> bytes:
         """Another host's table has another data folder at this address. Returns what becomes of that."""
         await trio.lowlevel.checkpoint()
-        by, cluster = cbor2.loads(body)
+        by, cluster = cbor.loads(body)
         if self.joins or cluster_of(self._host) == cluster:
             return cbor2.dumps("it joins this cluster")
         if not self.taken:
@@ -141,7 +142,7 @@ async def tell_strangers(router: Router) -> None:
             with trio.move_on_after(ANSWER_S):
                 try:
                     body = cbor2.dumps([host.address, cluster_of(host)])
-                    answer = cbor2.loads(await host.call(row.address, CALL, body))
+                    answer = cbor.loads(await host.call(row.address, CALL, body))
                 except HostClosed:
                     return
                 except MultiraftError:

@@ -10,14 +10,15 @@ from collections.abc import Sequence
 from typing import Final
 
 import cbor2
-import structlog
 import trio
 
+from multiraft import cbor
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.standing import is_blank, own_groups
 from multiraft.errors import ClusterMismatch, HostClosed, HostUnreachable, MultiraftError
 from multiraft.host.calls import Later
 from multiraft.host.host import Host
+from multiraft.logs import get_logger
 from multiraft.types import GroupId
 
 CALL: Final = "cluster-which"
@@ -40,7 +41,7 @@ FORCED: Final = (
     f"`multiraft remove {DIRECTORY}`, and start it again with --join"
 )
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 def tell_which(host: Host, runs: str) -> None:
@@ -49,12 +50,12 @@ def tell_which(host: Host, runs: str) -> None:
     async def which(body: bytes) -> bytes:
         await trio.lowlevel.checkpoint()
         own = cluster_of(host)
-        if own is None and body and own_groups(host) and not shares(host, cbor2.loads(body)):
+        if own is None and body and own_groups(host) and not shares(host, cbor.loads(body)):
             own = ALONE
         return cbor2.dumps(own)
 
     host.answer(CALL, which)
-    host.answer(WAS_IN, lambda body: Later.of(cbor2.dumps(_was_in(host, *cbor2.loads(body)))))
+    host.answer(WAS_IN, lambda body: Later.of(cbor2.dumps(_was_in(host, *cbor.loads(body)))))
     host.answer(RUNS, lambda _: Later.of(runs.encode()))
 
 
@@ -96,7 +97,7 @@ async def compare(host: Host, join: Sequence[str]) -> None:
         for address in [*left]:
             with trio.move_on_after(ANSWER_S):
                 try:
-                    other = cbor2.loads(await host.call(address, CALL, cbor2.dumps(own_groups(host))))
+                    other = cbor.loads(await host.call(address, CALL, cbor2.dumps(own_groups(host))))
                 except HostClosed:
                     return
                 except MultiraftError:
@@ -113,7 +114,7 @@ async def _was_forced(host: Host, address: str) -> bool:
     """Whether the host there was in this one's cluster once. An earlier version does not say."""
     asked = cbor2.dumps([cluster_of(host), own_groups(host)])
     try:
-        return bool(cbor2.loads(await host.call(address, WAS_IN, asked)))
+        return bool(cbor.loads(await host.call(address, WAS_IN, asked)))
     except MultiraftError:
         return False
 

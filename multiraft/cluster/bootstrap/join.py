@@ -7,9 +7,9 @@ from typing import Final
 
 import attrs
 import cbor2
-import structlog
 import trio
 
+from multiraft import cbor
 from multiraft.cluster.addresses import awaits_folder, awaits_lists
 from multiraft.cluster.bootstrap.homes import STRANGE, Home, belongs
 from multiraft.cluster.bootstrap.identity import check_alike, tell_which
@@ -29,6 +29,7 @@ from multiraft.errors import (
     OutcomeUnknown,
 )
 from multiraft.groups.host_state import as_keeper
+from multiraft.logs import get_logger
 from multiraft.types import GroupId, Role
 
 JOIN: Final = "cluster-join"
@@ -37,7 +38,7 @@ JOIN_S: Final = 5.0
 """How long one address may take to let a host in, before the next is asked."""
 PAUSE_S: Final = 0.25
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 @attrs.define
@@ -74,7 +75,7 @@ class Joining:
 
     async def _let_in(self, body: bytes) -> bytes:
         """A host wants to be in the table."""
-        id_, address, empty, groups, *site = cbor2.loads(body)  # as `_enter_by` made it
+        id_, address, empty, groups, *site = cbor.loads(body)  # as `_enter_by` made it
         group = self.host.groups.get(DIRECTORY)
         if not belongs(self.router, id_, address, groups):
             return cbor2.dumps(STRANGE)
@@ -149,7 +150,7 @@ class Joining:
         with trio.move_on_after(JOIN_S + host.config.leader_wait_s):
             try:
                 await check_alike(host, self.runs, address)
-                answer = cbor2.loads(await host.call(address, JOIN, body))
+                answer = cbor.loads(await host.call(address, JOIN, body))
                 if isinstance(answer, str):
                     return f"{address}: {answer}"
                 with as_keeper():  # an earlier try may have come so far that the directory is at work here

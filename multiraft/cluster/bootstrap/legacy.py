@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import structlog
 import trio
 
 from multiraft.cluster.bootstrap.state import BootstrapState
@@ -18,6 +17,7 @@ from multiraft.cluster.standing import committed, is_member, key_range
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
+from multiraft.logs import get_logger
 from multiraft.types import GroupId, KeyRange
 
 POLL_S: Final = 0.01
@@ -26,7 +26,7 @@ AGAIN_S: Final = 1.0
 AT_ONCE: Final = 64
 """Groups that are told."""
 
-log = structlog.get_logger("multiraft.kv")
+log = get_logger("multiraft.kv")
 
 
 def claimed(host: Host, state: BootstrapState) -> bytes | None:

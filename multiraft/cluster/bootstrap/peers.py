@@ -12,9 +12,9 @@ from typing import Final
 
 import attrs
 import cbor2
-import structlog
 import trio
 
+from multiraft import cbor
 from multiraft.cluster.bootstrap.directory import DirectoryFounding, say_address
 from multiraft.cluster.bootstrap.legacy import begun_with, claimed, keyless, tell_keys
 from multiraft.cluster.bootstrap.state import BootstrapState
@@ -25,6 +25,7 @@ from multiraft.cluster.standing import is_member, key_range
 from multiraft.config import HostConfig
 from multiraft.counts import count
 from multiraft.errors import ConfigError, HostClosed, MemberForgotten, MultiraftError
+from multiraft.logs import get_logger
 from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
 
 CLAIM_RETRY_S: Final = 1.0
@@ -40,7 +41,7 @@ OTHER_RANGES: Final = (
     "--join ADDRESS"
 )
 
-log = structlog.get_logger("multiraft.kv")
+log = get_logger("multiraft.kv")
 
 
 @attrs.frozen(kw_only=True)
@@ -237,7 +238,7 @@ class Peers:
         members = {each.address for group in self._host.groups.values() for each in group.members.values()}
         for address in sorted(members - {self._host.address}):
             with trio.move_on_after(ASK_S), suppress(MultiraftError):
-                if answer := cbor2.loads(await self._host.call(address, RANGES_CALL, b"")):
+                if answer := cbor.loads(await self._host.call(address, RANGES_CALL, b"")):
                     return Ranges(answer[0], tuple(answer[1]))
         return None
 

@@ -8,9 +8,9 @@ from typing import Final
 
 import attrs
 import cbor2
-import structlog
 import trio
 
+from multiraft import cbor
 from multiraft.cluster.bootstrap.identity import CALL
 from multiraft.cluster.machines import DIRECTORY, MOVE
 from multiraft.cluster.reconciler import ANSWER_S, Reconciler, propose
@@ -18,6 +18,7 @@ from multiraft.cluster.router import Router
 from multiraft.cluster.site import Site
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.host.host import Host
+from multiraft.logs import get_logger
 
 MOVED: Final = "cluster-moved"
 KNOWN: Final = "cluster-known"
@@ -26,20 +27,20 @@ MEET_S: Final = 1.0
 MOVES_PROTOCOL: Final = 6
 """From which version of the protocol on hosts know `MOVE`."""
 
-log = structlog.get_logger("multiraft.cluster")
+log = get_logger("multiraft.cluster")
 
 
 def answer_hosts(router: Router) -> None:
     """Pass on where hosts are that do not find the directory leader, and say who is in the table."""
 
     async def moved(body: bytes) -> bytes:
-        await put_host(router, *cbor2.loads(body))
+        await put_host(router, *cbor.loads(body))
         return b""
 
     router.host.answer(MOVED, moved)
 
     async def known(body: bytes) -> bytes:
-        id_, address = cbor2.loads(body)
+        id_, address = cbor.loads(body)
         await router.host.group(DIRECTORY).read_barrier()
         rows = router.table.hosts.values()
         return cbor2.dumps(any(row.id == id_ or (not row.id and row.address == address) for row in rows))
@@ -73,7 +74,7 @@ async def was_given_up(host: Host, others: Sequence[str]) -> bool:
         return False
     for address in others:
         with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
-            return not cbor2.loads(await host.call(address, KNOWN, cbor2.dumps([host.id, host.address])))
+            return not cbor.loads(await host.call(address, KNOWN, cbor2.dumps([host.id, host.address])))
     return False
 
 
