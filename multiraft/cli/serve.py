@@ -116,6 +116,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
     if watch_stdin:
         threading.Thread(target=_stop_at_end_of_stdin, name="watch-stdin", daemon=True).start()
     raise_file_limit()
+    os.umask(0o077)  # RocksDB has no option for the mode of its files
     from multiraft.cli.able import check_limits  # not for who only asks for help
 
     check_limits(wanted.host.data_dir)
@@ -126,7 +127,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
             if (count := count_for(options["hosts"], wanted.host.data_dir)) > 1:
                 same = [f"--log-level={log_level}", f"--log-format={log_format}"]
                 same += [] if path is None else [f"--config={path}"]
-                options |= {name: getattr(wanted.host, name) for name in COUNTED}
+                options |= {name: getattr(wanted.host, name) for name in (*COUNTED, "probe_http")}
                 if not isinstance(wanted.join, bool):
                     options["join"] = ",".join(wanted.join)
                 check_folders(count, wanted.host.data_dir)

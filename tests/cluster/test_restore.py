@@ -98,6 +98,7 @@ async def test_a_backup_that_lacks_keys_is_refused(
     with pytest.raises(ConfigError, match=reason):
         async with open_cluster(config(tmp_path / "b", backup), lambda _: Names()):
             pass
+    assert not [*(tmp_path / "b").rglob("*.snap")], "nothing was restored"
 
 
 async def test_an_old_state_never_answers_for_keys_that_another_group_has(
@@ -182,6 +183,7 @@ async def test_a_damaged_file_is_named(tmp_path: Path, backup: Path) -> None:
     with pytest.raises(ConfigError, match=r"group 2: .*2\.snap"):
         async with open_cluster(config(tmp_path / "b", backup), lambda _: Names()):
             pass
+    assert not [*(tmp_path / "b").rglob("*.snap")], "nothing was restored"
 
 
 @pytest.mark.waits

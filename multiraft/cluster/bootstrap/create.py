@@ -15,6 +15,7 @@ from multiraft.cluster.partition import Ranges
 from multiraft.cluster.standing import key_range
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.host.host import Host
+from multiraft.host.saved import overlapping, why_incomplete
 from multiraft.logs import get_logger
 from multiraft.threads import run_in_thread
 from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
@@ -47,6 +48,10 @@ async def restore_groups(host: Host, folder: str) -> int:
             here then.
     """
     files = await run_in_thread(partial(groups_in, folder))
+    if (reason := await run_in_thread(partial(why_incomplete, Path(folder), all_keys=True))) is not None:
+        raise ConfigError("restore", reason)
+    if (twice := await run_in_thread(overlapping, files)) is not None:
+        raise ConfigError("restore", f"{folder} has the same keys in two groups, {twice[0]} and {twice[1]}")
     limit = trio.CapacityLimiter(AT_ONCE)
     failed: list[str] = []
 
