@@ -72,7 +72,9 @@ class Stalls:
             return
         if host.stalled_peers:
             host.stalled_peers = {peer: until for peer, until in host.stalled_peers.items() if until > now}
-        self._count_waiting(now)
+        is_busy = self._log.under_way or host.apply_executor.submitted > host.apply_executor.completed
+        if is_busy or self._progress or self.store is not None:
+            self._count_waiting(now)
         if self._waited_s or host.stalled:
             self._update(now)
         if host.stalled:
