@@ -15,6 +15,7 @@ from multiraft.kv.division import Division
 from multiraft.kv.far import open_store
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.redis.about import About
+from multiraft.kv.redis.limits import Buffered
 from multiraft.kv.redis.session import Session
 from multiraft.kv.redis.together import Gathered
 from multiraft.kv.serve import RUNS
@@ -49,7 +50,9 @@ async def open_on(host, config, machines):
         Node(host, config, RUNS).running() as cluster,
         open_store(cluster, Ranges(), machines) as store,
     ):
-        server = SimpleNamespace(store=store, gathered=Gathered(store), about=About(0, None))
+        server = SimpleNamespace(
+            store=store, gathered=Gathered(store), about=About(0, None), buffered=Buffered()
+        )
         vars(server).update(password=None, split_transactions=False, tick=0, not_ready=lambda: None)
         yield cluster, server
 
@@ -65,10 +68,10 @@ async def pipeline(server, commands, gap_s, received):
                 waiting.popleft()
                 due = now + gap_s
             server.gathered.submit()
-        received(session.ready())
+        received(replies := session.ready())
         if waiting and due > now:
             await trio.sleep_until(due)
-        elif waiting or session.replies:
+        elif not replies and (waiting or session.replies):  # taking replies may unblock a command
             await woken.wait()
 
 

@@ -48,6 +48,9 @@ class MemoryRows:
     def compact(self, _start, _end):
         """There are no files."""
 
+    def compact_deleted(self, *_):
+        """Deleted rows leave no tombstones."""
+
     def watch_room(self):
         """Memory does not fill up."""
 
