@@ -9,7 +9,6 @@ from functools import partial
 from typing import Final
 
 import attrs
-import structlog
 import trio
 
 from multiraft.admin import metrics
@@ -19,6 +18,7 @@ from multiraft.admin.web import HttpApp
 from multiraft.config import HostConfig, normalize_address, read_token
 from multiraft.host.host import Host
 from multiraft.host.open import bare
+from multiraft.logs import get_logger
 from multiraft.threads import run_in_thread
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.listening import listen_on
@@ -30,7 +30,7 @@ DRAIN_S: Final = 5.0
 """How long closing waits for requests that are under way."""
 PROTOCOLS: Final = ("h2", "http/1.1")
 
-log = structlog.get_logger("multiraft.admin")
+log = get_logger("multiraft.admin")
 
 
 @attrs.frozen

@@ -26,7 +26,7 @@ from multiraft.kv.config import (
     read_tables,
     serve_config,
 )
-from multiraft.logs import LEVELS, log_to_stderr
+from multiraft.logs import LEVELS, get_logger, log_to_stderr
 from multiraft.poller import PollingClock
 from multiraft.transport.visits import raise_file_limit
 
@@ -210,10 +210,9 @@ def _with_own(config: HostConfig, peers: str | None) -> list[str] | None:
 
 
 def _check_variables() -> None:
-    import structlog
 
     for fault in misspelled(os.environ):
-        structlog.get_logger("multiraft.kv").warning(fault)
+        get_logger("multiraft.kv").warning(fault)
 
 
 def _check_listed(wanted: ServeConfig, peers: str) -> None:
@@ -222,9 +221,7 @@ def _check_listed(wanted: ServeConfig, peers: str) -> None:
     own, *others = wanted.peers
     listed = [member.address for member in members_of(others)] if others else []
     if normalize_address(own) not in listed:
-        import structlog
-
-        log = structlog.get_logger("multiraft.kv")
+        log = get_logger("multiraft.kv")
         log.warning("this host's own address is not in --peers, and is added to it", address=own, peers=peers)
 
 

@@ -171,7 +171,7 @@ class DirectoryFounding:
 
     async def _have(self, founders: bytes) -> None:
         """Be a founder, or else join them."""
-        generation, rows = cbor2.loads(founders)
+        generation, rows = cbor.loads(founders)
         if any(id_ == self._host.id for _, _, id_ in rows):
             members: Sequence[Member] = [Member(member, address) for member, address, _ in rows]
             await self._host.create_groups({DIRECTORY: members}, generation=generation)
@@ -198,7 +198,7 @@ class DirectoryFounding:
             # An earlier version named them. Who has a restored group for itself was no founder. In the
             # founders' cluster such a host would have had the directory before the group.
             alone = [each.address for each in present(group)] == [self._host.address]
-            strange = alone and all(id_ != self._host.id for _, _, id_ in cbor2.loads(founders)[MEMBERS])
+            strange = alone and all(id_ != self._host.id for _, _, id_ in cbor.loads(founders)[MEMBERS])
         else:
             strange = said_in not in (group.generation, *group.meta.former)
         return None if strange else founders
