@@ -132,6 +132,20 @@ def idle(lines: Sequence[Line]) -> str:
     return table(["idle groups", "CPU of a host", "µs a group and second", "memory", "fdatasync/s"], rows)
 
 
+def soak(lines: Sequence[Line]) -> str:
+    figures = ("connections", "failed", "peak_mib_1", "peak_mib_2", "peak_mib_3", "growth_mib_per_hour")
+    rows = [
+        [
+            f"{'TLS' if line['row']['tls'] else 'cleartext'}, {line['row']['seconds'] / 60:g} min",
+            *(cell(line, figure) for figure in figures),
+        ]
+        for line in lines
+    ]
+    return table(
+        ["host", "connections", "failed", "peak MiB, first third", "second", "last", "growth, MiB/h"], rows
+    )
+
+
 def startup(lines: Sequence[Line]) -> str:
     rows = [
         [
@@ -387,6 +401,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "throughput": throughput,
     "rate": rate,
     "idle": idle,
+    "soak": soak,
     "startup": startup,
     "many": many,
     "restart": restart,

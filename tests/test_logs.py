@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -114,6 +115,13 @@ def test_opening_a_host_leaves_the_applications_logging_alone(tmp_path):
     )
     (line,) = done.stdout.splitlines()
     assert "from the application" in line
+
+
+def test_the_library_never_uses_structlogs_default_logger():
+    """That one prints to the application's standard output."""
+    root = Path(__file__).parents[1]
+    files = [file for name in ("multiraft", "storage", "transport") for file in (root / name).rglob("*.py")]
+    assert [file.name for file in files if b"structlog.get_logger" in file.read_bytes()] == ["logs.py"]
 
 
 def test_an_unknown_level_is_named() -> None:
