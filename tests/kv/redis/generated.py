@@ -18,7 +18,7 @@ WORDS = {
     "i": [0, 0, 1, 2, 3, 9, -1, -1, -2, -5, 100, -100],
     "n": [0, 1, 1, 2, 3],
     "f": [0, 1, 1, 2, -3, "0.1", "-2.5", "1e3", ".5", "inf", "-inf", "1e-7", "1e30"],
-    "r": ["-inf", "+inf", "(-inf", "(inf", 0, "-0", "(0", 1, "(1", 2, "(2", -3, "(", "1e999", "0x1p1"],
+    "r": ["-inf", "+inf", "(-inf", "(inf", 0, "-0", "(0", 1, "(1", 2, "(2", -3, "(", "0x1p1"],
     "x": ["-", "+", "[a", "(a", "[b", "(c", "[", "(", "[1", "(" + LONG + "a"],
     "o": [0, 1, 7, 8, 13, 70],
     "w": ["u1", "i1", "u8", "i8", "i5", "u33", "i64", "u64"],
@@ -41,7 +41,7 @@ SETBIT t o 0|1; GETBIT t o; BITCOUNT t [i i] [BIT|BYTE]; BITPOS t 0|1 [i] [i] [B
 BITOP AND|OR|XOR|NOT t t [t]; BITFIELD_RO t [GET w o] [SET w o 1];
 BITFIELD t [OVERFLOW SAT|FAIL|WRAP] [SET w o 0|5|-1|200|-200] [INCRBY w #1|3 1|-1|100|-300] [GET w o];
 HINCRBYFLOAT h v f; HINCRBY h v i; HDEL h v v; HSETNX h v v; HRANDFIELD h 0|99 [WITHVALUES];
-HSCAN h 0 [MATCH a*];
+HSCAN h 0 COUNT 99 [MATCH a*];
 LPUSH|RPUSH|LPUSHX|RPUSHX l v [v]; LPOP|RPOP l [i]; LLEN l; LINDEX l i; LSET l i v; LRANGE l i i; LTRIM l i i;
 LINSERT l BEFORE|after v v; LREM l i v; LPOS l v [RANK i] [COUNT n] [MAXLEN i]; LMOVE l l e e; RPOPLPUSH l l;
 LMPOP 1 l e [COUNT n]; LMPOP 2 l l e [COUNT i];

@@ -115,6 +115,13 @@ def _copy(words: Words, _: int) -> Procedure:
     return Procedure(words[:2], run)
 
 
+def _object(words: Words, _: int) -> Plan:
+    """Keys never share a value, so its reference count is 1."""
+    if len(words) != 2 or words[0].upper() != b"REFCOUNT":
+        raise Wrong("ERR multiraft supports only OBJECT REFCOUNT key")
+    return one(keys.exists, words[1], shape=lambda found: found or None)
+
+
 COMMANDS: Final = {
     b"DEL": Command(lambda words, _: for_each(keys.delete, words, _total), 1, None, True, last_key=-1),
     b"UNLINK": Command(lambda words, _: for_each(keys.delete, words, _total), 1, None, True, last_key=-1),
@@ -132,5 +139,6 @@ COMMANDS: Final = {
     b"PERSIST": Command(lambda words, _: one(keys.expire, words[0], 0, ""), 1, 1, True),
     b"RENAME": Command(partial(_rename, True), 2, 2, True, last_key=2),
     b"RENAMENX": Command(partial(_rename, False), 2, 2, True, last_key=2),
+    b"OBJECT": Command(_object, 1, None, False, first_key=2, last_key=2),
     b"COPY": Command(_copy, 2, None, True, last_key=2),
 }

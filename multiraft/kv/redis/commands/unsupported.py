@@ -14,7 +14,7 @@ _FEATURES: Final = {
     "modules": "MODULE",
     "access control lists": "ACL",
     "multiple databases": "MOVE SWAPDB",
-    "inspecting Redis' encodings": "MEMORY OBJECT",
+    "memory statistics": "MEMORY",
     "the RDB format": "DUMP MIGRATE RESTORE",
 }
 
