@@ -13,6 +13,7 @@ A command is one CBOR array, `[format, key, data]`:
     OPERATE   4    a CBOR array: a moment, keys and their versions, operations; see `encode_operations`
     FOUND     5    the founders of the cluster's directory (founding.py); the key is empty
     CLEAR     6    nothing; it deletes all keys of the group that has this one
+    MIGRATED  64   as MULTI; converted from the first release (host/upgrade)
 
 Commands are decoded when they are applied, on every host, and the hosts of a group may run different
 versions. So two things are told apart, and stay apart in every version to come:
@@ -57,12 +58,17 @@ CLAIM_KEY: Final = b""
 
 PUT, DELETE, MULTI, CLAIM, OPERATE, FOUND, CLEAR = range(7)
 _PUT, _DELETE, _MULTI, _CLAIM, _OPERATE, _FOUND, _CLEAR = (bytes((kind,)) for kind in range(7))
+MIGRATED: Final = 64
 
 Operation = Sequence[Any]
 """A name of operations.py and its arguments; the first one is a key."""
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value; None deletes it."""
+
+
+class Migrated(list[Write]):
+    """Writes of the first release. Their keys get version 1, like the rows converted from SQLite."""
 
 
 class UnknownCommand(MultiraftError):
@@ -260,6 +266,9 @@ def decode(data: bytes) -> Sequence[Write] | Claim | Found | Clear | Operations 
         return Refused("a command has a format, a key and data")
     _, key, operands = command
     kind = operands[0]
+    if kind == MIGRATED:
+        writes = _decode_multi(key, _loads(operands[1:]))
+        return writes if isinstance(writes, Refused) else Migrated(writes)
     if kind > CLEAR:
         raise UnknownCommand(f"kind {kind}; known are 0 to {CLEAR}")
     if kind == MULTI:

@@ -35,6 +35,7 @@ from multiraft.kv.commands import (
     GetClaim,
     GetFounders,
     List,
+    Migrated,
     Moved,
     Operations,
     Refused,
@@ -373,8 +374,8 @@ class KeyValueMachine(Divisible):
         return only_deletes(data)
 
     def _apply(self, keys: Keyspace, entry: Entry) -> object:
-        keys.begin(entry.index + self._ahead)
         command = decode(entry.data)
+        keys.begin(1 if type(command) is Migrated else entry.index + self._ahead)
         if self._key_range is not None and not is_for(command, self._key_range):
             # Here, behind the log, it is the same for all members. Whoever sent it here had another division.
             return self._astray(self._key_range, entry.data)

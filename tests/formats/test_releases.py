@@ -120,7 +120,7 @@ async def test_a_cluster_directory_opens(release, tmp_path):
         assert await cluster.query(b"z", None) == [*ITEMS, "new"]
 
 
-@pytest.mark.parametrize("release", WITH_CLUSTERS)
+@pytest.mark.parametrize("release", RELEASES)
 async def test_a_killed_store_opens_and_a_lagging_replica_agrees_on_watched_keys(release, tmp_path):
     extract(release, tmp_path)
     addresses = sorted(free_addresses(3))
