@@ -9,7 +9,7 @@ from collections.abc import Collection
 
 import bench.misled  # noqa: F401 - it makes the table wrong
 from multiraft.cli.main import main
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.types import GroupId
 
 _next = Router.next_address

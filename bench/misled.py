@@ -6,7 +6,7 @@ For bench_routes.py.
 from __future__ import annotations
 
 from multiraft.cli.main import main
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.table import GroupRow
 
 _right = Router._addresses

@@ -24,8 +24,8 @@ from multiraft.interfaces import MachineFactory
 from multiraft.kv.commands import Scan, encode_put
 from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.ranges import Ranges
-from multiraft.kv.rocks import FOLDER
 from multiraft.kv.store import LocalStore
+from multiraft.ranges.state.rocks import FOLDER
 
 AT_ONCE: Final = 256
 """Records that are loaded, or looked for, at a time."""

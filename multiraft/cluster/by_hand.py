@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from multiraft.cluster.reconciler import propose
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.table import GroupRow
 from multiraft.errors import MembershipRejected
 from multiraft.types import GroupId

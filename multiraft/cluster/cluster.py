@@ -13,17 +13,17 @@ from multiraft.cluster.bootstrap.homes import Home
 from multiraft.cluster.bootstrap.identity import PROGRAM
 from multiraft.cluster.bootstrap.join import DirectoryRequest, Joining
 from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.outcomes import plain
 from multiraft.cluster.overseer import COPIES, Overseer, Overview
 from multiraft.cluster.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, propose
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
+from multiraft.cluster.routing.verbs import PROGRAM_VERBS, VERBS, propose_in_order
+from multiraft.cluster.routing.wire import plain
 from multiraft.cluster.settings import SHARES, SHARES_PROTOCOL, Settings
 from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.standing import key_range, present, stamp
 from multiraft.cluster.status import ClusterStatus
 from multiraft.cluster.table import HostRow, HostState
 from multiraft.cluster.uniter import Uniter
-from multiraft.cluster.verbs import PROGRAM_VERBS, VERBS, propose_in_order
 from multiraft.config import dialable
 from multiraft.errors import (
     HostClosed,

@@ -39,7 +39,7 @@ from multiraft.cluster.presence import (
     report_s,
 )
 from multiraft.cluster.reconciler import Reconciler, propose
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.standing import leads

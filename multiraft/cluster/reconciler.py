@@ -27,7 +27,7 @@ from multiraft.cluster.machines import DIRECTORY, FORMAT
 from multiraft.cluster.moves import Step, next_step
 from multiraft.cluster.news import News
 from multiraft.cluster.pace import Timetable
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.standing import (
     Stand,
     comes_with,

@@ -20,7 +20,7 @@ import trio
 
 from multiraft.cluster.loads import Loads
 from multiraft.cluster.machines import Divisible
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.sizes import Sizes, share_limit
 from multiraft.cluster.standing import key_range, present

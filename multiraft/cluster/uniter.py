@@ -19,7 +19,7 @@ import cbor2
 import trio
 
 from multiraft import cbor
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.sizes import QUARTER
 from multiraft.cluster.splitter import Splitter

@@ -10,7 +10,7 @@ import trio
 from multiraft.cluster.layout import HostView, crowding
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.moves import Step, directory_step
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.standing import Stand, committed, leads, present, stamp
 from multiraft.cluster.table import HostState, Table
 from multiraft.errors import HostClosed, MultiraftError

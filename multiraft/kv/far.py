@@ -10,8 +10,8 @@ import trio
 
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.open import Cluster
-from multiraft.cluster.outcomes import Elsewhere, is_elsewhere
-from multiraft.cluster.router import Verb
+from multiraft.cluster.routing.router import Verb
+from multiraft.cluster.routing.wire import Elsewhere, is_elsewhere
 from multiraft.cluster.standing import is_member, key_range
 from multiraft.cluster.table import GroupRow
 from multiraft.errors import (
@@ -30,9 +30,9 @@ from multiraft.kv.keyspace import OperationError, OtherGroup
 from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.pages import Names
 from multiraft.kv.ranges import Ranges
-from multiraft.kv.rows import Row
 from multiraft.kv.store import AGAIN, LocalStore, Read, Waiter, reached
 from multiraft.kv.values import dumps, loads
+from multiraft.ranges.state.rows import Row
 from multiraft.types import GroupId, KeyRange
 
 TABLE_S: Final = 5.0

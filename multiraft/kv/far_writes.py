@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.cluster.outcomes import Elsewhere, is_elsewhere
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
+from multiraft.cluster.routing.wire import Elsewhere, is_elsewhere
 from multiraft.errors import (
     GroupMerged,
     HostClosed,

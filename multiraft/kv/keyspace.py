@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final, TypeVar
 
-from multiraft.kv.parts import Parts
-from multiraft.kv.rows import (
+from multiraft.ranges.state.parts import Parts
+from multiraft.ranges.state.rows import (
     HASH,
     NUMBER,
     STRING,
@@ -24,7 +24,7 @@ from multiraft.kv.rows import (
     field_of,
     field_row,
 )
-from multiraft.kv.shares import Iterate
+from multiraft.ranges.state.shares import Iterate
 from multiraft.types import Index
 
 VALUE_BYTES_MAX: Final = 8 << 20

@@ -23,9 +23,7 @@ import attrs
 from multiraft.cluster.machines import ASKED_KEYS, Divisible, Measure, Piece
 from multiraft.errors import StorageFailed
 from multiraft.interfaces import StateMachine
-from multiraft.kv import received
 from multiraft.kv.claims import claim, standing
-from multiraft.kv.cleaner import Cleaner
 from multiraft.kv.commands import (
     TWO_GROUPS,
     Ask,
@@ -46,11 +44,13 @@ from multiraft.kv.commands import (
 )
 from multiraft.kv.keyspace import Keyspace, OperationError, OtherGroup
 from multiraft.kv.operations import READS, run
-from multiraft.kv.pages import Names, Rows, Size, pieces
-from multiraft.kv.parts import NOWHERE, Parts
+from multiraft.kv.pages import Names, Rows
 from multiraft.kv.ranges import covers
-from multiraft.kv.rocks import TABLE_BYTES, Database, storage_errors
-from multiraft.kv.rows import (
+from multiraft.ranges.state import received
+from multiraft.ranges.state.cleaner import Cleaner
+from multiraft.ranges.state.parts import NOWHERE, Parts
+from multiraft.ranges.state.rocks import TABLE_BYTES, Database, storage_errors
+from multiraft.ranges.state.rows import (
     DELETED,
     FORMAT,
     FORMAT_ROW,
@@ -66,8 +66,9 @@ from multiraft.kv.rows import (
     applied_row,
     part_row,
 )
-from multiraft.kv.spaces import Spaces
-from multiraft.kv.stream import Standing, pack_standing, read_stream, write_stream
+from multiraft.ranges.state.sizes import Size, pieces
+from multiraft.ranges.state.spaces import Spaces
+from multiraft.ranges.state.stream import Standing, pack_standing, read_stream, write_stream
 from multiraft.types import Entry, GroupId, KeyRange
 
 STAGED_ROWS_MAX: Final = 20_000

@@ -17,7 +17,7 @@ from fractions import Fraction
 from typing import Any, Final
 
 from multiraft.kv.keyspace import FIELDS_AT_ONCE, VALUE_BYTES_MAX, Hash, Keyspace, OperationError
-from multiraft.kv.rows import HASH, STRING, Record
+from multiraft.ranges.state.rows import HASH, STRING, Record
 from multiraft.types import KeyRange
 
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"

@@ -24,11 +24,11 @@ from multiraft.kv.http import REQUEST_TIMEOUT_S, make_app
 from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.redis.port import open_port
-from multiraft.kv.rocks import FOLDER, TABLE_BYTES
 from multiraft.kv.single import open_singles
 from multiraft.kv.stopping import Stopping
 from multiraft.kv.store import LocalStore
 from multiraft.logs import get_logger
+from multiraft.ranges.state.rocks import FOLDER, TABLE_BYTES
 from multiraft.threads import run_in_thread
 from multiraft.types import Member
 

@@ -43,7 +43,7 @@ from multiraft.kv.keyspace import MomentPassed, OperationError, OtherGroup, TooM
 from multiraft.kv.machine import KeyValueMachine, KeyValueMachines
 from multiraft.kv.pages import SUMS, Due, Names, Rows
 from multiraft.kv.ranges import Ranges
-from multiraft.kv.rows import Row
+from multiraft.ranges.state.rows import Row
 from multiraft.types import GroupId, KeyRange
 
 READERS_MAX: Final = 2

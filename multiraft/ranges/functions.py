@@ -78,14 +78,22 @@ def function(
     return declare
 
 
+def _get(item: Item) -> bytes | None:
+    return item.value
+
+
+def _version(item: Item) -> int:
+    return item.version
+
+
 def _put(item: Item, value: bytes | None) -> None:
     item.delete()
     item.value = value
 
 
 BUILT_IN: Final[tuple[AnyFunction, ...]] = (
-    Function(GET, lambda item: item.value, read_only=True),
-    Function(VERSION, lambda item: item.version, read_only=True),
+    Function(GET, _get, read_only=True),
+    Function(VERSION, _version, read_only=True),
     Function(PUT, _put),
 )
 

@@ -11,7 +11,7 @@ from typing import Any
 import attrs
 
 from multiraft.cli.main import main
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.table import GroupRow, Table
 from multiraft.types import KeyRange
 

@@ -22,12 +22,13 @@ from multiraft import (
     OutcomeUnknown,
 )
 from multiraft.cli.ports import free_ports
-from multiraft.cluster import Cluster, ClusterConfig, open_cluster, reconciler, verbs
+from multiraft.cluster import Cluster, ClusterConfig, open_cluster, reconciler
 from multiraft.cluster.admin import described
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.moves import voters_for
 from multiraft.cluster.news import News
 from multiraft.cluster.reconciler import AGAIN_S, ANSWER_S, Reconciler
+from multiraft.cluster.routing import verbs
 from multiraft.cluster.site import Site
 from multiraft.cluster.standing import stand
 from multiraft.cluster.status import UNLED

@@ -12,7 +12,7 @@ import trio
 
 from multiraft.cli import main
 from multiraft.cluster import ClusterConfig, by_hand, open_cluster
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.table import GroupRow, Table
 from multiraft.interfaces import StateMachine
 from multiraft.types import Entry, KeyRange, Member

@@ -12,8 +12,8 @@ import trio
 from multiraft import ClusterMismatch, MembershipRejected
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.machines import FORMAT, Directory
-from multiraft.cluster.outcomes import decode, plain
-from multiraft.cluster.router import CALL
+from multiraft.cluster.routing.router import CALL
+from multiraft.cluster.routing.wire import decode, plain
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.kv.serve import open_kv
 from multiraft.types import Entry

@@ -16,7 +16,7 @@ from multiraft.kv.commands import (
     encode_put,
 )
 from multiraft.kv.machine import KeyValueMachines
-from multiraft.kv.rows import DELETED, after
+from multiraft.ranges.state.rows import DELETED, after
 from tests.kv.test_machine import entries, fill, rows
 from tests.kv.test_shares import until
 

@@ -15,8 +15,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from multiraft.cli.redis_door import RedisDoor
-from multiraft.cluster import router
 from multiraft.cluster.news import News
+from multiraft.cluster.routing import router
 from multiraft.errors import MembershipRejected, OutcomeUnknown
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later

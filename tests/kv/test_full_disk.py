@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from multiraft.errors import StorageFull
-from multiraft.kv import rocks
-from multiraft.kv.rocks import Database
+from multiraft.ranges.state import rocks
+from multiraft.ranges.state.rocks import Database
 from tests.field.mishaps.disk import small_disk
 
 pytestmark = pytest.mark.slow  # RocksDB looks for room every 5 s

@@ -13,8 +13,8 @@ import httpx
 import pytest
 import trio
 
-from multiraft.cluster import router
-from multiraft.cluster.outcomes import Elsewhere, decode
+from multiraft.cluster.routing import router
+from multiraft.cluster.routing.wire import Elsewhere, decode
 from multiraft.cluster.standing import leads
 from multiraft.kv.machine import KeyValueMachine
 from multiraft.kv.ranges import Ranges

@@ -36,8 +36,8 @@ from multiraft.kv.keyspace import OtherGroup
 from multiraft.kv.machine import STAGED_ROWS_MAX, KeyValueMachine, KeyValueMachines
 from multiraft.kv.operations import ALL
 from multiraft.kv.pages import Rows
-from multiraft.kv.rows import DELETED, FORMAT_ROW, SUM_BYTES, after, part_row
-from multiraft.kv.spaces import DELETED_MAX
+from multiraft.ranges.state.rows import DELETED, FORMAT_ROW, SUM_BYTES, after, part_row
+from multiraft.ranges.state.spaces import DELETED_MAX
 from multiraft.types import Entry, KeyRange
 
 

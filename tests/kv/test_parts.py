@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from multiraft.kv import parts
 from multiraft.kv.commands import Ask, encode_clear, encode_delete, encode_operations, encode_put
 from multiraft.kv.machine import KeyValueMachine, KeyValueMachines
 from multiraft.kv.pages import Due
-from multiraft.kv.parts import Parts
-from multiraft.kv.rows import DELETED, Space, after
+from multiraft.ranges.state import parts
+from multiraft.ranges.state.parts import Parts
+from multiraft.ranges.state.rows import DELETED, Space, after
 from multiraft.types import Entry, KeyRange
 from tests.kv.test_shares import KEYS, apply, divided, named, scanned, split, until
 

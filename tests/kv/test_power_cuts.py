@@ -10,7 +10,7 @@ import pytest
 
 from multiraft.kv.commands import encode_delete, encode_operations, encode_put
 from multiraft.kv.machine import KeyValueMachines
-from multiraft.kv.rows import DELETED, NUMBER, STANDING, after
+from multiraft.ranges.state.rows import DELETED, NUMBER, STANDING, after
 from multiraft.types import KeyRange
 from tests.kv.test_machine import entries, fill, order, rows
 from tests.kv.test_shares import check, divided, until

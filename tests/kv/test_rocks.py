@@ -15,8 +15,8 @@ from unittest.mock import Mock
 import pytest
 
 from multiraft.errors import StorageFailed
-from multiraft.kv import rocks
-from multiraft.kv.rocks import Database
+from multiraft.ranges.state import rocks
+from multiraft.ranges.state.rocks import Database
 
 MISSES = 100
 

@@ -25,7 +25,7 @@ from multiraft.kv.commands import (
 from multiraft.kv.keyspace import OtherGroup
 from multiraft.kv.machine import KeyValueMachine, KeyValueMachines
 from multiraft.kv.pages import Due, Names, Rows
-from multiraft.kv.rows import DELETED, SHARED_UNSAID, Space, after, part_row
+from multiraft.ranges.state.rows import DELETED, SHARED_UNSAID, Space, after, part_row
 from multiraft.types import Entry, KeyRange
 
 KEYS = [b"a%03d" % number for number in range(40)] + [b"m%03d" % number for number in range(40)]

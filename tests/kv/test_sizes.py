@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 
 from multiraft.cluster import splitter
 from multiraft.cluster.machines import Divisible
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.sizes import GROWN_ENTRIES, Sizes, halving
 from multiraft.cluster.splitter import Splitter

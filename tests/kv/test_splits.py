@@ -28,8 +28,8 @@ from multiraft.kv.commands import Moved, encode_operations, encode_put
 from multiraft.kv.config import RedisPort
 from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.ranges import Ranges
-from multiraft.kv.rows import DELETED, after
 from multiraft.kv.store import LocalStore, Outcome
+from multiraft.ranges.state.rows import DELETED, after
 from multiraft.types import KeyRange, Member
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
 from tests.kv.test_shares import until

@@ -14,9 +14,10 @@ from typing import Final
 import pytest
 import trio
 
-from multiraft.cluster import overseer, reconciler, verbs
+from multiraft.cluster import overseer, reconciler
 from multiraft.cluster.machines import DIRECTORY, Directory
 from multiraft.cluster.moves import VOTERS_MAX, voters_for
+from multiraft.cluster.routing import verbs
 from multiraft.cluster.table import GroupRow, Table
 from multiraft.errors import MultiraftError
 from multiraft.groups.members import Membership

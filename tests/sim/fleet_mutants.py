@@ -13,7 +13,7 @@ from multiraft.cluster import moves, planner, reconciler, standing
 from multiraft.cluster.bootstrap.homes import Home
 from multiraft.cluster.machines import Guarded
 from multiraft.cluster.reconciler import Reconciler
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.standing import is_member, leads, stamp
 from multiraft.cluster.table import GroupRow, Table
 from multiraft.groups.group import Group

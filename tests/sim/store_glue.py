@@ -9,7 +9,6 @@ import trio
 
 from multiraft.cluster import Node
 from multiraft.kv import machine
-from multiraft.kv.cleaner import Cleaner
 from multiraft.kv.commands import Ask
 from multiraft.kv.division import Division
 from multiraft.kv.far import open_store
@@ -19,6 +18,7 @@ from multiraft.kv.redis.limits import Buffered
 from multiraft.kv.redis.session import Session
 from multiraft.kv.redis.together import Gathered
 from multiraft.kv.serve import RUNS
+from multiraft.ranges.state.cleaner import Cleaner
 
 Machine = machine.KeyValueMachine
 EPOCH_S = 1_700_000_000

@@ -8,7 +8,7 @@ import random
 import pytest
 
 from multiraft.errors import StorageFailed
-from multiraft.kv.rocks import BUFFERS_MAX
+from multiraft.ranges.state.rocks import BUFFERS_MAX
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.reserve import NAME, Reserve
 from multiraft.storage.store import Store

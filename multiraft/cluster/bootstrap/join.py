@@ -16,7 +16,7 @@ from multiraft.cluster.bootstrap.identity import check_alike, tell_which
 from multiraft.cluster.bootstrap.registration import answer_hosts, put_host
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.reconciler import Reconciler
-from multiraft.cluster.router import Router
+from multiraft.cluster.routing.router import Router
 from multiraft.cluster.site import Site
 from multiraft.cluster.standing import is_blank, own_groups, present
 from multiraft.errors import (

@@ -18,12 +18,12 @@ from typing import Any, Final
 from multiraft.kv.commands import Operation, Refused
 from multiraft.kv.keyspace import Keyspace, OperationError
 from multiraft.kv.operations import run
-from multiraft.kv.parts import Parts
 from multiraft.kv.redis.lua import evaluate
 from multiraft.kv.redis.table import COMMANDS
 from multiraft.kv.redis.words import Words, Wrong
-from multiraft.kv.rows import NUMBER, Space
 from multiraft.kv.values import dumps, loads
+from multiraft.ranges.state.parts import Parts
+from multiraft.ranges.state.rows import NUMBER, Space
 from multiraft.spawn import python_command, python_environment
 
 SECONDS_MAX: Final = 2

@@ -15,7 +15,7 @@ import cbor2
 import trio
 
 from multiraft.cluster.machines import DIRECTORY, NOT_MINE, Directory
-from multiraft.cluster.outcomes import (
+from multiraft.cluster.routing.wire import (
     Elsewhere,
     decode,
     encode_elsewhere,

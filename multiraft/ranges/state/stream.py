@@ -23,7 +23,7 @@ import attrs
 import cbor2
 
 from multiraft.errors import LaterVersion, SnapshotInvalid
-from multiraft.kv.rows import NUMBER, STANDING, Row, Space
+from multiraft.ranges.state.rows import NUMBER, STANDING, Row, Space
 from multiraft.types import Index
 
 MAGIC: Final = b"multiraft kv 2\r\n"

@@ -9,11 +9,11 @@ from functools import partial
 from typing import Final
 
 from multiraft.errors import StorageFailed
-from multiraft.kv.cleaner import Cleaner
-from multiraft.kv.parts import NOWHERE, Parts
-from multiraft.kv.rocks import Database
-from multiraft.kv.rows import DELETED, NUMBER, PARTS, SPACES_ROW, Space, after
-from multiraft.kv.shares import deleted_share
+from multiraft.ranges.state.cleaner import Cleaner
+from multiraft.ranges.state.parts import NOWHERE, Parts
+from multiraft.ranges.state.rocks import Database
+from multiraft.ranges.state.rows import DELETED, NUMBER, PARTS, SPACES_ROW, Space, after
+from multiraft.ranges.state.shares import deleted_share
 
 DELETED_MAX: Final = 10_000
 """Deleted keys that are passed over to learn whether there are others: a few milliseconds."""

@@ -34,7 +34,7 @@ deleted by its head, whatever its size. Moments are milliseconds since 1970.
 from __future__ import annotations
 
 import struct
-from typing import Final
+from typing import Final, NamedTuple
 from zlib import crc32
 
 import attrs
@@ -50,8 +50,11 @@ FORMATS: Final = (FORMAT, b"multiraft kv 3", b"multiraft kv 4", FORMAT_SHARED)
 NUMBER: Final = struct.Struct(">Q")
 _HEAD: Final = struct.Struct(">BQ")
 _EXPIRING_HEAD: Final = struct.Struct(">BQQ")
+_FIELDS: Final = struct.Struct(">8sQ")
 STANDING: Final = struct.Struct(">QQ?")
 SUM_BYTES: Final = 4
+SUMS: Final = 1 << 32
+"""Checksums of keys are below this."""
 
 _OWN: Final = bytes(8)
 FORMAT_ROW: Final = _OWN + b"f"
@@ -65,7 +68,7 @@ SHARED_UNSAID: Final = b"+"
 
 Row = tuple[bytes, bytes]
 
-STRING, HASH = 0, 1
+STRING, HASH, ITEM = 0, 1, 2
 EXPIRES: Final = 0x80
 HEAD_BYTES: Final = _HEAD.size
 STRING_HEAD: Final = bytes((STRING,))
@@ -95,6 +98,42 @@ class Record:
         if self.expires:
             return _EXPIRING_HEAD.pack(self.kind | EXPIRES, self.version, self.expires) + self.value
         return _HEAD.pack(self.kind, self.version) + self.value
+
+
+class Head(NamedTuple):
+    """The row of an item. `birth` is empty unless it has fields.
+
+    The kinds STRING (tag 0, no fields) and HASH (tag 1, an empty value) are short forms of ITEM, whose data
+    is the tag, the birth, the number of fields and the value.
+    """
+
+    version: Index
+    expires: int
+    tag: int
+    value: bytes
+    birth: bytes
+    field_count: int
+
+    @classmethod
+    def decode(cls, row: bytes) -> Head:
+        record = Record.decode(row)
+        version, expires, data = record.version, record.expires, record.value
+        if record.kind == STRING:
+            return cls(version, expires, STRING, data, b"", 0)
+        if record.kind == HASH:
+            return cls(version, expires, HASH, b"", *_FIELDS.unpack(data))
+        birth, count = _FIELDS.unpack_from(data, 1)
+        return cls(version, expires, data[0], data[1 + _FIELDS.size :], birth if count else b"", count)
+
+    def encode(self) -> bytes:
+        version, expires, tag, value, birth, count = self
+        if tag == STRING and not count:
+            kind, data = STRING, value
+        elif tag == HASH and count and not value:
+            kind, data = HASH, _FIELDS.pack(birth, count)
+        else:
+            kind, data = ITEM, bytes((tag,)) + _FIELDS.pack(birth, count) + value
+        return Record(kind, version, expires, data).encode()
 
 
 @attrs.frozen

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from multiraft.kv.rows import DELETED, KEY_AT, NUMBER, Record, Row, Space, after, ended
+from multiraft.ranges.state.rows import DELETED, KEY_AT, NUMBER, Record, Row, Space, after, ended
 from multiraft.types import KeyRange
 
 Iterate = Callable[[bytes, bytes], Iterator[Row]]

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Final
 
-from multiraft.kv.rocks import Database
-from multiraft.kv.rows import Row, Space
-from multiraft.kv.stream import pieces_in
+from multiraft.ranges.state.rocks import Database
+from multiraft.ranges.state.rows import Row, Space
+from multiraft.ranges.state.stream import pieces_in
 
 WRITTEN_BYTES: Final = 1 << 20
 """More rows than this go into files."""

@@ -55,8 +55,8 @@ from rocksdict import (
 )
 
 from multiraft.errors import StorageFailed, StorageFull
-from multiraft.kv.rows import Row
 from multiraft.logs import get_logger
+from multiraft.ranges.state.rows import Row
 
 log = get_logger("multiraft.kv")
 

@@ -9,8 +9,8 @@ from typing import Any, Final
 import trio
 
 from multiraft.cluster.machines import NOT_MINE, pack
-from multiraft.cluster.outcomes import is_elsewhere
-from multiraft.cluster.router import BARRIER, Router, Verb
+from multiraft.cluster.routing.router import BARRIER, Router, Verb
+from multiraft.cluster.routing.wire import is_elsewhere
 from multiraft.cluster.standing import key_range, stamp
 from multiraft.errors import MembershipRejected, MultiraftError, OutcomeUnknown
 from multiraft.groups.group import Group

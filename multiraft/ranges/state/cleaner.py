@@ -19,12 +19,12 @@ from itertools import chain, islice, starmap
 from typing import Final
 
 from multiraft.errors import StorageFailed
-from multiraft.kv.pages import Size
-from multiraft.kv.parts import Parts
-from multiraft.kv.rocks import Database
-from multiraft.kv.rows import DELETED, Space, after
-from multiraft.kv.shares import deleted_share, others, ranges_in_order, read_deleted
 from multiraft.logs import get_logger
+from multiraft.ranges.state.parts import Parts
+from multiraft.ranges.state.rocks import Database
+from multiraft.ranges.state.rows import DELETED, Space, after
+from multiraft.ranges.state.shares import deleted_share, others, ranges_in_order, read_deleted
+from multiraft.ranges.state.sizes import Size
 from multiraft.types import KeyRange
 
 FREED_BYTES_MIN: Final = 16 << 20

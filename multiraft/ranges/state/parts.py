@@ -22,8 +22,8 @@ from typing import Final
 import attrs
 import cbor2
 
-from multiraft.kv.rows import KEY_AT, NUMBER, SHARED, SHARED_UNSAID, SUM_BYTES, Row, Space, after
-from multiraft.kv.shares import Iterate, ranges_in_order
+from multiraft.ranges.state.rows import KEY_AT, NUMBER, SHARED, SHARED_UNSAID, SUM_BYTES, Row, Space, after
+from multiraft.ranges.state.shares import Iterate, ranges_in_order
 from multiraft.types import KeyRange
 
 NOWHERE: Final = Space.of((1 << 64) - 2)
