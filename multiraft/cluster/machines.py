@@ -254,10 +254,16 @@ class Guarded(Divisible):
         assert isinstance(right, Guarded)
         self.machine.merge(entry, right.machine)
 
+    def estimate_size(self) -> int | None:
+        return self.machine.estimate_size()
+
+    def choose_split_key(self) -> bytes | None:
+        return self.machine.choose_split_key()
+
     def query(self, request: object) -> object:
         """`request` is a key and what the program asks. After a barrier the range is that of now."""
         if type(request) is SizeQuery:
-            return measured(self.machine, request.limit)
+            return measured(self, request.limit)
         key, asked = cast("tuple[bytes, object]", request)
         self.read.append(key)
         return self.machine.query(asked) if key in (self.key_range or KeyRange()) else NOT_MINE
