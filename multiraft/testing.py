@@ -21,6 +21,7 @@ import pickle
 import random
 import re
 import signal
+import struct
 import subprocess
 import sys
 import warnings
@@ -29,6 +30,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from copy import deepcopy
 from functools import partial
 from itertools import chain, pairwise
+from operator import eq
 from types import CodeType, FrameType
 from typing import Any, Final, cast
 
@@ -49,9 +51,11 @@ ELSEWHERE_S_MAX: Final = 60.0
 
 LEFT: Final = 1
 RIGHT: Final = 2
+PARSE_ERRORS: Final = (ValueError, EOFError, struct.error, pickle.UnpicklingError, cbor2.CBORDecodeError)
 
 Make = Callable[[], StateMachine | MachineFactory] | MachineFactory
 MakeOne = Callable[[], StateMachine]
+Same = Callable[[object, object], bool]
 
 
 def check_machine(
@@ -78,8 +82,9 @@ def check_machine(
         split_keys: Where to split; empty for no splits. Default: the proposals' keys, or else words that
             occur in proposals and queries. Those that `check_split` refuses are skipped.
         cluster: True if the machine is for `open_cluster`, so CBOR must carry its results. False if it is
-            for groups without a `key_range`, whose results stay on the host. Default: as True, but results
-            that CBOR cannot carry are only a warning if the machine cannot be split and has no keys.
+            for groups without a `key_range`, whose results stay on the host. Default: True if the
+            proposals have keys. Otherwise it is only a warning if CBOR cannot carry a result, or if `split`
+            cannot parse a default split key.
 
     Raises:
         AssertionError: Results or answers are not the same everywhere, a snapshot does not restore the
@@ -87,20 +92,26 @@ def check_machine(
         ValueError: There is nothing to apply.
     """
     keys, payloads = _unzipped(list(proposals))
-    whole = None if cluster is False else KeyRange()
+    if cluster is None and keys:
+        cluster = True
+    whole = KeyRange() if cluster or (cluster is None and _takes_key_range(make)) else None
     one = partial(_made, make, whole)
     expected = _Expected(one, _entries(payloads), list(queries))
     if cluster is not False:
-        _check_cbor(expected, required=bool(cluster or keys or expected.splits))
+        _check_cbor(expected, required=bool(cluster))
     points = _split_points(expected, keys) if split_keys is None else list(split_keys)
     if not all(isinstance(point, bytes) and point for point in points):
         raise TypeError("split_keys are a list of non-empty bytes objects")
+    guessed = split_keys is None and not cluster
     for number, seed in enumerate(range(seeds) if isinstance(seeds, int) else seeds):
         _Life(one, expected, seed).run()
         if number == 0:
             _TwoGroups(make, whole, expected, keys, seed).check_isolation()
         if expected.splits and points:
-            _TwoGroups(make, whole, expected, keys, seed).check_split_and_merge(points)
+            problem = _TwoGroups(make, whole, expected, keys, seed).check_split_and_merge(points, guessed)
+            if problem is not None:
+                warnings.warn(f"{problem}, so splits are not checked. Pass split_keys", stacklevel=2)
+                points = []
     expected.compare(_elsewhere(one, payloads, expected.queries))
 
 
@@ -113,6 +124,23 @@ def _unzipped(proposals: list[Any]) -> tuple[list[bytes], list[bytes]]:
     if all(isinstance(each, tuple) and [*map(type, each)] == [bytes, bytes] for each in proposals):
         return [key for key, _ in proposals], [data for _, data in proposals]
     raise TypeError("proposals are a list of bytes objects, or of (key, data) pairs of them")
+
+
+def _takes_key_range(make: Make) -> bool:
+    """A machine for plain groups may use that name itself, or serialize all of its attributes."""
+    factory = _start(make)
+    machine = _machine(factory, LEFT, None)
+    if machine.key_range not in (None, KeyRange()):
+        return False
+    works_without = False
+    with suppress(Exception):
+        list(machine.snapshot())
+        works_without = True
+    with suppress(Exception):
+        machine.key_range = KeyRange()
+        list(machine.snapshot())
+        return True
+    return not works_without
 
 
 def _split_points(expected: _Expected, keys: list[bytes]) -> list[bytes]:
@@ -284,18 +312,18 @@ class _Expected:
                     "the environment, the order of a set, the hash() of a string"
                 )
 
-    def check_apply(self, machine: StateMachine, start: int, count: int) -> None:
+    def check_apply(self, machine: StateMachine, start: int, count: int, same: Same = eq) -> None:
         entries, wanted = self.entries[start : start + count], self.results[start : start + count]
         for entry, result, want in zip(entries, _applied(machine, entries), wanted, strict=True):
-            if result != want:
+            if not same(result, want):
                 raise AssertionError(
                     f"apply returned {result!r} for {entry.data!r}, and {want!r} the first time"
                 )
 
-    def check_answers(self, machine: StateMachine, count: int) -> None:
+    def check_answers(self, machine: StateMachine, count: int, same: Same = eq) -> None:
         for request, want in zip(self.queries, self.answers.get(count, ()), strict=False):
             answer = machine.query(request)
-            if answer != want:
+            if not same(answer, want):
                 raise AssertionError(
                     f"query({request!r}) answers {answer!r} after {_counted(count)}, "
                     f"and {want!r} the first time"
@@ -490,7 +518,8 @@ class _TwoGroups:
             self._forget(RIGHT)
             self._finish()
 
-    def check_split_and_merge(self, points: list[bytes]) -> None:
+    def check_split_and_merge(self, points: list[bytes], guessed: bool) -> str | None:
+        """If the points are `guessed`, a failure to parse one is returned instead of raised."""
         entries, choose = self._expected.entries, self._random.choice
         gaps = [count for count, (a, b) in enumerate(pairwise(entries), 1) if b.index - a.index > 2]
         gaps.append(len(entries))
@@ -498,7 +527,14 @@ class _TwoGroups:
             self._apply_to(choose(gaps))
             at = next(filter(self._may_split, self._random.sample(points, len(points))), None)
             if at is not None:
-                self._split(at, drop=self._single or self._random.random() < 0.2)
+                try:
+                    self._split(at, drop=self._single or self._random.random() < 0.2)
+                except PARSE_ERRORS as error:
+                    if not guessed:
+                        raise
+                    while self._machines:
+                        self._machines.popitem()[1].discard()
+                    return f"split raised {error!r} for the request {at!r}"
                 for group in self._ranges:
                     with self._unchanged(f"restore group {group} from its snapshot", *self._ranges):
                         self._restore(group)
@@ -507,13 +543,14 @@ class _TwoGroups:
                 if RIGHT in self._ranges and self._random.random() < 0.8 and self._may_merge():
                     self._merge()
             self._finish()
+        return None
 
     def _finish(self) -> None:
         is_whole = self._ranges[LEFT] == KeyRange()
         if is_whole or self._keys:
             self._apply_to(len(self._expected.entries))
         if is_whole:
-            self._expected.check_answers(self._machines[LEFT], self._count)
+            self._expected.check_answers(self._machines[LEFT], self._count, _same_items)
         self._story.append("call the size hooks")
         for group in self._ranges:
             measured(self._machines[group], 0)
@@ -562,7 +599,7 @@ class _TwoGroups:
             for place in range(self._count, count):
                 for group, keys in self._ranges.items():
                     if not self._keys or self._keys[place] in keys:
-                        self._expected.check_apply(self._machines[group], place, 1)
+                        self._expected.check_apply(self._machines[group], place, 1, _same_items)
         self._count = count
 
     def _restore(self, group: GroupId) -> None:
@@ -652,7 +689,7 @@ class _TwoGroups:
                 self._machines[LEFT].merge(entry, self._machines[RIGHT])
 
         self._commit(entry, merge)
-        self._expected.check_answers(self._machines[LEFT], self._count)
+        self._expected.check_answers(self._machines[LEFT], self._count, _same_items)
         self._discard(RIGHT)
 
     def _commit(self, entry: Entry, action: Callable[[], None]) -> None:
@@ -676,6 +713,13 @@ class _TwoGroups:
         self._restart()
         if (index := self._machines[LEFT].applied_index) != entry.index:
             raise AssertionError(f"applied_index is {index}, and should be this entry's, {entry.index}")
+
+
+def _same_items(one: object, other: object) -> bool:
+    """A split and a merge may change the order in which a machine lists its keys, on all replicas alike."""
+    if one != other and isinstance(one, list | tuple) and isinstance(other, list | tuple):
+        return len(one) == len(other) and all(one.count(item) == other.count(item) for item in one)
+    return one == other
 
 
 def _named(entries: list[Entry]) -> str:

@@ -100,8 +100,6 @@ def test_correct_machines_pass(tmp_path, proposals):
         ({"split": lambda self, entry, _: Sharded.split(self, entry, None)}, "split lost data"),
         ({"merge": lambda *_: None}, "the first time.*merge group"),
         ({"merge": StateMachine.merge}, "has no merge method"),
-        ({"one": lambda *_: object()}, "apply returned.*CBOR"),
-        ({"query": lambda *_: "\ud800"}, "query returned.*CBOR"),
         ({"estimate_size": lambda _: -1}, "estimate_size returned -1"),
         ({"estimate_size": lambda _: 9, "choose_split_key": lambda _: "m"}, "choose_split_key returned 'm'"),
         ({"estimate_size": lambda _: 9, "choose_split_key": lambda _: b"m"}, "return bytes in KeyRange"),
@@ -165,10 +163,53 @@ def test_split_keys_choose_the_requests():
         check_machine(broken, WORDS, split_keys=["here"])
 
 
-def test_results_that_stay_on_the_host_need_no_cbor():
-    local = variant(Counts, one=lambda *_: ValueError)
-    check_machine(local, WORDS, cluster=False)
-    with pytest.warns(UserWarning, match="CBOR"):
-        check_machine(local, WORDS)
-    with pytest.raises(AssertionError, match="CBOR"):
-        check_machine(local, WORDS, cluster=True)
+@pytest.mark.parametrize("base", [Counts, Sharded])
+@pytest.mark.parametrize(
+    ("methods", "message"),
+    [
+        ({"one": lambda *_: ValueError}, "apply returned.*CBOR"),
+        ({"one": Counts.one, "query": lambda *_: "\ud800"}, "query returned.*CBOR"),
+    ],
+)
+def test_results_that_stay_on_the_host_need_no_cbor(base, methods, message):
+    check = partial(check_machine, variant(base, **methods), queries=QUERIES, seeds=8)
+    check(WORDS, cluster=False, split_keys=[])
+    with pytest.warns(UserWarning, match=message):
+        check(WORDS)
+    with pytest.raises(AssertionError, match=message):
+        check(WORDS, cluster=True)
+    with pytest.raises(AssertionError, match=message):
+        check(KEYED)
+
+
+def test_a_machine_may_have_its_own_split_requests(tmp_path):
+    def split(self, entry, right):
+        json.loads(entry.data.partition(b"=")[2])
+        FilePerGroup.split(self, entry, right)
+
+    kind = variant(FilePerGroup, split=split)
+    check = partial(check_machine, lambda group: kind(tmp_path / str(group)), WORDS, seeds=4)
+    with pytest.warns(UserWarning, match="splits are not checked"):
+        check()
+    check(split_keys=[b"b=1"])
+    with pytest.raises(AssertionError, match="JSONDecodeError"):
+        check(cluster=True)
+
+
+def test_a_plain_machine_may_serialize_all_its_attributes():
+    plain = variant(
+        Counts,
+        snapshot=lambda self: [json.dumps(vars(self)).encode()],
+        restore=lambda self, chunks: vars(self).update(json.loads(b"".join(chunks))),
+    )
+    check_machine(plain, WORDS, queries=QUERIES, seeds=8)
+    with pytest.raises(AssertionError, match="KeyRange is not JSON serializable"):
+        check_machine(plain, WORDS, cluster=True)
+
+
+def test_a_merge_may_reorder_keys_but_not_lose_them():
+    listing = variant(Sharded, query=lambda self, _: [*self.sums])
+    proposals = [b"c 1", b"b 1", b"a 1"]
+    check_machine(listing, proposals, queries=["keys"])
+    with pytest.raises(AssertionError, match="merge group"):
+        check_machine(variant(listing, merge=lambda *_: None), proposals, queries=["keys"])
