@@ -166,10 +166,10 @@ async def _fork_process(
     execute: Callable[..., Awaitable[trio.Process]], command: Sequence[str], **options: Any
 ) -> trio.Process:
     """Start `python -m <module>` as `execute` does, but without importing everything once more."""
-    assert command[:2] == [sys.executable, "-m"], command
+    assert command[:3] == [sys.executable, "-P", "-m"], command
     # Python ignores some signals when it starts, which `restore_signals` would undo.
     return await execute(
-        command, preexec_fn=partial(_run_instead, command[2:]), restore_signals=False, **options
+        command, preexec_fn=partial(_run_instead, command[3:]), restore_signals=False, **options
     )
 
 
