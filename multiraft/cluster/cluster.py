@@ -18,7 +18,7 @@ from multiraft.cluster.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, pro
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.verbs import PROGRAM_VERBS, VERBS, propose_in_order
 from multiraft.cluster.routing.wire import plain
-from multiraft.cluster.settings import SHARES, SHARES_PROTOCOL, Settings
+from multiraft.cluster.settings import PROTOCOLS, Settings
 from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.standing import key_range, present, stamp
 from multiraft.cluster.status import ClusterStatus
@@ -218,10 +218,10 @@ class Cluster(Joining):
         while self.router.table.settings is None:  # the directory's leader says the first word
             await self.host.group(DIRECTORY).read_barrier()  # or there is none, and never will be
             await trio.sleep(PAUSE_S)
-        later = ", ".join(sorted(SHARES.intersection(settings)))
-        if later and (older := self.host.group(DIRECTORY).older_host(SHARES_PROTOCOL)) is not None:
-            # It would refuse the whole entry, and its table would differ from then on.
-            raise MembershipRejected(f"the host at {older} runs a version that does not know {later}")
+        for name in sorted(PROTOCOLS.keys() & settings):
+            if (older := self.host.group(DIRECTORY).older_host(PROTOCOLS[name])) is not None:
+                # It would refuse the whole entry, and its table would differ from then on.
+                raise MembershipRejected(f"the host at {older} runs a version that does not know {name}")
         await self._tell("settings", settings)
         return self.router.table.settings
 

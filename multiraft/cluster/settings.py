@@ -14,6 +14,8 @@ SPLIT_BYTES: Final = 64 << 20
 SHARES: Final = frozenset({"split_share", "split_load_share"})
 SHARES_PROTOCOL: Final = 7
 """From which version of the protocol on hosts know these settings."""
+PROTOCOLS: Final = dict.fromkeys(SHARES, SHARES_PROTOCOL) | {"idempotency_s": 8}
+"""The first protocol version with each setting that not all versions have."""
 
 
 def _number(lowest: float, highest: float) -> Any:
@@ -63,6 +65,8 @@ class Settings:
     merge_after_s: float = attrs.field(default=600.0, validator=_number(0, 86_400))
     """Neighbours that have been below a quarter of that, in size and load, for so long become one group. 0:
     none do by themselves. Default: 600."""
+    idempotency_s: float = attrs.field(default=86_400.0, validator=_number(1, 366 * 86_400))
+    """How long a database remembers an idempotency key. Default: 86400, one day."""
     paused: bool = attrs.field(default=False, validator=_flag)
     """Nothing moves, divides or unites by itself. What is on its way arrives. Default: false."""
 
@@ -75,7 +79,9 @@ class Settings:
         """Without shares that are as by default: earlier versions refuse a table with names they lack."""
         fields = attrs.fields_dict(Settings)
         values = attrs.asdict(self).items()
-        return {name: value for name, value in values if name not in SHARES or value != fields[name].default}
+        return {
+            name: value for name, value in values if name not in PROTOCOLS or value != fields[name].default
+        }
 
     def changed(self, changes: Mapping[str, object]) -> Settings:
         """Raises: ConfigError, naming the setting."""

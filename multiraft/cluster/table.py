@@ -27,6 +27,8 @@ FORMAT_UNITED: Final = 2
 """With groups that were taken into others."""
 FORMAT_SHARES: Final = 3
 """With one of the settings in `SHARES`."""
+FORMAT_IDEMPOTENCY: Final = 4
+"""With the setting `idempotency_s`."""
 LIST: Final = 4
 """CBOR's major type. A list of less than 24 has its length in the same byte."""
 UNITED_MAX: Final = 10_000
@@ -480,9 +482,10 @@ class Table:
     def encode(self) -> bytes:
         settings = None if self.settings is None else self.settings.encoded()
         format_ = FORMAT_UNITED if self.united else FORMAT
+        format_ = format_ if SHARES.isdisjoint(settings or ()) else FORMAT_SHARES
         return cbor2.dumps(
             [
-                format_ if SHARES.isdisjoint(settings or ()) else FORMAT_SHARES,
+                FORMAT_IDEMPOTENCY if "idempotency_s" in (settings or ()) else format_,
                 self.last_number,
                 [each.encoded() for each in self.hosts.values()],
                 self.groups.values(),
@@ -497,8 +500,8 @@ class Table:
         """Raises: ValueError."""
         try:
             format_, *rest = cast("list[Any]", cbor2.loads(data))
-            if format_ not in (FORMAT, FORMAT_UNITED, FORMAT_SHARES):
-                raise ValueError(f"it has format {format_}, and this version knows {FORMAT_SHARES}")  # noqa: TRY301
+            if format_ not in (FORMAT, FORMAT_UNITED, FORMAT_SHARES, FORMAT_IDEMPOTENCY):
+                raise ValueError(f"it has format {format_}, and this version knows {FORMAT_IDEMPOTENCY}")  # noqa: TRY301
             last_number, hosts, groups, settings, *united = rest
             return cls(
                 map(HostRow.decoded, hosts),

@@ -1,9 +1,10 @@
 """An ordered, durable keyspace whose guarantees do not depend on where its ranges begin and end.
 
-Applications, the key-value store included, use only the names exported here. Data types and network
+Applications use only the names exported here. Data types and network
 protocols belong to them, and placement and routing to `multiraft.cluster`.
 """
 
+from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
 from multiraft.ranges.errors import (
     Abort,
     Compacted,
@@ -12,12 +13,15 @@ from multiraft.ranges.errors import (
     IdempotencyError,
     TransactionTooLarge,
     UnknownFunction,
-    UpgradeInProgress,
     WatchConflict,
 )
 from multiraft.ranges.functions import Function, function
 from multiraft.ranges.item import Fields, Item
 from multiraft.ranges.limits import KEY_BYTES_MAX, check_key
+from multiraft.ranges.open import open_database
+from multiraft.ranges.requests import Seen
+from multiraft.ranges.scans import Page
+from multiraft.ranges.transactions.transaction import Transaction
 from multiraft.ranges.values import Refused
 
 __all__ = [
@@ -25,16 +29,22 @@ __all__ = [
     "Abort",
     "Compacted",
     "Conflict",
+    "Database",
+    "DatabaseStatistics",
     "Fields",
     "Function",
     "FunctionFailed",
     "IdempotencyError",
     "Item",
+    "Page",
+    "Pipeline",
     "Refused",
+    "Seen",
+    "Transaction",
     "TransactionTooLarge",
     "UnknownFunction",
-    "UpgradeInProgress",
     "WatchConflict",
     "check_key",
     "function",
+    "open_database",
 ]

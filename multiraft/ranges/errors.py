@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from multiraft.errors import MultiraftError, ProposalDropped
+from multiraft.errors import MultiraftError
 
 
 class Abort(MultiraftError):
@@ -44,7 +44,3 @@ class IdempotencyError(MultiraftError):
 
 class Compacted(MultiraftError):
     """The changes after a cursor are no longer retained, or the cursor is from another cluster."""
-
-
-class UpgradeInProgress(ProposalDropped):
-    """The request needs a feature that is off until every host has been upgraded."""

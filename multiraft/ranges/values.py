@@ -19,10 +19,10 @@ class Refused:
     reason: str
 
 
-def dumps(value: object) -> bytes:
+def dumps(value: object, *, canonical: bool = False) -> bytes:
     """Encode a value. Raises: TypeError if CBOR cannot represent it."""
     try:
-        return cbor2.dumps(value, default=_encode)
+        return cbor2.dumps(value, default=_encode, canonical=canonical)
     except (cbor2.CBORError, ValueError) as error:
         raise TypeError(f"not a CBOR value: {error}") from None
 

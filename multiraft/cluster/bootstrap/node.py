@@ -76,6 +76,7 @@ class Node:
         join = () if isinstance(config.join, bool) else config.join
         needs_table = not isinstance(config.join, bool)
         cluster.overseer.starting = cluster.runs != PROGRAM  # other kinds register their RPC methods later
+        cluster.router.starting = True
         if peers:
             await peers.start(self._report)
         if needs_table and not restarted:
@@ -98,7 +99,7 @@ class Node:
                     await peers.joined(self._report)
             if peers:
                 nursery.start_soon(peers.run)
-            self._starting, cluster.overseer.starting = None, False
+            self._starting, cluster.overseer.starting, cluster.router.starting = None, False, False
             yield cluster
             await host.stop_answering()
             nursery.cancel_scope.cancel()

@@ -15,6 +15,8 @@ import cbor2
 import trio
 
 from multiraft.cluster.machines import DIRECTORY, NOT_MINE, Directory
+from multiraft.cluster.routing.batching import Waiter
+from multiraft.cluster.routing.range_map import UNKNOWN, Range, RangeMap
 from multiraft.cluster.routing.wire import (
     Elsewhere,
     decode,
@@ -26,6 +28,7 @@ from multiraft.cluster.routing.wire import (
     is_elsewhere,
     plain,
 )
+from multiraft.cluster.settings import Settings
 from multiraft.cluster.standing import TAGS, is_blank, is_member, present, stamp
 from multiraft.cluster.table import GroupRow, Table
 from multiraft.errors import (
@@ -86,6 +89,9 @@ class Router:
         self.leaving: set[GroupId] = set()
         """Groups that are still here, as followers, and are to go. What is written to them is sent to their
         leaders: a member that is removed would not hear what became of it."""
+        self.starting = False
+        """Not all verbs are registered yet. A host that asks for a missing one is sent to another replica."""
+        self.ranges = RangeMap(self)
         self._key_ranges = key_ranges
         self._learned: dict[GroupId, GroupRow] = {}
         self._leaders: dict[GroupId, str] = {}
@@ -156,6 +162,38 @@ class Router:
         if group is None or keys is None:
             return row
         return self.row_of(group, keys)
+
+    @property
+    def settings(self) -> Settings:
+        return self.table.settings or Settings()
+
+    def look_up(self, key: bytes) -> Range | None:
+        """The source of `ranges`."""
+        row = self.find(key)
+        return None if row is None else Range(row.id, row.key_range.start, row.key_range.end)
+
+    async def locate(self, key: bytes) -> None:
+        """Make sure that `ranges` knows some group for the key."""
+        if self.ranges.find(key).group == UNKNOWN:
+            await self.at_key(key, BARRIER, None, again=True)
+
+    def local(self, range_: Range, *, may_write: bool) -> Group | None:
+        """The replica on this host, if it serves the range now. Corrects `ranges` by what it knows."""
+        group = self.host.groups.get(range_.group)
+        if group is None or not self.serves(group, may_write=may_write):
+            return None
+        keys = self._key_ranges(group)
+        if keys is not None and (keys.start, keys.end) != range_[1:]:
+            self.ranges.update(Range(group.id, keys.start, keys.end))
+        return group
+
+    def start_at(self, group: GroupId, verb: str, arguments: object, waiter: Waiter) -> None:
+        """`start_at_group` with a waiter, which fails with `Elsewhere` if no host could be asked."""
+        later = self.start_at_group(group, verb, arguments)
+        if later is None:
+            waiter.fail(Elsewhere())
+        else:
+            later.tell(waiter)
 
     def row_of(self, group: Group, keys: KeyRange) -> GroupRow:
         """What the member here says of its group."""
@@ -264,12 +302,16 @@ class Router:
                 if row is None:
                     break
                 try:
-                    return await self._try(self._latest(row), key, verb, arguments, again, stale)
+                    value = await self._try(asked := self._latest(row), key, verb, arguments, again, stale)
                 except _InVain as error:
                     if key is None and not again and error.row is not None and error.row.id != row.id:
                         raise GroupMerged(row.id, error.row.id) from None
                     tried = f"no host that is listed for group {row.id} has it now ({error})"
                     row = await self.ask_around(key, row.id) if error.row is None and key else error.row
+                else:
+                    if key is not None and self.ranges.find(key).group != asked.id:
+                        self.ranges.update(Range(asked.id, asked.key_range.start, asked.key_range.end))
+                    return value
             self.host.check_open()
             if trio.current_time() >= until:
                 raise NoLeader(f"{'a group' if key is None else f'key {key!r}'} was not found: {tried}")
@@ -437,7 +479,8 @@ class Router:
         group_id, key, verb, arguments = cbor2.loads(body)
         group = self.host.groups.get(group_id)
         answer = _Answer(self, group_id, key)
-        if group is None or not self.serves(group, may_write=verb not in self.reading):
+        is_early = self.starting and verb not in self.verbs
+        if group is None or is_early or not self.serves(group, may_write=verb not in self.reading):
             failure = None if group is None else group.failed
             answer.later.resolve(encode_elsewhere(self._now(group_id), failure))
             return answer.later

@@ -23,7 +23,7 @@ from multiraft.logs import get_logger
 from multiraft.ranges.state.parts import Parts
 from multiraft.ranges.state.rocks import Database
 from multiraft.ranges.state.rows import DELETED, Space, after
-from multiraft.ranges.state.shares import deleted_share, others, ranges_in_order, read_deleted
+from multiraft.ranges.state.shares import by_anchor, deleted_share, others, ranges_in_order, read_deleted
 from multiraft.ranges.state.sizes import Size
 from multiraft.types import KeyRange
 
@@ -134,7 +134,7 @@ class Cleaner:
                 return
             size += sum(len(row) + len(value) for row, value in part)
             database.write(dict.fromkeys(chain.from_iterable(starmap(partial(others, space), part))))
-        for start, end in ranges_in_order(space, keys):
+        for start, end in (*ranges_in_order(space, keys), by_anchor(space, keys)):
             database.replace(start, end, {})
         database.write({deleted_share(space, keys)[0]: None})
         self.freed(space, size)

@@ -23,7 +23,7 @@ import attrs
 import cbor2
 
 from multiraft.ranges.state.rows import KEY_AT, NUMBER, SHARED, SHARED_UNSAID, SUM_BYTES, Row, Space, after
-from multiraft.ranges.state.shares import Iterate, ranges_in_order
+from multiraft.ranges.state.shares import Iterate, by_anchor, ranges_in_order
 from multiraft.types import KeyRange
 
 NOWHERE: Final = Space.of((1 << 64) - 2)
@@ -126,11 +126,17 @@ class Parts:
             KEY_AT + SUM_BYTES,
         )
 
-    def by_moment(self, iterate: Iterate, start: int) -> Iterator[Row]:
+    def by_anchor(self, iterate: Iterate) -> Iterator[Row]:
+        """Rows of the "y" table, as of the call."""
+        return chain.from_iterable(
+            [iterate(*by_anchor(space, keys or KeyRange())) for space, keys in self.pieces()]
+        )
+
+    def by_moment(self, iterate: Iterate, start: int, end: int = (1 << 64) - 1) -> Iterator[Row]:
         """Rows of the "x" table, from a moment on."""
-        first = NUMBER.pack(start)
+        first, last = NUMBER.pack(start), NUMBER.pack(end)
         return self._merged(
-            [(space, iterate(space.moments + first, after(space.moments))) for space in self._different()],
+            [(space, iterate(space.moments + first, space.moments + last)) for space in self._different()],
             KEY_AT + NUMBER.size,
         )
 

@@ -12,6 +12,8 @@ unite, and be received anew without a row being written again: that changes "p" 
       "p" group                    the space where the group's keys are; then SHARED if others may be there,
                                    and, as CBOR, its first key, its end, and further first keys and the spaces
                                    from there on (parts.py)
+      "q" group                    like "p", for the spaces of its "y" rows
+      "r" group slot               a receipt, a lock, or the horizons (receipts.py)
       "d" space                    a space whose rows are being deleted
       "d" space start              keys from `start` on that are (shares.py)
     space n, 8 bytes, then
@@ -21,6 +23,7 @@ unite, and be received anew without a row being written again: that changes "p" 
       "f" key' birth crc32(field) field
                                    a field of a hash; key' is `ended(key)`
       "g" key' birth               nothing: a hash that is no more, whose fields are still to be deleted
+      "y" anchor' key              an idempotency key: when it expires, and its result (idempotency.py)
 
 What the entry at index i writes is marked with i plus the number by which the group is *ahead* of its log: it
 took in another one that had written higher marks, and no key ever gets a mark twice.
@@ -44,6 +47,8 @@ from multiraft.types import GroupId, Index
 FORMAT: Final = b"multiraft kv 2"
 FORMAT_SHARED: Final = b"multiraft kv 5"
 """Since groups have divided or united: they may share spaces, have several, and be ahead of their logs."""
+FORMAT_RECEIPTS: Final = b"multiraft kv 6"
+"""Of databases: with the kind ITEM, and "q", "r" and "y" rows."""
 FORMATS: Final = (FORMAT, b"multiraft kv 3", b"multiraft kv 4", FORMAT_SHARED)
 """3 and 4 have `SHARED_UNSAID`."""
 
@@ -62,6 +67,10 @@ SPACES_ROW: Final = _OWN + b"s"
 DELETED: Final = _OWN + b"d"
 _APPLIED: Final = _OWN + b"a"
 PARTS: Final = _OWN + b"p"
+IDEMPOTENCY: Final = b"y"
+PENDING: Final = b"~"
+"""The table under which a snapshot has the group's "r" rows."""
+SIDES: Final = _OWN + b"q"
 SHARED: Final = b"="
 SHARED_UNSAID: Final = b"+"
 """The same without the group's first key and end."""
@@ -206,6 +215,14 @@ def after(prefix: bytes) -> bytes:
 
 def applied_row(group: GroupId) -> bytes:
     return _APPLIED + NUMBER.pack(group)
+
+
+def side_row(group: GroupId) -> bytes:
+    return SIDES + NUMBER.pack(group)
+
+
+def pending_rows(group: GroupId) -> bytes:
+    return _OWN + b"r" + NUMBER.pack(group)
 
 
 def part_row(group: GroupId) -> bytes:

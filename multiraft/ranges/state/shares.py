@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from multiraft.ranges.state.rows import DELETED, KEY_AT, NUMBER, Record, Row, Space, after, ended
+from multiraft.ranges.state.rows import DELETED, IDEMPOTENCY, KEY_AT, NUMBER, Record, Row, Space, after, ended
 from multiraft.types import KeyRange
 
 Iterate = Callable[[bytes, bytes], Iterator[Row]]
@@ -20,6 +20,12 @@ def ranges_in_order(space: Space, keys: KeyRange) -> list[tuple[bytes, bytes]]:
     ):
         found.append((table + start if keys.start else table, after(table) if end is None else table + end))
     return found
+
+
+def by_anchor(space: Space, keys: KeyRange) -> tuple[bytes, bytes]:
+    """Where the idempotency rows of these keys are."""
+    table = space.start + IDEMPOTENCY
+    return table + ended(keys.start), after(table) if keys.end is None else table + ended(keys.end)
 
 
 def others(space: Space, row: bytes, value: bytes) -> list[bytes]:

@@ -12,7 +12,7 @@ from multiraft.errors import StorageFailed
 from multiraft.ranges.state.cleaner import Cleaner
 from multiraft.ranges.state.parts import NOWHERE, Parts
 from multiraft.ranges.state.rocks import Database
-from multiraft.ranges.state.rows import DELETED, NUMBER, PARTS, SPACES_ROW, Space, after
+from multiraft.ranges.state.rows import DELETED, NUMBER, PARTS, SIDES, SPACES_ROW, Space, after
 from multiraft.ranges.state.shares import deleted_share
 
 DELETED_MAX: Final = 10_000
@@ -27,7 +27,7 @@ class Spaces:
         self._cleaner = cleaner
         self._lock = threading.Lock()
         self._last = NUMBER.unpack(database.get(SPACES_ROW) or bytes(8))[0]
-        rows = database.iterate(PARTS, after(PARTS))
+        rows = database.iterate(PARTS, after(SIDES))
         self._uses = Counter(space.number for _, row in rows for space in Parts.decode(row).spaces)
         """How many parts of groups are in a space, by its number."""
 

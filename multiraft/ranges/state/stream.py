@@ -28,6 +28,8 @@ from multiraft.types import Index
 
 MAGIC: Final = b"multiraft kv 2\r\n"
 MAGIC_AHEAD: Final = b"multiraft kv 3\r\n"
+MAGIC_RECEIPTS: Final = b"multiraft kv 4\r\n"
+"""Of databases: like 3, with the rows of format 6."""
 BLOCK_BYTES: Final = 256 * 1024
 BLOCK_ROWS: Final = 1024
 _LENGTH: Final = struct.Struct(">I")
@@ -59,9 +61,12 @@ def pack_standing(applied: Index, time: int, mixed: bool, ahead: int) -> bytes:
     return STANDING.pack(applied, time, mixed) + (NUMBER.pack(ahead) if ahead else b"")
 
 
-def write_stream(standing: Standing, rows: Iterator[Row]) -> Iterator[bytes]:
+def write_stream(standing: Standing, rows: Iterator[Row], *, receipts: bool = False) -> Iterator[bytes]:
     """`rows`: of a group, all of them, in the order of one space's."""
-    yield (MAGIC_AHEAD if standing.ahead else MAGIC) + standing.encode()
+    if receipts:
+        yield MAGIC_RECEIPTS + standing.encode().ljust(STANDING.size + NUMBER.size, b"\0")
+    else:
+        yield (MAGIC_AHEAD if standing.ahead else MAGIC) + standing.encode()
     total = 0
     flat: list[bytes] = []
     size = 0
@@ -83,19 +88,19 @@ def _block(flat: list[bytes]) -> bytes:
     return _LENGTH.pack(len(encoded)) + encoded
 
 
-def read_stream(chunks: Iterable[bytes]) -> tuple[Standing, Iterator[Row]]:
-    """The standing of a stream, and its rows.
+def read_stream(chunks: Iterable[bytes], *, receipts: bool = False) -> tuple[Standing, Iterator[Row]]:
+    """The standing of a stream, and its rows. `receipts`: the caller can read a database's.
 
     Raises:
         SnapshotInvalid: Here or from the iterator: it is no such stream, or it ends too early.
     """
     source = _Source(chunks)
     magic = source.take(len(MAGIC))
-    if magic.startswith(MAGIC[:-3]) and magic > MAGIC_AHEAD:
+    if magic.startswith(MAGIC[:-3]) and magic > (MAGIC_RECEIPTS if receipts else MAGIC_AHEAD):
         raise LaterVersion(f"a snapshot that begins with {magic!r}")
-    if magic not in (MAGIC, MAGIC_AHEAD):
+    if magic not in (MAGIC, MAGIC_AHEAD, MAGIC_RECEIPTS):
         raise SnapshotInvalid("not a snapshot of a key-value group")
-    size = STANDING.size + (NUMBER.size if magic == MAGIC_AHEAD else 0)
+    size = STANDING.size + (NUMBER.size if magic != MAGIC else 0)
     return Standing.decode(source.take(size)), _read_blocks(source)
 
 

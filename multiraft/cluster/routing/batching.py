@@ -1,0 +1,262 @@
+"""Batches requests by range, and keeps those of one pipeline in order while ranges split and merge.
+
+The requests of one turn of the event loop that go to the same range form a batch, whoever sent them: writes
+share a log entry and reads a barrier. Any request can come back undone. Three rules keep the order of a
+pipeline's requests for a range:
+
+1. They form a *stream*, which is in one batch at a time. Streams do not wait for each other.
+2. When one comes back, so do the later ones of its stream in that batch, and they return to its front.
+3. After the range map has changed, a pipeline starts nothing until its streams are empty, because a new
+   stream could overtake an old one for the same key. So does a request for several ranges.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any, Final, Generic, Protocol, TypeVar
+
+from multiraft.cluster.routing.range_map import Range, RangeMap
+from multiraft.errors import ProposalDropped
+
+BATCH_REQUESTS: Final = 256
+BATCH_BYTES: Final = 1 << 16
+"""A batch is applied in one piece, while everything else on the host waits."""
+REQUEST_BYTES: Final = 512
+"""What a request counts for beside its data."""
+PENDING_BYTES_MAX: Final = 256 << 20
+"""Requests that a host has accepted and not finished. Further ones are refused."""
+IDLE_STREAMS_MAX: Final = 16
+"""Empty streams that a pipeline keeps for reuse."""
+
+
+class Waiter(Protocol):
+    """Gets an outcome: exactly one method is called, once. It must not block or raise."""
+
+    def resolve(self, value: object, /) -> None: ...
+
+    def fail(self, error: Exception, /) -> None: ...
+
+
+class Request:
+    """What the batcher knows of a request.
+
+    Attributes:
+        key: Its lowest key.
+        span: All its keys lie in this span; None if it has only one.
+        alone: It needs a batch of its own.
+    """
+
+    __slots__ = ("alone", "key", "size", "span", "stream", "waiter", "write")
+    key: bytes
+    span: tuple[bytes, bytes | None] | None
+    size: int
+    write: bool
+    alone: bool
+    waiter: Waiter
+    stream: Stream | None
+
+
+R = TypeVar("R", bound=Request)
+
+
+class Batch(Generic[R]):
+    """Writes, or reads, for one range. `ordered`: some stream has more than one request in it."""
+
+    __slots__ = ("ordered", "range", "requests", "room", "write")
+
+    def __init__(self, range_: Range, write: bool, room: int) -> None:
+        self.range = range_
+        self.write = write
+        self.room = room
+        self.requests: list[R] = []
+        self.ordered = False
+
+
+class Sender(Protocol[R]):
+    def schedule_flush(self) -> None:
+        """Call `Batcher.flush` soon."""
+
+    def send(self, batch: Batch[R]) -> None:
+        """Call `finish`, `fail` or `retry` of the batcher for each request, in order, now or later."""
+
+
+class Order:
+    """The state of one pipeline. `held` are the requests that wait because of rule 3."""
+
+    __slots__ = ("active", "epoch", "held", "streams")
+
+    def __init__(self) -> None:
+        self.streams: dict[Range, Stream] = {}
+        self.held: deque[Any] = deque()
+        self.active = 0
+        self.epoch = -1
+
+
+class Stream:
+    __slots__ = ("batch", "in_flight", "order", "queue", "range", "returned")
+
+    def __init__(self, order: Order, range_: Range) -> None:
+        self.order = order
+        self.range = range_
+        self.queue: list[Any] = []
+        self.returned = 0
+        """How many requests of the batch in flight are back at the front of the queue."""
+        self.in_flight = 0
+        self.batch: Batch[Any] | None = None
+
+
+class Batcher(Generic[R]):
+    """The requests of one host."""
+
+    def __init__(self, ranges: RangeMap, sender: Sender[R], batch_bytes: int = BATCH_BYTES) -> None:
+        self._ranges = ranges
+        self._sender = sender
+        self._batch_bytes = min(batch_bytes, BATCH_BYTES)
+        self._open: tuple[dict[Range, Batch[R]], dict[Range, Batch[R]]] = ({}, {})
+        """Reads and writes."""
+        self.unsent: list[Batch[R]] = []
+        self.pending_bytes = 0
+
+    def submit(self, request: R, order: Order | None = None) -> None:
+        if self.pending_bytes > PENDING_BYTES_MAX:
+            request.waiter.fail(ProposalDropped("too many requests are in progress on this host"))
+            return
+        self.pending_bytes += request.size + REQUEST_BYTES
+        if order is None:
+            self._add(request, self._ranges.find(request.key))
+        elif order.held or not self._start(request, order):
+            order.held.append(request)
+
+    def flush(self) -> None:
+        batches, self.unsent, self._open = self.unsent, [], ({}, {})
+        for batch in batches:
+            batch.room = -1
+        for batch in batches:
+            self._sender.send(batch)
+
+    def _start(self, request: R, order: Order) -> bool:
+        """Put a request into its stream, unless rule 3 holds it back."""
+        ranges = self._ranges
+        epoch, range_ = ranges.epoch, ranges.find(request.key)
+        is_wide = request.span is not None and not range_.covers(*request.span)
+        if is_wide or order.epoch != ranges.epoch:
+            if order.active:
+                return False
+            order.streams.clear()
+            order.epoch = -1 if is_wide else epoch
+        stream = order.streams.get(range_)
+        if stream is None:
+            if not order.active and len(order.streams) >= IDLE_STREAMS_MAX:
+                order.streams.clear()
+            stream = order.streams[range_] = Stream(order, range_)
+        order.active += 1
+        request.stream = stream
+        if stream.queue or not self._send_in(stream, request, range_):
+            stream.queue.append(request)
+        return True
+
+    def _send_in(self, stream: Stream, request: R, range_: Range) -> bool:
+        """Add the stream's next request to a batch, unless rule 1 holds it back."""
+        batch = stream.batch
+        if batch is None:
+            stream.batch = self._add(request, range_)
+        elif batch.range == range_ and batch.write is request.write and _joins(request, batch):
+            batch.ordered = True
+        else:
+            return False
+        stream.in_flight += 1
+        return True
+
+    def _add(self, request: R, range_: Range) -> Batch[R]:
+        batches = self._open[request.write]
+        batch = batches.get(range_)
+        if batch is None or not _joins(request, batch):
+            batch = Batch(range_, request.write, self._batch_bytes)
+            if _joins(request, batch):
+                batches[range_] = batch
+            else:
+                batch.requests.append(request)
+                batch.room = -1
+            if not self.unsent:
+                self._sender.schedule_flush()
+            self.unsent.append(batch)
+        return batch
+
+    # --- outcomes ---------------------------------------------------------------------------------
+
+    def finish(self, request: R, value: object) -> None:
+        request.waiter.resolve(value)
+        self._ended(request)
+
+    def fail(self, request: R, error: Exception, behind: Exception | None = None) -> None:
+        """With `behind`, the unsent requests of its stream fail with that, and do not each wait in turn."""
+        request.waiter.fail(error)
+        stream = request.stream
+        if behind is not None and stream is not None:
+            queued, stream.queue, stream.returned = stream.queue, [], 0
+            stream.in_flight += len(queued)
+            for each in queued:
+                self.fail(each, behind)
+        self._ended(request)
+
+    def retry(self, request: R) -> None:
+        """The request was certainly not applied."""
+        stream = request.stream
+        if stream is None:
+            self._add(request, self._ranges.find(request.key))
+            return
+        stream.queue.insert(stream.returned, request)
+        stream.returned += 1
+        stream.in_flight -= 1
+        if not stream.in_flight:
+            self._advance(stream)
+
+    def _ended(self, request: R) -> None:
+        self.pending_bytes -= request.size + REQUEST_BYTES
+        stream = request.stream
+        if stream is None:
+            return
+        order = stream.order
+        order.active -= 1
+        stream.in_flight -= 1
+        if not stream.in_flight:
+            stream.batch = None
+            if stream.queue:
+                self._advance(stream)
+            while order.held and self._start(order.held[0], order):
+                order.held.popleft()
+
+    def _advance(self, stream: Stream) -> None:
+        """Send the stream's next batch."""
+        stream.batch, stream.returned = None, 0
+        queue, find = stream.queue, self._ranges.find
+        if find(stream.range.start) != stream.range and self._regroup(stream):
+            return
+        sent = 0
+        while sent < len(queue) and self._send_in(stream, queue[sent], find(queue[sent].key)):
+            sent += 1
+        del queue[:sent]
+
+    def _regroup(self, stream: Stream) -> bool:
+        """Divide the stream of a range that has split, unless one request has keys on both sides."""
+        routed = [(request, self._ranges.find(request.key)) for request in stream.queue]
+        if any(request.span is not None and not range_.covers(*request.span) for request, range_ in routed):
+            return False
+        stream.queue, stream.order.epoch = [], -1
+        parts = {range_: Stream(stream.order, range_) for _, range_ in routed}
+        for request, range_ in routed:
+            request.stream = part = parts[range_]
+            if part.queue or not self._send_in(part, request, range_):
+                part.queue.append(request)
+        return True
+
+
+def _joins(request: R, batch: Batch[R]) -> bool:
+    """Add a request to a batch if it fits."""
+    if request.alone or request.size > batch.room or len(batch.requests) >= BATCH_REQUESTS:
+        return False
+    if request.span is not None and not batch.range.covers(*request.span):
+        return False
+    batch.requests.append(request)
+    batch.room -= request.size
+    return True

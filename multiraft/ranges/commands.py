@@ -1,0 +1,137 @@
+"""The log entries of a range, and their outcomes. docs/ranges-protocol.md explains the protocol.
+
+An entry is a CBOR array `[2, kind, key, ...]`. A range that does not have `key` answers `NOT_MINE`.
+
+    WRITE     now, id, drops, requests, streams, spans     `key` is the anchor
+    PREPARE   now, id, anchor, coordinator, age, request, keys and spans to lock
+    SETTLE    id
+    RESOLVE   id, whether it committed
+    CLOSE     id
+    EXPIRE    now, ids of receipts, idempotency rows
+    REWIND    now
+    SWEEP     now, keys to delete if they have expired
+
+The requests in a WRITE are independent, and each is atomic. A request is `[key, value]`, where null deletes;
+`[key]`, which clears the range; or the CBOR bytes of `[calls, checks, idempotency]`. `streams` numbers the
+requests that must keep their order. `spans` makes the entry a Commit. A `now` of 0 leaves the time alone.
+
+A request's outcome is null for a put, the CBOR bytes of its results, or `[code, detail]` if it was rejected.
+
+A replica stops at a format, kind or function that it does not know, because skipping the entry would make it
+diverge. So new operands need a new kind. Format 1 is the key-value store's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from multiraft.errors import MultiraftError
+from multiraft.ranges import errors
+from multiraft.ranges.functions import AnyFunction
+from multiraft.ranges.transactions.locks import Footprint
+from multiraft.ranges.values import loads
+
+FORMAT: Final = 2
+WRITE, PREPARE, SETTLE, RESOLVE, CLOSE, EXPIRE, REWIND, SWEEP = range(8)
+
+# Rejections after which the sender tries again.
+MOVED: Final = 0
+"""A key is outside the range. Detail: the range's group, start and end."""
+BLOCKED: Final = 1
+"""It conflicts with a lock."""
+AGAIN: Final = 2
+"""It is behind another rejected request, or the entry has done enough work."""
+BARRED: Final = 3
+"""The id has a tombstone or is not above the horizon. Detail: the horizon."""
+AHEAD: Final = 4
+"""The range's time is far ahead of the entry's. Detail: that time."""
+SLOW: Final = 5
+"""The read needs a task: it is long, or keys have to expire first. Detail: those keys."""
+
+# Final rejections.
+REPLAYED: Final = 6
+"""The idempotency key is known. Detail: the stored result."""
+CHANGED, ABORTED, FAILED, TOO_LARGE, REUSED, TIMED_OUT, UNKNOWN_FUNCTION = range(7, 14)
+
+APPLIED, BARRED_NOW, BARRED_EARLIER, FORGOTTEN = range(4)
+"""Verdicts of SETTLE. FORGOTTEN: the id is at or below the horizon, so its receipt may have expired."""
+
+Call = Sequence[Any]
+"""A function's name, a key and further arguments."""
+Check = Sequence[Any]
+"""A read that must still be valid: `[key, version]`, or `[start, end, mark, number of keys]`. The version of
+a missing key is 0, or `-1 - mark` with the range's mark at the time of the read."""
+
+_ERRORS: Final[dict[int, type[MultiraftError]]] = {
+    FAILED: errors.FunctionFailed,
+    TOO_LARGE: errors.TransactionTooLarge,
+    REUSED: errors.IdempotencyError,
+    TIMED_OUT: errors.Conflict,
+    UNKNOWN_FUNCTION: errors.UnknownFunction,
+}
+
+
+class UnknownCommand(MultiraftError):
+    """An entry that other replicas can apply and this one cannot."""
+
+    def __init__(self, what: str) -> None:
+        super().__init__(
+            f"the log has a command of a later version of multiraft or the application ({what}); restart "
+            "this host with the version and the functions that the other hosts run"
+        )
+
+
+class Rejected(Exception):
+    """A request changed nothing."""
+
+    def __init__(self, code: int, detail: Any = None) -> None:
+        self.code = code
+        self.detail = detail
+
+    @property
+    def outcome(self) -> list[Any]:
+        return [self.code, self.detail]
+
+
+def code_of(outcome: object) -> int | None:
+    """The code of a rejection, or None for a success."""
+    return outcome[0] if type(outcome) is list else None
+
+
+def error_of(code: int, detail: Any) -> MultiraftError:
+    """The exception for a final rejection."""
+    if code == ABORTED:
+        return errors.Abort(loads(detail))
+    if code == CHANGED:
+        return errors.WatchConflict(f"key {detail!r} has changed")
+    return _ERRORS[code](detail)
+
+
+def footprint_of(
+    calls: Sequence[Call], checks: Sequence[Check], functions: Mapping[str, AnyFunction]
+) -> Footprint:
+    """The keys that a request declares. Raises: UnknownCommand."""
+    footprint = Footprint()
+    points = footprint.points
+    for check in checks:
+        if len(check) == 2:
+            points[check[0]] = False
+        else:
+            footprint.spans.append((check[0], check[1], False))
+    for call in calls:
+        function = functions.get(call[0])
+        if function is None:
+            raise UnknownCommand(f"function {call[0]!r}")
+        points[call[1]] = not function.read_only or points.get(call[1], False)
+    return footprint
+
+
+def with_locks(footprint: Footprint, locks: Sequence[Any]) -> Footprint:
+    """Add the keys and spans of a locking read."""
+    for each in locks:
+        if type(each) is bytes:
+            footprint.points[each] = True
+        else:
+            footprint.spans.append((each[0], each[1], True))
+    return footprint

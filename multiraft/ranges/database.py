@@ -1,0 +1,323 @@
+"""The database as applications use it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from typing import Any, TypeVar, TypeVarTuple
+
+import attrs
+import trio
+
+from multiraft.cluster import Cluster
+from multiraft.cluster.routing.batching import Order, Waiter
+from multiraft.ranges.commands import Call, code_of, error_of
+from multiraft.ranges.functions import GET, PUT, VERSION
+from multiraft.ranges.housekeeping import Housekeeping
+from multiraft.ranges.idempotency import IdempotencyKey, Token, make_token
+from multiraft.ranges.item import Item, Pair
+from multiraft.ranges.limits import check_bytes, check_key
+from multiraft.ranges.listing import Listing
+from multiraft.ranges.replica import READ_ONE
+from multiraft.ranges.requests import Invocation, Request, Seen, check_seen
+from multiraft.ranges.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span, read_page
+from multiraft.ranges.sender import Sender
+from multiraft.ranges.state.rows import SUMS
+from multiraft.ranges.transactions.recovery import Recovery
+from multiraft.ranges.transactions.transaction import Transaction
+from multiraft.ranges.values import SCALARS, dumps, loads
+from multiraft.ranges.waiting import Waiting
+
+R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
+
+
+@attrs.frozen
+class DatabaseStatistics:
+    """Counters of one host since it started.
+
+    Attributes:
+        commits: Transactions, and batches over several ranges, that it has coordinated to the end.
+        conflicts: Attempts that it had to repeat.
+        recoveries: Times that it has resolved the locks of another coordinator.
+        locks: Lock records in its replicas, sampled every second.
+        oldest_lock_s: The age of the oldest of them.
+    """
+
+    commits: int
+    conflicts: int
+    recoveries: int
+    locks: int
+    oldest_lock_s: float
+
+
+class Database:
+    """An open host of a database. Made by `open_database`.
+
+    Any host serves any key. A write is applied exactly once, also across failovers. Every `MultiraftError`
+    except `OutcomeUnknown` means that nothing was applied. A cancelled write may still be applied, and
+    concurrent requests have no order.
+
+    With an `idempotency_key`, a repeat of a write returns the first result and is not applied again, from any
+    host, for the cluster's `idempotency_s`.
+
+    Attributes:
+        cluster: The `Cluster`, for settings, splits, merges, moves and status.
+    """
+
+    def __init__(
+        self, cluster: Cluster, sender: Sender, recovery: Recovery, housekeeping: Housekeeping
+    ) -> None:
+        self.cluster = cluster
+        self._sender, self._recovery, self._housekeeping = sender, recovery, housekeeping
+        self._peers = sender.peers
+        self._listing = Listing(sender)
+        self._waiting = Waiting(sender)
+
+    # --- single keys ------------------------------------------------------------------------------
+
+    async def get(self, key: bytes, *, stale: bool = False) -> bytes | None:
+        """Return a key's value, or None. The read is linearizable; with `stale`, the nearest replica's."""
+        check_key(key)
+        value: bytes | None = await self._read((GET, key), stale)
+        return value
+
+    async def put(self, key: bytes, value: bytes, *, idempotency_key: IdempotencyKey | None = None) -> None:
+        """Replace the whole item by a value, without fields, expiry or tag."""
+        check_key(key)
+        check_bytes(value, "a value")
+        await self._request([(PUT, key, value)], (), idempotency_key)
+
+    async def delete(self, key: bytes, *, idempotency_key: IdempotencyKey | None = None) -> None:
+        """Delete an item, if it exists."""
+        check_key(key)
+        await self._request([(PUT, key, None)], (), idempotency_key)
+
+    async def call(
+        self,
+        function: Callable[[Item, *Ts], R],
+        key: bytes,
+        *args: *Ts,
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> R:
+        """Run a function on an item and return its result.
+
+        Raises:
+            Abort: The function raised it.
+            FunctionFailed: The function raised anything else.
+            UnknownFunction: This host or another one was started without the function.
+            TypeError: An argument is not a CBOR value.
+        """
+        call = self._peers.make_call((function, key, *args))
+        result: R = (await self._request([call], (), idempotency_key))[0]
+        return result
+
+    async def query(
+        self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts, stale: bool = False
+    ) -> R:
+        """`call` for a read-only function, which can also be `stale` like `get`."""
+        call = self._peers.make_call((function, key, *args))
+        if not self._peers.functions[call[0]].read_only:
+            raise ValueError(f"function {call[0]!r} is not read_only; use call()")
+        result: R = await self._read(call, stale)
+        return result
+
+    async def _read(self, call: Call, stale: bool) -> Any:
+        if not stale:
+            return (await self._sender.request([call], False))[0]
+        key, router = call[1], self._sender.router
+        arguments = [key, dumps(([call], (), None)), b"", True]
+        (outcome,) = await router.at_key(key, READ_ONE, arguments, again=True, stale=True)
+        if code_of(outcome) is not None:
+            raise error_of(*outcome)
+        return loads(outcome)[0]
+
+    # --- several keys -----------------------------------------------------------------------------
+
+    async def batch(
+        self,
+        calls: Iterable[Invocation],
+        *,
+        watch: Iterable[Seen] = (),
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> list[Any]:
+        """Run `(function, key, *args)` calls atomically and in order, on any keys. Returns their results.
+
+        Raises:
+            Conflict: A key in `watch` has changed (`WatchConflict`), or a lock was held for too long.
+            TransactionTooLarge: It has more than 10,000 keys or 8 MiB.
+            Abort, FunctionFailed, UnknownFunction: As for `call`. No call is applied.
+        """
+        made, seen = [*map(self._peers.make_call, calls)], [*watch]
+        check_seen(seen)
+        if not made and not seen:
+            await trio.lowlevel.checkpoint()
+            return []
+        return [*await self._request(made, seen, idempotency_key)]
+
+    def _request(
+        self, calls: Sequence[Call], seen: Sequence[Seen], key: IdempotencyKey | None
+    ) -> Awaitable[Sequence[Any]]:
+        token = None if key is None else self._token(key, calls[0][1] if calls else seen[0].key, calls)
+        return self._sender.request(calls, token is not None or self._peers.writes(calls), seen, token)
+
+    def _token(self, key: IdempotencyKey, anchor: bytes | None, arguments: object) -> Token:
+        return make_token(key, anchor, arguments, self.now_ms(), self._sender.router.settings.idempotency_s)
+
+    async def transact(
+        self,
+        body: Callable[[Transaction, *Ts], Awaitable[R]],
+        *args: *Ts,
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> R:
+        """Run `await body(tx, *args)` as a strictly serializable transaction, and return its result.
+
+        `body` runs on this host, and runs again after a conflict, so it should have no other effects. An
+        attempt that will be repeated can see inconsistent reads. An exception is passed on only from an
+        attempt whose reads were consistent. With an `idempotency_key`, the result must be a CBOR value.
+
+        Raises:
+            Conflict: 100 attempts conflicted, or a lock was held for `leader_wait_s`.
+            TransactionTooLarge, Abort, FunctionFailed, UnknownFunction: As for `batch`.
+        """
+        await trio.lowlevel.checkpoint_if_cancelled()
+        token = None
+        if idempotency_key is not None:
+            plain = [each for each in args if type(each) in SCALARS or type(each) is str]
+            token = self._token(idempotency_key, None, plain)
+        result: R = await self._sender.coordinator.transact(lambda tx: body(tx, *args), token)
+        return result
+
+    async def watch(self, key: bytes) -> Seen:
+        """Return a key's current version, for `batch(watch=...)` and `wait`."""
+        check_key(key)
+        return Seen(key, max(await self._read((VERSION, key), False), 0))
+
+    async def wait(self, seen: Iterable[Seen]) -> None:
+        """Return once one of the keys has another version than `watch` found."""
+        seen = [*seen]
+        check_seen(seen)
+        if not seen:
+            raise ValueError("wait() needs at least one result of watch()")
+        await self._waiting.wait(seen)
+
+    # --- spans, and all keys ----------------------------------------------------------------------
+
+    def scan(self, start: bytes = b"", end: bytes | None = None) -> AsyncIterator[Pair]:
+        """Iterate over the keys and values with `start <= key < end`, in order.
+
+        Each page is linearizable, but the whole is not a snapshot. `Transaction.scan` is one.
+        """
+        return _Scan(self, check_span(start, end), end)
+
+    async def scan_page(
+        self,
+        start: bytes,
+        end: bytes | None,
+        *,
+        limit: int = PAGE_ITEMS,
+        max_bytes: int = PAGE_BYTES,
+        tag: int | None = None,
+        stale: bool = False,
+    ) -> Page:
+        """Return one page of a scan, optionally only the items with a `tag`.
+
+        The scan is over when `page.end == end`. A page can exceed `max_bytes` only with a single item.
+        """
+        start = check_span(start, end, limit)
+        if not limit or (end is not None and end <= start):
+            return Page([], start if end is None or start < end else end, 0)
+        return await read_page(self._sender, start, end, limit, max_bytes, tag=tag, stale=stale)
+
+    async def list_keys(
+        self, cursor: int = 0, count: int = 1000, *, tag: int | None = None
+    ) -> tuple[int, list[bytes]]:
+        """Return the next cursor and about `count` keys, in no useful order. Cursors start and end at 0.
+
+        A key that exists throughout is listed once. A cursor is below 2**32, and valid on any host forever.
+        """
+        if not 0 <= cursor < SUMS:
+            raise ValueError(f"a cursor must be between 0 and {SUMS - 1}")
+        return await self._listing.keys(cursor, count, tag)
+
+    async def count(self) -> int:
+        """Return the number of items, including expired ones that have not been deleted yet."""
+        return await self._listing.count()
+
+    async def clear(self) -> None:
+        """Delete all items, range by range. It is not atomic.
+
+        Raises:
+            OutcomeUnknown: Some items may remain.
+        """
+        await self._listing.clear()
+
+    # --- for servers ------------------------------------------------------------------------------
+
+    def pipeline(self) -> Pipeline:
+        """Return an ordered, callback-based way to send requests, for a server's connection."""
+        return Pipeline(self._sender)
+
+    def now_ms(self) -> int:
+        """The time in milliseconds since 1970: this host's, or the majority's if its clock is an outlier."""
+        return self._sender.host.now_ms()
+
+    def statistics(self) -> DatabaseStatistics:
+        coordinator, watched = self._sender.coordinator, self._housekeeping
+        return DatabaseStatistics(
+            coordinator.commits,
+            coordinator.conflicts,
+            self._recovery.count,
+            watched.locks,
+            watched.oldest_lock_s,
+        )
+
+
+class Pipeline:
+    """Requests of one client that does not wait for each result. No request needs a task.
+
+    Requests that share a key take effect in the order of submission, and a slow range does not hold up the
+    others. `waiter.resolve(results)` or `waiter.fail(error)` is called once for each request, perhaps before
+    the method returns. A method that raises, for a bad argument or an unknown function, does not call it.
+    """
+
+    __slots__ = ("_order", "_sender")
+
+    def __init__(self, sender: Sender) -> None:
+        self._sender = sender
+        self._order = Order()
+
+    def put(self, key: bytes, value: bytes | None, waiter: Waiter) -> None:
+        """Like `Database.put`; None deletes. It is cheaper than a function call."""
+        check_key(key)
+        if type(value) is not bytes and value is not None:
+            check_bytes(value, "a value")
+        self._sender.submit(Request(((PUT, key, value),), True, waiter), self._order)
+
+    def batch(self, calls: Iterable[Invocation], waiter: Waiter, *, watch: Sequence[Seen] = ()) -> None:
+        """Like `Database.batch`, with at least one call or watched key."""
+        peers = self._sender.peers
+        made = [*map(peers.make_call, calls)]
+        self._sender.submit(Request(made, peers.writes(made), waiter, watch), self._order)
+
+
+class _Scan:
+    """Not a generator, so that leaving the loop early needs no cleanup."""
+
+    def __init__(self, database: Database, start: bytes, end: bytes | None) -> None:
+        self._database, self._end = database, end
+        self._next: bytes | None = start
+        self._items: list[Pair] = []
+
+    def __aiter__(self) -> _Scan:
+        return self
+
+    async def __anext__(self) -> Pair:
+        while not self._items:
+            if self._next is None or self._next == self._end:
+                raise StopAsyncIteration
+            self._items, self._next, _ = await self._database.scan_page(self._next, self._end)
+            self._items.reverse()
+        return self._items.pop()
+
+    async def aclose(self) -> None:
+        self._items, self._next = [], None

@@ -1,0 +1,133 @@
+"""Idempotency keys: rows that keep a request's result, so that a repeat is answered and not applied."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from uuid import UUID
+
+import cbor2
+
+from multiraft.ranges.commands import REPLAYED, REUSED, Rejected
+from multiraft.ranges.limits import TIME_MAX
+from multiraft.ranges.state.rows import IDEMPOTENCY, KEY_AT, NUMBER, Row, ended, key_of_field
+from multiraft.ranges.values import dumps, loads
+
+if TYPE_CHECKING:
+    from multiraft.ranges.state.keyspace import Keyspace
+
+IdempotencyKey = bytes | str | UUID
+
+KEY_BYTES_MAX: Final = 256
+EXPIRED_MAX: Final = 500
+"""Rows that one entry deletes."""
+_UUID7: Final = re.compile(rb"(?i)[0-9a-f]{8}-?[0-9a-f]{4}-?7[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}")
+_UUID7_SINCE_MS: Final = 1_700_000_000_000
+_UUID7_AHEAD_MS: Final = 86_400_000
+"""Outside these times a key only looks like a UUIDv7, as one in 64 random 16-byte strings does."""
+
+
+class Token(NamedTuple):
+    """An idempotency key as a request carries it."""
+
+    anchor: bytes
+    key: bytes
+    digest: bytes
+    """Of the request's arguments."""
+    issued_ms: int
+    """The timestamp of a UUIDv7, else 0."""
+    expires_ms: int
+    results: Any = None
+    """The results that the committing range does not compute itself: those of prepared calls by position,
+    or a list with the result of a transaction's function."""
+
+
+def make_token(
+    key: IdempotencyKey, anchor: bytes | None, arguments: object, now: int, keep_s: float
+) -> Token:
+    """Without an `anchor`, the key's own hash is the anchor. Raises: TypeError, ValueError."""
+    if not isinstance(key, (bytes, str, UUID)):
+        raise TypeError(f"an idempotency key must be bytes, a string or a UUID, not {type(key).__name__}")
+    raw = key if isinstance(key, bytes) else str(key).encode()
+    if not 0 < len(raw) <= KEY_BYTES_MAX:
+        raise ValueError(f"an idempotency key must have 1 to {KEY_BYTES_MAX} bytes, not {len(raw)}")
+    text = raw.hex().encode() if len(raw) == 16 else raw
+    issued = int(text.replace(b"-", b"")[:12], 16) if _UUID7.fullmatch(text) else 0
+    if not _UUID7_SINCE_MS <= issued <= now + _UUID7_AHEAD_MS:
+        issued = 0
+    # Counting from `issued` keeps a client with a fast clock from pushing the horizon past other clients.
+    expires = max(now, issued) + int(keep_s * 1000)
+    return Token(anchor or _hash(raw), raw, _hash(dumps(arguments, canonical=True)), issued, expires)
+
+
+def _hash(data: bytes) -> bytes:
+    return blake2b(data, digest_size=16).digest()
+
+
+class Replayed(list[Any]):
+    """The results of the request that first used an idempotency key."""
+
+
+def replayed(stored: Sequence[Any]) -> Replayed:
+    """Decode the detail of `REPLAYED`."""
+    elsewhere, own = map(loads, stored)
+    if isinstance(elsewhere, list):
+        return Replayed(elsewhere)
+    elsewhere, rest = elsewhere or {}, iter(own)
+    return Replayed(
+        elsewhere[at] if at in elsewhere else next(rest) for at in range(len(elsewhere) + len(own))
+    )
+
+
+# --- on the replicas ------------------------------------------------------------------------------
+
+
+def _row(keys: Keyspace, anchor: bytes, key: bytes) -> bytes:
+    return keys.side.of(anchor).start + IDEMPOTENCY + ended(anchor) + key
+
+
+def check_unused(keys: Keyspace, token: Token) -> None:
+    """Raises: Rejected, with the stored result if this is a repeat."""
+    row = keys.rows.find(_row(keys, token.anchor, token.key))
+    if row is not None:
+        digest, _, *stored = cbor2.loads(row[NUMBER.size :])
+        if digest != token.digest:
+            raise Rejected(REUSED, f"idempotency key {token.key!r} was already used with other arguments")
+        raise Rejected(REPLAYED, stored)
+    if keys.pending is not None and 0 < token.issued_ms <= keys.pending.uuid_horizon:
+        reason = f"idempotency key {token.key!r} is older than idempotency_s; it may have been used before"
+        raise Rejected(REUSED, reason)
+
+
+def remember(keys: Keyspace, token: Token, results: bytes) -> None:
+    keys.allocate_side()
+    record = cbor2.dumps((token.digest, token.issued_ms, dumps(token.results), results))
+    keys.state.writes[_row(keys, token.anchor, token.key)] = NUMBER.pack(token.expires_ms) + record
+    keys.next_token_expiry = min(keys.next_token_expiry, token.expires_ms)
+
+
+def forget(keys: Keyspace, anchor: bytes, key: bytes, now: int) -> None:
+    """Delete a row if it has expired."""
+    name = _row(keys, anchor, key)
+    row = keys.rows.find(name)
+    if row is not None and NUMBER.unpack_from(row)[0] <= now:
+        assert keys.pending is not None
+        keys.state.writes[name] = None
+        keys.pending.raise_horizons(uuid_horizon=cbor2.loads(row[NUMBER.size :])[1])
+
+
+def find_expired(rows: Iterator[Row], now: int, max_bytes: int) -> tuple[list[tuple[bytes, bytes]], int]:
+    """Read on for one entry's worth of expired keys. Also returns the earliest expiry among the others."""
+    found, earliest = list[tuple[bytes, bytes]](), TIME_MAX
+    for row, value in rows:
+        expires = NUMBER.unpack_from(value)[0]
+        if expires > now:
+            earliest = min(earliest, expires)
+            continue
+        found.append((key_of_field(row), row[row.index(b"\0\1", KEY_AT) + 2 :]))
+        max_bytes -= len(row)
+        if len(found) == EXPIRED_MAX or max_bytes <= 0:
+            break
+    return found, earliest

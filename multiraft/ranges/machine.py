@@ -1,0 +1,425 @@
+"""The state machine of a range: applied index, snapshots, splits, merges and size.
+
+Machines run on the host's thread, because a write costs less than a hop to another thread. `sync`, `restore`
+and `discard` are called in workers.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from functools import cached_property
+from itertools import chain, groupby
+from typing import Any, Final
+
+import attrs
+import cbor2
+
+from multiraft.cluster.machines import ASKED_KEYS, NOT_MINE, Divisible, Measure, Piece
+from multiraft.interfaces import StateMachine
+from multiraft.ranges.apply import KINDS, frees_space
+from multiraft.ranges.commands import FORMAT, MOVED, Rejected, UnknownCommand
+from multiraft.ranges.functions import AnyFunction
+from multiraft.ranges.receipts import HORIZONS_SLOT, Pending
+from multiraft.ranges.state import received
+from multiraft.ranges.state.keyspace import NO_PARTS, Keyspace
+from multiraft.ranges.state.parts import NOWHERE, Parts
+from multiraft.ranges.state.rows import (
+    DELETED,
+    FORMAT_RECEIPTS,
+    FORMAT_SHARED,
+    IDEMPOTENCY,
+    KEY_AT,
+    NUMBER,
+    PENDING,
+    Row,
+    Space,
+    after,
+    applied_row,
+    part_row,
+    pending_rows,
+    side_row,
+)
+from multiraft.ranges.state.shared import Changes, SharedState
+from multiraft.ranges.state.sizes import Size, pieces
+from multiraft.ranges.state.stream import Standing, pack_standing, read_stream, write_stream
+from multiraft.ranges.transactions.locks import Footprint
+from multiraft.ranges.values import Refused
+from multiraft.types import Entry, GroupId, KeyRange
+
+ALL_KEYS: Final = KeyRange()
+MALFORMED: Final = (TypeError, ValueError, LookupError, AttributeError, struct.error)
+"""What a malformed entry raises, on every replica alike. It must not stop the range."""
+_ITEMS, _SIDE, _PENDING = range(3)
+"""The sections of a snapshot, in order."""
+
+
+class RangeMachines:
+    """Makes the machines of a host.
+
+    Args:
+        open_state: Called for the first machine, when the host has locked its data directory.
+
+    Attributes:
+        expiring: Ranges that may have items or idempotency keys that expire.
+        unresolved: Ranges that may have locks or commit records.
+        requests: For each range with recent writes, how many more requests than entries it applied.
+    """
+
+    def __init__(self, open_state: Callable[[], SharedState], functions: Mapping[str, AnyFunction]) -> None:
+        self._open_state = open_state
+        self.functions = functions
+        self.expiring: dict[GroupId, RangeMachine] = {}
+        self.unresolved: dict[GroupId, RangeMachine] = {}
+        self.requests = defaultdict[GroupId, int](int)
+
+    @cached_property
+    def state(self) -> SharedState:
+        return self._open_state()
+
+    def __call__(self, group_id: GroupId) -> RangeMachine:
+        return RangeMachine(self, group_id)
+
+    def batch(self) -> AbstractContextManager[None]:
+        return self.state.batch()
+
+    def close(self) -> None:
+        """Call it after the host has closed."""
+        if "state" in vars(self):
+            vars(self).pop("state").close()
+
+
+class RangeMachine(Divisible):
+    """One replica of a range.
+
+    Attributes:
+        seen: The last applied index. `applied_index` follows when RocksDB has the batch.
+        last_write: RocksDB's write count after the range's last write.
+        span: The range's keys; all keys if its group does not know them.
+    """
+
+    snapshot_on_demand = True
+    syncs_any_time = True
+    unites = True
+    aging: tuple[float, int] | None = None
+    """For the housekeeping: a past time, and the mark at that time."""
+
+    def __init__(self, machines: RangeMachines, group: GroupId) -> None:
+        self.group = group
+        self.machines = machines
+        self.functions = machines.functions
+        self.span = ALL_KEYS
+        self._key_range: KeyRange | None = None
+        self.written, self.read = deque(maxlen=ASKED_KEYS), deque(maxlen=ASKED_KEYS)
+        self._standing_row = applied_row(group)
+        self._load()
+
+    def _load(self) -> None:
+        state, group = self.machines.state, self.group
+        database, prefix = state.database, pending_rows(group)
+        self.last_write = database.written
+        parts, row = database.get(part_row(group)), database.get(self._standing_row)
+        standing = Standing() if row is None else Standing.decode(row)
+        self.applied_index = self.seen = standing.applied
+        self._ahead = standing.ahead
+        keys = Keyspace(
+            state, group, NO_PARTS if parts is None else Parts.decode(parts), self.mark, standing.time
+        )
+        keys.mixed = standing.mixed
+        if row is not None and database.get(prefix + NUMBER.pack(HORIZONS_SLOT)) is not None:
+            keys.pending = Pending(state, group, database.iterate(prefix, after(prefix)))
+            if (side := database.get(side_row(group))) is not None:
+                keys.side = Parts.decode(side)
+        self.keys = keys
+        self.key_range = self._key_range
+        self._register()
+        if keys.mixed:
+            for space in keys.parts.spaces:
+                state.cleaner.hashes(space)  # items that were deleted before the restart or the snapshot
+
+    def _register(self) -> None:
+        """Tell the housekeeping about a state that did not come from `apply`."""
+        keys = self.keys
+        if keys.mixed or keys.side is not NO_PARTS:
+            self.machines.expiring[self.group] = self
+        if keys.pending is not None:
+            self.machines.unresolved[self.group] = self
+
+    @property
+    def mark(self) -> int:
+        return self.seen + self._ahead
+
+    @property
+    def key_range(self) -> KeyRange | None:
+        return self._key_range
+
+    @key_range.setter
+    def key_range(self, span: KeyRange | None) -> None:
+        self._key_range, self.span, keys = span, span or ALL_KEYS, self.keys
+        keys.lie_in(attrs.evolve(keys.parts, keys=span))
+        if keys.side is not NO_PARTS:
+            keys.side = attrs.evolve(keys.side, keys=span)
+
+    def check_keys(self, footprint: Footprint) -> None:
+        """Raise `Rejected` unless the range has all of these keys."""
+        if not footprint.is_in(self.span):
+            raise Rejected(MOVED, [self.group, self.span.start, self.span.end])
+
+    def _pending(self) -> Pending:
+        keys = self.keys
+        if keys.pending is None:
+            keys.state.require_format(FORMAT_RECEIPTS)
+            keys.pending = Pending(keys.state, self.group)
+            keys.pending.raise_horizons()
+        return keys.pending
+
+    def _applied(self, index: int) -> None:
+        keys = self.keys
+        keys.state.writes[self._standing_row] = pack_standing(index, keys.time, keys.mixed, self._ahead)
+        self.seen = index
+
+    # --- applying ---------------------------------------------------------------------------------
+
+    def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
+        assert entries[0].index > self.seen, "the log is applied once, in order"
+        keys, state = self.keys, self.keys.state
+        before = self.seen, keys.time, keys.mixed, keys.side, keys.parts
+        try:
+            if keys.space is NOWHERE:
+                keys.allocate()
+            results = [self._apply(entry) for entry in entries]
+            self._note_keys(state)
+            self._applied(entries[-1].index)
+            state.stage(self)
+        except BaseException:
+            self.seen, keys.time, keys.mixed, keys.side, parts = before
+            keys.lie_in(parts)
+            state.roll_back()
+            raise
+        if keys.mixed:
+            self.machines.expiring[self.group] = self
+        return results
+
+    def _apply(self, entry: Entry) -> object:
+        self.keys.begin(entry.index + self._ahead)
+        command = _decode(entry.data)
+        if command is None:
+            return Refused("not a command")
+        kind = KINDS.get(command[1])
+        if kind is None:
+            raise UnknownCommand(f"kind {command[1]} of format {FORMAT}")
+        if command[2] not in self.span:
+            return NOT_MINE
+        try:
+            return kind(self, self._pending(), *command[2:])
+        except MALFORMED as error:
+            return Refused(f"malformed command: {error!r}")
+
+    def _note_keys(self, state: SharedState) -> None:
+        """Sample one written key for load-based splits, and wake the readers that wait for keys."""
+        sampled = False
+        for row in state.writes:
+            if row[NUMBER.size : KEY_AT] == b"k":
+                if not sampled:
+                    sampled = True
+                    self.written.append(row[KEY_AT:])
+                if not state.written:
+                    return
+                state.written.notify(row[KEY_AT:])
+
+    def makes_room(self, data: bytes) -> bool:
+        try:
+            command = _decode(data)
+            return command is not None and frees_space(command, self.functions)
+        except (UnknownCommand, *MALFORMED):
+            return False
+
+    def query(self, request: object) -> object:
+        """Answer with `request(machine)`. Going through the group checks that it is running."""
+        if not callable(request):
+            raise TypeError(f"a range is read through its Database, not with {request!r}")
+        return request(self)
+
+    # --- the whole state --------------------------------------------------------------------------
+
+    def snapshot(self) -> Iterable[bytes]:
+        """The state as of this call. RocksDB's iterators keep it while a worker reads them."""
+        keys, prefix = self.keys, pending_rows(self.group)
+        standing = Standing(self.seen, keys.time, keys.mixed, self._ahead)
+        rows = keys.parts.all(keys.state.iterate)
+        if keys.pending is not None:
+            slots = keys.state.iterate(prefix, after(prefix))
+            pending = ((bytes(NUMBER.size) + PENDING + row[len(prefix) :], value) for row, value in slots)
+            rows = chain(rows, keys.side.by_anchor(keys.state.iterate), pending)
+        return write_stream(standing, rows, receipts=True)
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replace the state by a snapshot's, atomically: its rows go to new spaces, which then take over.
+
+        A small state is durable with the next `sync`. Until then the host keeps the snapshot.
+
+        Raises:
+            SnapshotInvalid: The chunks are not a complete snapshot.
+        """
+        state, group = self.keys.state, self.group
+        standing, rows = read_stream(chunks, receipts=True)
+        changes: Changes = {self._standing_row: standing.encode()}
+        spaces: list[Space] = []
+        is_large = False
+        try:
+            for section, some in groupby(rows, _section):
+                if section == _PENDING:
+                    state.require_format(FORMAT_RECEIPTS)
+                    changes |= {pending_rows(group) + row[len(PENDING) :]: value for row, value in some}
+                    continue
+                spaces.append(space := state.spaces.new())
+                state.database.write({DELETED + space.start: b""})  # cleaned up if the host stops here
+                is_large |= received.take_in(state.database, space, some)
+                changes[DELETED + space.start] = None
+                changes[(side_row if section == _SIDE else part_row)(group)] = Parts((space,)).encode()
+        except BaseException:
+            for space in spaces:
+                state.cleaner.delete(space)
+            raise
+        if standing.ahead:
+            state.require_format(FORMAT_SHARED)
+        self._replace(changes, sync=is_large)
+
+    def _replace(self, changes: Changes, *, sync: bool = False) -> None:
+        """Give up all rows of the range, and write `changes` in the same batch."""
+        keys, state = self.keys, self.keys.state
+        self.machines.expiring.pop(self.group, None)
+        self.machines.unresolved.pop(self.group, None)
+        items, delete_items = state.spaces.leave(keys.parts)
+        side, delete_side = state.spaces.leave(keys.side)
+        own = [self._standing_row, part_row(self.group)]
+        if keys.pending is not None:
+            prefix = pending_rows(self.group)
+            own += [side_row(self.group), *(row for row, _ in state.database.iterate(prefix, after(prefix)))]
+        state.database.write(dict.fromkeys(own) | items | side | changes)
+        self._load()
+        if sync:
+            self.sync()
+        delete_items()
+        delete_side()
+
+    def sync(self) -> None:
+        """Return when all that this range has applied is on disk. Any thread may call it."""
+        self.keys.state.database.flush(self.last_write)
+
+    def discard(self) -> None:
+        self._replace({}, sync=True)
+
+    def discard_unsynced(self) -> None:
+        self._replace({})
+
+    # --- splits and merges ------------------------------------------------------------------------
+
+    def measure(self) -> Measure:
+        return Size(self.keys.parts, self.keys.state.database).read
+
+    def weigh(self, apart_bytes: int) -> Iterator[Piece]:
+        return pieces(self.keys.parts, self.keys.state.database.iterate, apart_bytes)
+
+    def check_split(self, request: bytes) -> None:  # noqa: ARG002 - the engine checks the key
+        if self._key_range is None:
+            raise ValueError("a group of an earlier version does not know its keys, and cannot be split")
+
+    def split(self, entry: Entry, right: StateMachine | None) -> None:
+        """No item is rewritten: both ranges keep their rows where they are."""
+        assert right is None or isinstance(right, RangeMachine)
+        keys, at = self.keys, self.span.end
+        assert at is not None, "the keys above go to the new range"
+        keys.allocate()
+        parts, given = self._cut(keys.parts, at, right)
+        side, given_side = self._cut(keys.side, at, right)
+        if keys.pending is not None:
+            keys.pending.hand_over(at, None if right is None else right._pending())
+        self._reshape(entry, parts, side)
+        if right is None:
+            keys.state.stage(self)
+            return
+        right._ahead, right.keys.time, right.keys.mixed = self._ahead, keys.time, keys.mixed
+        right._reshape(entry, given, given_side)
+        keys.state.stage(self, right)
+
+    def _cut(self, parts: Parts, at: bytes, right: RangeMachine | None) -> tuple[Parts, Parts]:
+        if parts is NO_PARTS:
+            return parts, parts
+        state = self.keys.state
+        left, given = parts.cut(at)
+        state.spaces.changed(parts.spaces, left.spaces + given.spaces)
+        if right is None:
+            had = parts.own if parts.shared else ALL_KEYS
+            state.abandoned.append(given.having(None if had is None else KeyRange(at, had.end)))
+        return left, given
+
+    def _reshape(self, entry: Entry, parts: Parts, side: Parts) -> None:
+        keys, state = self.keys, self.keys.state
+        state.require_format(FORMAT_SHARED)
+        keys.lie_in(parts.having(self._key_range))
+        state.writes[part_row(self.group)] = keys.parts.encode()
+        if side is not NO_PARTS:
+            keys.side = side.having(self._key_range)
+            state.writes[side_row(self.group)] = keys.side.encode()
+        self._applied(entry.index)
+        keys.mark = keys.deleted = self.mark
+        keys.next_moment = keys.next_token_expiry = 0
+        self.aging = None
+        self._register()
+
+    def check_merge(self, right: StateMachine) -> None:
+        here, there = self._key_range, right.key_range
+        if here is None or there is None:
+            raise ValueError("a group of an earlier version does not know its keys, and cannot be merged")
+        if here.end != there.start:
+            raise ValueError("its keys are not those that come next")
+
+    def merge(self, entry: Entry, right: StateMachine) -> None:
+        """No item is rewritten: this range takes over the other one's spaces."""
+        assert isinstance(right, RangeMachine)
+        keys, other, state = self.keys, right.keys, self.keys.state
+
+        def join(left: Parts, taken: Parts) -> Parts:
+            joined = left.joined(right.span.start, taken)
+            state.spaces.changed(left.spaces + taken.spaces, joined.spaces)
+            return joined
+
+        keys.allocate()
+        other.allocate()
+        parts, side = join(keys.parts, other.parts), NO_PARTS
+        if keys.side is not NO_PARTS or other.side is not NO_PARTS:
+            keys.allocate_side()
+            other.allocate_side()
+            side = join(keys.side, other.side)
+        if other.pending is not None:
+            other.pending.hand_over(b"", self._pending())
+        # Later marks must be above those of both ranges.
+        self._ahead = max(self._ahead + entry.index, right.mark) - entry.index
+        keys.time, keys.mixed = max(keys.time, other.time), keys.mixed or other.mixed
+        other.lie_in(NO_PARTS)
+        other.side = NO_PARTS
+        state.writes[part_row(right.group)] = state.writes[side_row(right.group)] = None
+        self.machines.expiring.pop(right.group, None)
+        self._reshape(entry, parts, side)
+        state.stage(self)
+
+
+def _decode(data: bytes) -> list[Any] | None:
+    """An entry of the current format, else None. Raises: UnknownCommand for a later format."""
+    try:
+        command = cbor2.loads(data)
+    except cbor2.CBORDecodeError:
+        return None
+    if type(command) is not list or not command or type(command[0]) is not int:
+        return None
+    if command[0] > FORMAT:
+        raise UnknownCommand(f"format {command[0]}")
+    is_valid = command[0] == FORMAT and len(command) > 2 and type(command[1]) is int
+    return command if is_valid and type(command[2]) is bytes else None
+
+
+def _section(row: Row) -> int:
+    return _ITEMS if row[0] < IDEMPOTENCY else _SIDE if row[0] < PENDING else _PENDING

@@ -1,0 +1,105 @@
+"""`open_database`: wires a host, its ranges and their background tasks together."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Final
+
+import trio
+
+from multiraft.cluster import ClusterConfig, Node, open_node
+from multiraft.errors import ConfigError
+from multiraft.ranges.database import Database
+from multiraft.ranges.functions import AnyFunction, by_name
+from multiraft.ranges.housekeeping import Housekeeping
+from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.peers import Peers
+from multiraft.ranges.proposer import Proposer
+from multiraft.ranges.replica import Replicas
+from multiraft.ranges.scans import SCAN, serve_page
+from multiraft.ranges.sender import Sender
+from multiraft.ranges.state.rocks import TABLE_BYTES
+from multiraft.ranges.state.shared import open_directory
+from multiraft.ranges.tasks import Tasks
+from multiraft.ranges.transactions.queue import LockQueue
+from multiraft.ranges.transactions.recovery import Recovery
+from multiraft.threads import run_in_thread
+
+KIND: Final = "a database of multiraft.ranges"
+FOLDER: Final = "ranges"
+"""The RocksDB directory, inside the data directory."""
+CACHE_BYTES: Final = 64 << 20
+CLEANUP_S: Final = 1.0
+"""How long closing waits for this host's transactions to release their locks."""
+POLL_S: Final = 0.01
+
+
+@asynccontextmanager
+async def open_database(
+    config: ClusterConfig, functions: Iterable[AnyFunction] = ()
+) -> AsyncIterator[Database]:
+    """Open a host of a database. It creates, joins or rejoins its cluster as `open_cluster` does.
+
+    Args:
+        config: The host's configuration.
+        functions: The application's functions. One can be called once every host has it.
+
+    Raises:
+        ConfigError: A function is not declared or its name is taken, or the data directory belongs to another
+            kind of application.
+        ClusterMismatch, AddressInUse, DataDirInUse: As for `open_cluster`.
+    """
+    if not isinstance(config, ClusterConfig):
+        raise ConfigError("config", f"{config!r} is not a ClusterConfig")
+    table, path = by_name(functions), os.path.join(config.host.data_dir, FOLDER)
+    await run_in_thread(_claim_directory, config.host.data_dir, path)
+    table_bytes = min(TABLE_BYTES, config.host.segment_bytes // 2)
+    machines = RangeMachines(partial(open_directory, path, CACHE_BYTES, table_bytes), table)
+    try:
+        async with open_node(config, machines, kind=KIND) as node, running(node, machines) as database:
+            node.cluster.host.watch_store(machines.state.database)
+            yield database
+    finally:
+        machines.close()
+
+
+def _claim_directory(data_dir: str, path: str) -> None:
+    """Refuse another application's data. Ranges would skip its log entries, and then compact them away."""
+    if os.path.isdir(path):
+        return
+    if os.path.exists(os.path.join(data_dir, "host.json")):
+        reason = (
+            f"{data_dir} has no '{FOLDER}' directory: it belongs to another application, or is incomplete"
+        )
+        raise ConfigError("data_dir", reason)
+    with suppress(OSError):  # opening the host reports what is wrong with the path
+        os.makedirs(data_dir, 0o700, exist_ok=True)
+        os.mkdir(path, 0o700)
+
+
+@asynccontextmanager
+async def running(node: Node, machines: RangeMachines) -> AsyncIterator[Database]:
+    """The database on a host that is open with these machines."""
+    host, router = node.cluster.host, node.cluster.router
+    async with trio.open_nursery() as nursery:
+        tasks, proposer, peers = Tasks(nursery), Proposer(router), Peers(router, machines.functions)
+        recovery = Recovery(proposer, tasks)
+        queue = LockQueue(machines, recovery, host.config.leader_wait_s)
+        replicas = Replicas(router, queue, tasks)
+        replicas.register(SCAN, partial(serve_page, replicas))
+        sender = Sender(proposer, replicas, peers, recovery)
+        housekeeping = Housekeeping(sender, machines, queue, recovery)
+        database = Database(node.cluster, sender, recovery, housekeeping)
+        for job in (sender.run, peers.run, housekeeping.watch_requests, housekeeping.watch_expiry):
+            nursery.start_soon(job)
+        await peers.refresh()
+        yield database
+        with trio.move_on_after(CLEANUP_S):
+            while tasks.running:  # noqa: ASYNC110 - many tasks, once
+                await trio.sleep(POLL_S)
+        await host.stop_answering()  # what other hosts have asked for still needs the tasks
+        tasks.closed = True
+        nursery.cancel_scope.cancel()

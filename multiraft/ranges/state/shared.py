@@ -1,0 +1,228 @@
+"""What the ranges of one host share: a RocksDB directory, and one write batch per scheduler pass.
+
+Rows pass through two buffers. `writes` has those of the `apply` call in progress, and is dropped if that
+raises. `stage` moves them, with the range's applied index, into the batch that RocksDB gets at the end of
+the pass.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final, Protocol
+
+from multiraft.errors import StorageFailed
+from multiraft.ranges.item import overlay
+from multiraft.ranges.state import received
+from multiraft.ranges.state.cleaner import Cleaner
+from multiraft.ranges.state.parts import Parts
+from multiraft.ranges.state.rocks import Database, storage_errors
+from multiraft.ranges.state.rows import (
+    FORMAT,
+    FORMAT_RECEIPTS,
+    FORMAT_ROW,
+    FORMATS,
+    NUMBER,
+    SPACES_ROW,
+    Row,
+    Space,
+)
+from multiraft.ranges.state.spaces import Spaces
+
+STAGED_ROWS_MAX: Final = 20_000
+"""A larger batch is written early. Each range's rows and applied index are still written together."""
+ORDERED_MAX: Final = 1 << 17
+"""Size of the `ordered` cache: about 15 MB."""
+_ABSENT: Final = b"compared by identity"
+
+Changes = dict[bytes, bytes | None]
+
+
+class Staged(Protocol):
+    """A state machine, as far as the batch is concerned."""
+
+    seen: int
+    applied_index: int
+    last_write: int
+
+
+class Signals(dict[bytes, dict[Callable[[], None], None]]):
+    """Callbacks that `apply` makes when something happens to a key or a lock. They must only wake a task."""
+
+    def notify(self, name: bytes) -> None:
+        for wake in self.get(name, ()):
+            wake()
+
+    @contextlib.contextmanager
+    def listening(self, name: bytes, wake: Callable[[], None]) -> Iterator[None]:
+        self.setdefault(name, {})[wake] = None
+        try:
+            yield
+        finally:
+            del self[name][wake]
+            if not self[name]:
+                del self[name]
+
+
+def open_directory(path: str, cache_bytes: int, table_bytes: int) -> SharedState:
+    """Open or create a host's RocksDB directory. Raises: StorageFailed."""
+    path = os.path.abspath(path)
+    database = Database(path, cache_bytes=cache_bytes, table_bytes=table_bytes)
+    try:
+        with storage_errors(path):
+            for left in Path(path).glob(f"{received.PREFIX}*"):
+                left.unlink()  # the host stopped while it received a snapshot
+        return SharedState(database, Cleaner(database))
+    except BaseException:
+        database.close()
+        raise
+
+
+class SharedState:
+    """The rows of a host. Only the host's thread writes through it.
+
+    Attributes:
+        field_writes: The field rows of `writes` again, by item, so that a scan merges only its own.
+        ordered: Keys whose checksum row is known to exist. A put need not write it again.
+        written, unlocked: Signals by key, and by the id of an attempt.
+    """
+
+    def __init__(self, database: Database, cleaner: Cleaner) -> None:
+        found = database.get(FORMAT_ROW)
+        if found is None:
+            database.write({FORMAT_ROW: FORMAT, SPACES_ROW: NUMBER.pack(0)})
+            database.flush()
+        elif found not in (*FORMATS, FORMAT_RECEIPTS):
+            raise StorageFailed(
+                f"{database.path} has format {found!r}; this version reads {FORMAT_RECEIPTS!r}"
+            )
+        self.format: bytes = found or FORMAT
+        self.database = database
+        self.cleaner = cleaner
+        self.spaces = Spaces(database, cleaner)
+        self.writes: Changes = {}
+        self.field_writes: dict[bytes, Changes] = {}
+        self.ordered = set[bytes]()
+        self.freed = Counter[int]()
+        """Bytes deleted, by space."""
+        self.orphans = set[int]()
+        """Spaces with fields of deleted items."""
+        self.abandoned: list[Parts] = []
+        """Rows that the call in progress gives up."""
+        self.written, self.unlocked = Signals(), Signals()
+        self._staged: Changes = {}
+        self._machines: dict[Staged, int] = {}
+        self._after_write: list[Callable[[], None]] = []
+        self._in_batch = False
+        self._failure: StorageFailed | None = None
+        self._format_lock = threading.Lock()
+        cleaner.resume()
+
+    def require_format(self, format_: bytes) -> None:
+        """Raise the directory's format at once, so that it is never behind the rows that need it."""
+        with self._format_lock:
+            if self.format < format_:
+                self.database.write({FORMAT_ROW: format_})
+                self.format = format_
+
+    # --- reading ----------------------------------------------------------------------------------
+
+    def find(self, row: bytes) -> bytes | None:
+        found = self.writes.get(row, _ABSENT)
+        if found is _ABSENT:
+            found = self._staged.get(row, _ABSENT)
+        return self.database.get(row) if found is _ABSENT else found
+
+    def iterate(self, start: bytes, end: bytes) -> Iterator[Row]:
+        """Rows in order, including `writes`: replicas cut the log into `apply` calls differently."""
+        self.flush()
+        return overlay(self.database.iterate(start, end), self.writes, start, end)
+
+    def iterate_fields(self, prefix: bytes, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
+        self.flush()
+        rows = self.database.iterate(start, end, reverse=reverse)
+        return overlay(rows, self.field_writes.get(prefix, {}), start, end, reverse)
+
+    # --- writing ----------------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def batch(self) -> Iterator[None]:
+        """Write everything that is staged in the block at its end.
+
+        Raises:
+            StorageFailed: Memory and disk disagree from then on, so nothing more can be staged.
+        """
+        assert not self._in_batch, "batches do not nest"
+        self._in_batch = True
+        try:
+            yield
+            self.flush()
+        except BaseException as error:
+            self._drop_staged(error)
+            raise
+        finally:
+            self._in_batch = False
+
+    def stage(self, *machines: Staged) -> None:
+        """Add `writes`, which has the applied indexes of these machines, to the batch."""
+        if self._failure is not None:
+            raise self._failure
+        while self.abandoned:
+            rows, delete = self.spaces.leave(self.abandoned.pop())
+            self.writes |= rows
+            self._after_write.append(delete)
+        self._staged |= self.writes
+        self.writes = {}
+        self.field_writes.clear()
+        for machine in machines:
+            self._machines[machine] = machine.seen
+        if not self._in_batch or len(self._staged) > STAGED_ROWS_MAX:
+            self.flush()
+
+    def roll_back(self) -> None:
+        """Forget the call in progress."""
+        self.writes = {}
+        self.field_writes.clear()
+        self.abandoned.clear()
+        self.ordered.clear()
+
+    def flush(self) -> None:
+        """Hand the staged rows to RocksDB, atomically."""
+        if not self._machines:
+            return
+        try:
+            self.database.write(self._staged)
+        except StorageFailed as error:
+            self._drop_staged(error)
+            raise
+        written = self.database.written
+        for machine, index in self._machines.items():
+            machine.applied_index, machine.last_write = index, written
+        self._machines.clear()
+        self._staged.clear()
+        if self.writes:
+            return  # in the middle of a call, whose deletions the cleaner would not find yet
+        if len(self.ordered) > ORDERED_MAX:
+            self.ordered.clear()
+        while self.freed:
+            number, freed = self.freed.popitem()
+            self.cleaner.freed(Space.of(number), freed)
+        while self.orphans:
+            self.cleaner.hashes(Space.of(self.orphans.pop()))
+        while self._after_write:
+            self._after_write.pop()()
+
+    def _drop_staged(self, cause: BaseException) -> None:
+        if self._machines and self._failure is None:
+            self._failure = StorageFailed(f"{self.database.path}: an earlier batch was lost: {cause!r}")
+        self._machines.clear()
+        self._staged.clear()
+        self._after_write.clear()
+
+    def close(self) -> None:
+        self.cleaner.close()
+        self.database.close()

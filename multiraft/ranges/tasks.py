@@ -1,0 +1,75 @@
+"""Running things concurrently, with plain exceptions instead of exception groups."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar, TypeVarTuple
+
+import trio
+
+from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
+
+A = TypeVar("A")
+R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
+
+PARALLEL_MAX: Final = 256
+READERS_MAX: Final = 2
+
+
+async def gather(run: Callable[[A], Awaitable[R]], arguments: Sequence[A]) -> list[R]:
+    """Return `run(argument)` for each argument.
+
+    After an error no further one starts, but those in progress finish. "May be applied" wins among errors.
+    """
+    if len(arguments) == 1:
+        return [await run(arguments[0])]
+    results: dict[int, R] = {}
+    errors: list[Exception] = []
+    todo = enumerate(arguments)
+
+    async def work() -> None:
+        while not errors and (each := next(todo, None)) is not None:
+            try:
+                results[each[0]] = await run(each[1])
+            except Exception as error:
+                errors.append(error)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(len(arguments), PARALLEL_MAX)):
+            nursery.start_soon(work)
+    if errors:
+        raise next((each for each in errors if isinstance(each, OutcomeUnknown)), errors[0])
+    return [results[at] for at in range(len(arguments))]
+
+
+class Tasks:
+    """The background tasks and reader threads of one database."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self.nursery = nursery
+        self.closed = False
+        self.running = 0
+        self._readers = trio.CapacityLimiter(READERS_MAX)
+
+    def check_open(self) -> None:
+        if self.closed:
+            raise HostClosed("the database is closed")
+
+    def try_soon(self, job: Callable[[*Ts], Awaitable[object]], *arguments: *Ts) -> None:
+        """Start cleanup work. If it fails, a range's leader or a later request does it again."""
+
+        async def run() -> None:
+            try:
+                with suppress(MultiraftError):
+                    await job(*arguments)
+            finally:
+                self.running -= 1
+
+        if not self.closed:
+            self.running += 1
+            self.nursery.start_soon(run)
+
+    async def in_thread(self, job: Callable[[], R]) -> R:
+        return await trio.to_thread.run_sync(job, limiter=self._readers, abandon_on_cancel=True)

@@ -1,0 +1,1 @@
+"""Atomic requests over several ranges: locks, the commit protocol, waiting and recovery."""

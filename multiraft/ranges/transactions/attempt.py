@@ -1,0 +1,230 @@
+"""One attempt to commit over several ranges: Prepare in the others, Commit in the anchor's, then Resolve."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+import attrs
+import trio
+
+from multiraft.cluster.routing.range_map import Range, RangeMap
+from multiraft.errors import OutcomeUnknown, ProposalDropped
+from multiraft.ranges import commands
+from multiraft.ranges.commands import BARRED, BLOCKED, FORMAT, REPLAYED, Call, code_of, error_of, with_locks
+from multiraft.ranges.errors import Conflict, TransactionTooLarge
+from multiraft.ranges.idempotency import Token, replayed
+from multiraft.ranges.proposer import DROP_BYTES, Proposer
+from multiraft.ranges.requests import Read, SeenSpan, keys_of
+from multiraft.ranges.tasks import Tasks, gather
+from multiraft.ranges.transactions.locks import Span
+from multiraft.ranges.transactions.recovery import Recovery
+from multiraft.ranges.values import dumps, loads
+
+HEADER_BYTES: Final = 128
+"""An entry without its keys, addresses and requests."""
+
+
+class Restart(Conflict):
+    """The attempt can never commit, but another one can."""
+
+
+@attrs.define
+class Work:
+    """Calls by their position in the request, reads to validate, and keys and spans to lock."""
+
+    calls: dict[int, Call] = attrs.Factory(dict)
+    reads: list[Read] = attrs.Factory(list)
+    locks: list[bytes | Span] = attrs.Factory(list)
+
+    def __len__(self) -> int:
+        return len(self.calls) + len(self.reads) + len(self.locks)
+
+    def add(self, other: Work) -> None:
+        self.calls |= other.calls
+        self.reads += other.reads
+        self.locks += other.locks
+
+    def by_range(self, ranges: RangeMap) -> dict[Range, Work]:
+        parts = defaultdict[Range, Work](Work)
+        for at, call in sorted(self.calls.items()):
+            parts[ranges.find(call[1])].calls[at] = call
+        for read in self.reads:
+            if isinstance(read, SeenSpan):
+                for range_, start, end in ranges.cut(read.key, read.end):
+                    parts[range_].reads.append(read.cut(start, end))
+            else:
+                parts[ranges.find(read.key)].reads.append(read)
+        for lock in self.locks:
+            if isinstance(lock, bytes):
+                parts[ranges.find(lock)].locks.append(lock)
+            else:
+                for range_, start, end in ranges.cut(*lock):
+                    parts[range_].locks.append((start, end))
+        return parts
+
+    def split_off_half(self) -> Work:
+        """Remove the later half and return it."""
+        later = Work()
+        for _ in range(len(self) // 2):
+            if self.calls:
+                later.calls.update([self.calls.popitem()])
+            elif self.reads:
+                later.reads.append(self.reads.pop())
+            else:
+                later.locks.append(self.locks.pop())
+        return later
+
+    def encode(self, token: Token | None = None) -> bytes:
+        return dumps(([*self.calls.values()], [read.encode() for read in self.reads], token and [*token]))
+
+    def hull(self) -> Span:
+        return with_locks(keys_of([*self.calls.values()], self.reads), self.locks).hull()
+
+
+class Attempt:
+    """A context manager. Leaving it releases the attempt's locks in the background.
+
+    Attributes:
+        anchor: Set by the first `lock` or `commit` if it is not given.
+        failed: A Prepare had an unknown outcome, so the attempt must not commit.
+    """
+
+    def __init__(
+        self, proposer: Proposer, recovery: Recovery, tasks: Tasks, age: bytes, anchor: bytes = b""
+    ) -> None:
+        self._proposer, self._recovery, self._tasks = proposer, recovery, tasks
+        self._host, self._ranges = proposer.router.host, proposer.router.ranges
+        self.id, self.age, self.anchor = proposer.new_id(), age, anchor
+        self.failed = False
+        self._spans: dict[Range, Span] = {}
+        """Where it may have locks."""
+        self._results: dict[int, Any] = {}
+        self._committed: bool | None = False
+        """None while the outcome of the Commit is unknown."""
+        self._unresolved: Sequence[Span] = ()
+        self._deadline = 0.0
+
+    def __enter__(self) -> Attempt:
+        self._recovery.running.add(self.id)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._tasks.try_soon(self._release)
+
+    async def _release(self) -> None:
+        spans = [*self._spans.values()]
+        try:
+            if self._committed:
+                # The record goes last. Without it, a remaining lock would be recovered as aborted.
+                await self._proposer.resolve(self.id, True, self._unresolved)
+                self._proposer.drop_later(self.anchor, self.id, is_record=bool(self._unresolved))
+            elif self._committed is None:
+                await self._recovery.recover(self.anchor, self.id, spans)
+            else:
+                await self._proposer.resolve(self.id, False, spans)
+        finally:
+            self._recovery.running.discard(self.id)
+
+    async def lock(self, locks: Sequence[bytes | Span]) -> None:
+        """Lock keys and spans exclusively, before they are read."""
+        work = Work(locks=[*locks])
+        self.anchor = self.anchor or work.hull()[0]
+        while work:
+            work = await self._prepare_all(work.by_range(self._ranges))
+
+    async def held_its_locks(self) -> bool:
+        """Abort the attempt, and return whether nobody had done so before: then its reads were consistent."""
+        if self.failed or not self._spans:
+            return not self.failed
+        verdict, _ = await self._proposer.settle(self.anchor, self.id)
+        return verdict == commands.BARRED_NOW
+
+    async def commit(self, calls: Sequence[Call], reads: Sequence[Read], token: Token | None) -> list[Any]:
+        """Return the calls' results. Raises: Restart, and the errors of `Database.batch`."""
+        if self.failed:
+            raise Restart("a lock request had an unknown outcome")
+        work, queued = Work(dict(enumerate(calls)), [*reads]), False
+        self.anchor = self.anchor or (calls[0][1] if calls else reads[0].key)
+        if token is not None and token.results is None:
+            token = token._replace(results=self._results)
+        while True:
+            home, parts = self._ranges.find(self.anchor), work.by_range(self._ranges)
+            own = parts.pop(home, Work())
+            if parts:
+                work = await self._prepare_all(parts)
+                work.add(own)
+                continue
+            request, spans = own.encode(token), [*self._spans.values()]
+            size = len(request) + len(dumps(spans)) + self._proposer.drops_max * DROP_BYTES
+            if size > self._room(home):
+                if not own:
+                    raise TransactionTooLarge(
+                        "the results that an idempotency key keeps must fit max_proposal_bytes"
+                    )
+                work = await self._prepare_all({home: own})
+                continue
+            entry = self._proposer.write_entry(
+                home.group, self.anchor, self._host.now_ms(), self.id, [request], spans=spans
+            )
+            self._committed = None
+            outcome, *rest = await self._proposer.write(entry, self.age if queued else None)
+            self._committed = code_of(outcome) is None
+            if self._committed:
+                (self._unresolved,) = rest
+                results = self._results | dict(zip(own.calls, loads(outcome), strict=True))
+                return [results[at] for at in range(len(calls))]
+            if outcome[0] == REPLAYED:
+                return replayed(outcome[1])
+            queued |= outcome[0] == BLOCKED
+            self._check_retry(*outcome)
+
+    def _room(self, range_: Range) -> int:
+        return self._proposer.entry_bytes(range_.group) - HEADER_BYTES - len(self.anchor)
+
+    async def _prepare_all(self, parts: dict[Range, Work]) -> Work:
+        """Send each range one Prepare. Returns the work that is left."""
+        left = Work()
+        await gather(partial(self._prepare, left), [*parts.items()])
+        return left
+
+    async def _prepare(self, left: Work, part: tuple[Range, Work]) -> None:
+        (range_, work), host = part, self._host
+        while True:
+            request, span = work.encode(), work.hull()
+            size = len(request) + len(span[0]) + len(host.address) + len(dumps(work.locks))
+            if len(work) == 1 or size <= self._room(range_):
+                break
+            left.add(work.split_off_half())
+        self._spans[range_] = Work(locks=[span, self._spans.get(range_, span)]).hull()
+        head = [FORMAT, commands.PREPARE, span[0], host.now_ms(), self.id]
+        try:
+            (outcome,) = await self._proposer.propose(
+                [*head, self.anchor, host.address, self.age, request, work.locks], self.age
+            )
+        except (OutcomeUnknown, trio.Cancelled) as error:
+            # It could arrive after the Resolve, and a commit record would then apply it a second time.
+            self.failed = True
+            if isinstance(error, trio.Cancelled):
+                raise
+            raise Restart(str(error)) from None
+        if code_of(outcome) is None:
+            self._results.update(zip(work.calls, loads(outcome), strict=True))
+            self._deadline = 0.0
+        else:
+            self._check_retry(*outcome)
+            left.add(work)
+
+    def _check_retry(self, code: int, detail: Any) -> None:
+        """Raise unless a rejected entry can be sent again with the same id."""
+        self._proposer.learn(code, detail)
+        if code == BARRED:
+            raise Restart("another request has aborted the transaction")
+        if code > REPLAYED:
+            raise error_of(code, detail)
+        now = trio.current_time()
+        self._deadline = self._deadline or now + self._host.config.leader_wait_s
+        if now > self._deadline:
+            raise ProposalDropped("a range did not accept the transaction within leader_wait_s")

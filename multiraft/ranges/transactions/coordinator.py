@@ -1,0 +1,179 @@
+"""Runs batches and transactions on the calling host, attempt after attempt, until one commits."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, ProposalDropped
+from multiraft.ranges.commands import Call
+from multiraft.ranges.errors import Abort, Conflict, FunctionFailed, WatchConflict
+from multiraft.ranges.idempotency import Replayed, Token
+from multiraft.ranges.limits import BYTES_MAX, KEYS_MAX
+from multiraft.ranges.requests import OVERHEAD_BYTES, Read, Request, Seen, check_size
+from multiraft.ranges.tasks import gather
+from multiraft.ranges.transactions.attempt import Attempt, Restart, Work
+from multiraft.ranges.transactions.recovery import Recovery
+from multiraft.ranges.transactions.transaction import Transaction
+from multiraft.ranges.values import copied
+
+if TYPE_CHECKING:
+    from multiraft.ranges.sender import Sender
+
+ATTEMPTS_MAX: Final = 100
+OPTIMISTIC_ATTEMPTS: Final = 3
+"""Later attempts lock what they read, so the oldest transaction always finishes."""
+
+Body = Callable[[Transaction], Awaitable[Any]]
+
+
+class SpansRanges(MultiraftError):
+    """Reads that were grouped for one range have to be grouped again."""
+
+
+class Coordinator:
+    """The transactions of one host.
+
+    Attributes:
+        commits: Transactions, and batches over several ranges, that have finished.
+        conflicts: Attempts that had to be repeated.
+    """
+
+    def __init__(self, sender: Sender, recovery: Recovery) -> None:
+        self._sender = sender
+        self._new_attempt = partial(Attempt, sender.proposer, recovery, sender.tasks)
+        self.commits = self.conflicts = 0
+
+    async def run(self, request: Request) -> Any:
+        """Run a batch that does not fit one entry of one range."""
+        if not request.write:
+            return await self.transact(partial(_read_batch, request), None)
+        limit = max(BYTES_MAX, self._sender.host.config.max_proposal_bytes)
+        check_size(request.size - min(len(request.calls), KEYS_MAX) * OVERHEAD_BYTES, limit)
+        token, age = request.token, request.age or self._sender.proposer.new_id()
+
+        async def attempt(_: int) -> list[Any]:
+            return await self._commit(request.calls, request.reads, token, age)
+
+        return await self._repeat(attempt, token)
+
+    async def _commit(
+        self, calls: Sequence[Call], reads: Sequence[Read], token: Token | None, age: bytes
+    ) -> list[Any]:
+        with self._new_attempt(age, b"" if token is None else token.anchor) as attempt:
+            return await attempt.commit(calls, reads, token)
+
+    async def transact(self, body: Body, token: Token | None) -> Any:
+        age = self._sender.proposer.new_id()
+
+        async def attempt(number: int) -> list[Any]:
+            if number < OPTIMISTIC_ATTEMPTS:
+                return await self._run_body(body, Transaction(self._sender, age, None), token)
+            with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
+                return await self._run_body(body, Transaction(self._sender, age, locking), token)
+
+        return (await self._repeat(attempt, token))[0]
+
+    async def _repeat(self, attempt: Callable[[int], Awaitable[list[Any]]], token: Token | None) -> list[Any]:
+        for number in range(ATTEMPTS_MAX):
+            try:
+                results = await attempt(number)
+            except Restart:
+                self.conflicts += 1
+            except (OutcomeUnknown, HostClosed):
+                raise
+            except Exception:
+                if (earlier := await self._earlier_result(token)) is None:
+                    raise
+                return earlier
+            else:
+                self.commits += 1
+                return results
+        if (earlier := await self._earlier_result(token)) is None:
+            raise Conflict(f"the transaction conflicted with others in {ATTEMPTS_MAX} attempts")
+        return earlier
+
+    async def _earlier_result(self, token: Token | None) -> Replayed | None:
+        """A repeat can fail just because the first request has succeeded, so look that up before failing."""
+        found = None if token is None else await self._sender.request((), False, token=token)
+        return found if isinstance(found, Replayed) else None
+
+    async def _run_body(self, body: Body, tx: Transaction, token: Token | None) -> list[Any]:
+        """One attempt. Returns a list with the body's result."""
+        try:
+            try:
+                result = await body(tx)
+            finally:
+                tx._is_open = False
+        except Exception:
+            await self._check_consistent(tx)
+            raise
+        if token is not None:
+            result = copied(result)
+            token = token._replace(results=[result])
+        try:
+            results = await self._finish(tx, token)
+        except WatchConflict as error:
+            raise Restart(str(error)) from None
+        except (Abort, FunctionFailed):
+            await self._check_consistent(tx)
+            raise
+        return results if isinstance(results, Replayed) else [result]
+
+    async def _finish(self, tx: Transaction, token: Token | None) -> Sequence[Any]:
+        calls, reads, sender = tx._calls, tx._reads(), self._sender
+        if tx._too_large is not None:
+            raise tx._too_large  # the body has caught it, and some of its writes are missing
+        if tx._locking is not None and tx._locking.anchor:
+            return await tx._locking.commit(calls, (), token)
+        if not calls and token is None:
+            await self._check_consistent(tx)
+            return ()
+        try:
+            return await sender.request(calls, True, reads, token, age=tx._age, is_piece=True)
+        except SpansRanges:
+            return await self._commit(calls, reads, token, tx._age)
+
+    async def _check_consistent(self, tx: Transaction) -> None:
+        """Raise `Restart` unless the attempt's reads were all true at one moment."""
+        if tx._locking is not None:
+            try:
+                held = await tx._locking.held_its_locks()
+            except OutcomeUnknown:
+                held = False
+            if not held:
+                raise Restart("another request has aborted the transaction")
+        elif tx._read_requests > (0 if tx._calls else 1):
+            try:
+                await self.read(Work(reads=tx._reads()), tx._age)
+            except WatchConflict as error:
+                raise Restart(str(error)) from None
+
+    async def read(self, work: Work, age: bytes) -> tuple[dict[int, Any], int]:
+        """Read from several ranges in parallel. Returns the results, and how many requests that took."""
+        results: dict[int, Any] = {}
+
+        async def read_part(part: Work) -> bool:
+            calls = [*part.calls.values()]
+            try:
+                found = await self._sender.request(calls, False, part.reads, age=age, is_piece=True)
+            except SpansRanges:
+                work.add(part)
+                await self._sender.router.locate(part.hull()[0])
+                return False
+            results.update(zip(part.calls, found, strict=True))
+            return True
+
+        requests = 0
+        for _ in range(ATTEMPTS_MAX):
+            parts, work = work.by_range(self._sender.router.ranges), Work()
+            requests += sum(await gather(read_part, [*parts.values()]))
+            if not work:
+                return results, requests
+        raise ProposalDropped("the ranges kept changing during the read; retry")
+
+
+async def _read_batch(request: Request, tx: Transaction) -> list[Any]:
+    await tx.check([each for each in request.reads if isinstance(each, Seen)])
+    return await tx._run(request.calls)
