@@ -40,7 +40,8 @@ def copied(value: object) -> Any:
     kind = type(value)
     if kind in SCALARS or (isinstance(value, str) and kind is str and value.isascii()):
         return value
-    return loads(dumps(value))
+    # Requests and answers wrap it in arrays. It must fail here, not there, if that nests it too deeply.
+    return loads(dumps([[[[[[value]]]]]]))[0][0][0][0][0][0]
 
 
 def _encode(encoder: cbor2.CBOREncoder, value: object) -> None:

@@ -1,0 +1,112 @@
+"""Log entries applied to a range on real RocksDB, without a host."""
+
+from functools import partial
+from pathlib import Path
+
+import cbor2
+import pytest
+
+from multiraft.cluster.table import Table
+from multiraft.ranges import commands as c
+from multiraft.ranges.functions import by_name
+from multiraft.ranges.idempotency import make_token
+from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.state.shared import open_directory
+from multiraft.ranges.values import Refused, dumps, loads
+from multiraft.types import Entry, KeyRange
+from tests.ranges.hosts import FUNCTIONS
+
+FIXTURE = Path(__file__).with_name("formats.cbor")
+"""Entries of format 2, the snapshot of format 4 that they lead to, and a directory of format 4."""
+TOKEN = [*make_token(b"once", b"a", (), 1000, 60)]
+
+
+@pytest.fixture
+def machines(tmp_path):
+    made = RangeMachines(partial(open_directory, str(tmp_path), 1 << 20, 1 << 20), by_name(FUNCTIONS))
+    yield made
+    made.close()
+
+
+def entry(kind, *operands):
+    return cbor2.dumps([c.FORMAT, kind, b"a", *operands])
+
+
+def write(id_, *calls, now=1000, checks=(), token=None):
+    return entry(c.WRITE, now, id_, [], [dumps([calls, checks, token])], None, None)
+
+
+def prepare(id_, *calls, now=1000, locks=()):
+    return entry(c.PREPARE, now, id_, b"home", "host:1", id_, dumps([calls, [], None]), locks)
+
+
+def apply(machine, *entries):
+    """The result of the last entry."""
+    return machine.apply([Entry(machine.seen + n, 1, data) for n, data in enumerate(entries, 1)])[-1]
+
+
+def test_a_settled_id_is_never_applied_even_after_its_tombstone_has_expired(machines):
+    machine, late = machines(1), write(b"5", ("add", b"a", 1))
+    assert apply(machine, entry(c.SETTLE, b"5")) == [c.BARRED_NOW, None]
+    assert apply(machine, late) == [[c.BARRED, b""]]
+    apply(machine, entry(c.EXPIRE, 0, [b"5"], []))
+    machine = machines(1)
+    assert apply(machine, late) == [[c.BARRED, b"5"]]
+    assert apply(machine, entry(c.SETTLE, b"5")) == [c.FORGOTTEN, None]
+
+
+def test_a_commit_record_expires_only_after_it_is_closed(machines):
+    machine, expire = machines(1), entry(c.EXPIRE, 0, [b"1"], [])
+    machine.key_range = KeyRange(b"", b"m")
+    apply(machine, entry(c.WRITE, 0, b"1", [], [dumps([[], [], None])], None, [[b"x", None]]))
+    assert apply(machine, expire, entry(c.SETTLE, b"1"))[0] == c.APPLIED
+    assert apply(machine, entry(c.CLOSE, b"1"), expire, entry(c.SETTLE, b"1"))[0] == c.FORGOTTEN
+
+
+def test_an_entry_sees_earlier_entries_of_the_same_apply_call(machines):
+    machine = machines(1)
+    scanned = write(b"2", checks=[[b"a", None, 0, 0]])
+    assert apply(machine, write(b"1", ("push", b"b", b"x")), scanned) == [[c.CHANGED, b"a"]]
+    (results,) = apply(machine, write(b"3", ("push", b"b", b"y")), write(b"4", ("listed", b"b", None, True)))
+    assert loads(results) == [[b"y", b"x"]]
+
+
+@pytest.mark.parametrize("locks", [[b"a", b"b"], [[b"a", None]]])
+def test_a_lock_keeps_an_item_from_expiring_but_revives_none(machines, locks):
+    machine = machines(1)
+    apply(machine, write(b"1", ("lease", b"a", b"short", 10), ("lease", b"b", b"long", 1000)))
+    apply(machine, prepare(b"2", now=1500, locks=locks), entry(c.SWEEP, 9000, [b"b"]))
+    assert [machine.keys.load(key).value for key in (b"a", b"b")] == [None, b"long"]
+    apply(machine, entry(c.RESOLVE, b"2", False))
+    assert machine.keys.load(b"b").value is None
+
+
+def test_garbage_is_refused_but_what_others_may_know_stops_the_replica(machines):
+    machine = machines(1)
+    for garbage in (b"", b"\xff", cbor2.dumps([2]), entry(c.WRITE, 1)):
+        assert isinstance(apply(machine, garbage), Refused)
+    for later in (cbor2.dumps([3]), entry(99), write(b"1", ("later", b"a"))):
+        with pytest.raises(c.UnknownCommand):
+            apply(machine, later)
+
+
+def test_a_full_disk_takes_deletions_and_recovery(machines):
+    taken = [entry(c.SETTLE, b"1"), entry(c.RESOLVE, b"1", True), prepare(b"1", (".put", b"a", None))]
+    refused = [write(b"1", ("add", b"a", 1)), prepare(b"1", (".put", b"a", b"1"))]
+    assert [*filter(machines(1).makes_room, taken + refused)] == taken
+
+
+def test_the_recorded_formats_are_read(machines):
+    entries, snapshot, directory = cbor2.loads(FIXTURE.read_bytes())
+    apply(machines(1), *entries)
+    machines(2).restore([snapshot])
+    for machine in (machines(1), machines(2)):
+        item = machine.keys.load(b"a")
+        assert (item.value, item.tag, item.expires_ms) == (b"value", 7, 6000)
+        assert item.fields.scan() == [(bytes(4), b"field")]
+        assert apply(machine, entry(c.SETTLE, b"1")) == [c.APPLIED, [dumps([None, 1])]]
+        assert apply(machine, write(b"3", token=TOKEN))[0][0] == c.REPLAYED
+        assert apply(machine, write(b"4", ("add", b"b", 1))) == [[c.BLOCKED, None]]
+        assert apply(machine, entry(c.RESOLVE, b"2", True), write(b"5", ("add", b"b", 1))) == [dumps([6])]
+    table = Table.decode(directory)
+    assert (table.settings.idempotency_s, table.encode()) == (60, directory)
