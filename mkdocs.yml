@@ -66,6 +66,7 @@ nav:
   - Home: index.md
   - Tutorial: tutorial.md
   - How-to guides:
+      - Build on the database: ranges.md
       - Deploy: deploy.md
       - Security: security.md
       - Operate: operations.md
@@ -80,6 +81,7 @@ nav:
       - Beside others: comparison.md
       - Clusters: cluster.md
       - Architecture: architecture.md
+      - Database protocol: ranges-protocol.md
       - Liveness: liveness.md
       - Models: spec/README.md
       - Invariants: invariants.md

@@ -46,7 +46,7 @@ SHOWN = {
 
 def test_every_example_is_run_and_linked() -> None:
     names = {path.stem for path in EXAMPLES.glob("*.py")}
-    assert names == set(SHOWN)
+    assert names == {*SHOWN, "counters"}  # a server: see test_counters_example.py
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     api = (ROOT / "docs" / "api.md").read_text(encoding="utf-8")
     for name in names:

@@ -1,14 +1,15 @@
 """`python -m tests.spec`: have TLC check the models of docs/spec, and each rule by leaving it out.
 
 python -m tests.spec                      # every model, small: two minutes on two cores
-python -m tests.spec --long               # larger as well: half an hour
+python -m tests.spec --long               # larger as well: up to an hour
 python -m tests.spec Live --without Die   # show what happens without that rule
 
-The file `Live.cfg` has the constants of `Live.tla`, and lines of two kinds for this program, which are
+The file `Live.cfg` has the constants of `Live.tla`, and lines of three kinds for this program, which are
 comments to TLC:
 
 \\* long: MaxTerm = 3, Depth = 30               another run, with `--long`
 \\* without: Die = FALSE, MaxNew = 1 -> Loyal   a rule that is left out, and what must break
+\\* long without: Doubt = FALSE -> Once        the same, only with `--long` or `--without`
 """
 
 from __future__ import annotations
@@ -63,8 +64,8 @@ def checks_of(model: str, *, long: bool) -> Iterator[Check]:
     for line in (MODELS / f"{model}.cfg").read_text(encoding="utf-8").splitlines():
         if line.startswith(r"\* long: ") and long:
             yield Check(model, _constants(line.removeprefix(r"\* long: ")))
-        elif line.startswith(r"\* without: "):
-            changes, arrow, breaks = line.removeprefix(r"\* without: ").partition(" -> ")
+        elif line.startswith(r"\* without: ") or (line.startswith(r"\* long without: ") and long):
+            changes, arrow, breaks = line.partition("without: ")[2].partition(" -> ")
             if not arrow:
                 raise SystemExit(f"{model}.cfg does not say what must break: {line}")
             constants = _constants(changes)
@@ -129,7 +130,7 @@ def main() -> int:
     )
     names = sorted(path.stem for path in MODELS.glob("*.tla"))
     parser.add_argument("models", nargs="*", metavar="MODEL", help=f"of {', '.join(names)}; all of them")
-    parser.add_argument("--long", action="store_true", help="larger ones as well: half an hour")
+    parser.add_argument("--long", action="store_true", help="larger ones as well: up to an hour")
     parser.add_argument("--without", metavar="RULE", help="leave out this rule alone, and show what happens")
     options = parser.parse_args()
     if unknown := set(options.models) - set(names):
@@ -141,7 +142,8 @@ def main() -> int:
     assert package is not None, "installed with the extra `test`"
     assert package.origin is not None, "a regular package"
     jar = Path(package.origin).with_name("tla2tools.jar")
-    checks = [check for name in options.models or names for check in checks_of(name, long=options.long)]
+    everything = options.long or options.without is not None
+    checks = [check for name in options.models or names for check in checks_of(name, long=everything)]
     if options.without is not None:
         checks = [check for check in checks if check.breaks and options.without in check.changes]
         if not checks:
