@@ -56,6 +56,9 @@ REFERENCE = {
     "State machines": "StateMachine Entry KeyRange testing.check_machine",
     "Configuration": "HostConfig TlsConfig ReadMode RecoveryMode",
     "Clusters": "cluster.open_cluster cluster.ClusterConfig cluster.Cluster",
+    "The database": (
+        "ranges.open_database ranges.Database ranges.Transaction ranges.function ranges.Item ranges.Fields"
+    ),
     "Building on clusters": (
         "cluster.open_node cluster.Node cluster.PeersConfig cluster.BootstrapState cluster.Site"
     ),
