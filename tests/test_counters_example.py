@@ -71,7 +71,7 @@ class Clients:
     async def wait_for_progress(self):
         for totals in self.totals.values():
             wanted = len(totals) + 10
-            while len(totals) < wanted:
+            while len(totals) < wanted:  # noqa: ASYNC110 - several clients append
                 await trio.sleep(0.05)
 
     async def admin(self, path="", **body):
