@@ -13,6 +13,7 @@ A command is one CBOR array, `[format, key, data]`:
     OPERATE   4    a CBOR array: a moment, keys and their versions, operations; see `encode_operations`
     FOUND     5    the founders of the cluster's directory (founding.py); the key is empty
     CLEAR     6    nothing; it deletes all keys of the group that has this one
+    REWIND    7    Unix milliseconds, 8 bytes, big-endian; the key is empty (expiry.py)
     MIGRATED  64   as MULTI; converted from the first release (host/upgrade)
 
 Commands are decoded when they are applied, on every host, and the hosts of a group may run different
@@ -46,6 +47,8 @@ FOUND_PROTOCOL: Final = 5
 others would stop at it."""
 CLEAR_PROTOCOL: Final = 6
 """The same for `Clear`."""
+REWIND_PROTOCOL: Final = 8
+"""The same for `Rewind`."""
 
 KEY_BYTES_MAX: Final = 4096
 """Longest key. Percent-encoded it still fits the request line that HTTP servers accept."""
@@ -56,7 +59,7 @@ MOMENT_MAX: Final = (1 << 63) - 1
 CLAIM_KEY: Final = b""
 """Where `claim` keeps its value: users' keys have at least one byte, so theirs it cannot be."""
 
-PUT, DELETE, MULTI, CLAIM, OPERATE, FOUND, CLEAR = range(7)
+PUT, DELETE, MULTI, CLAIM, OPERATE, FOUND, CLEAR, REWIND = range(8)
 _PUT, _DELETE, _MULTI, _CLAIM, _OPERATE, _FOUND, _CLEAR = (bytes((kind,)) for kind in range(7))
 MIGRATED: Final = 64
 
@@ -136,6 +139,13 @@ class Clear:
 
     key: bytes
     """One of the group's, by which it is found."""
+
+
+@attrs.frozen
+class Rewind:
+    """Delete expired keys, then set the range's time back; the result is False while some remain."""
+
+    now: int
 
 
 @attrs.define
@@ -245,12 +255,16 @@ def encode_clear(key: bytes) -> bytes:
     return cbor2.dumps((FORMAT, key, _CLEAR))
 
 
+def encode_rewind(now: int) -> bytes:
+    return cbor2.dumps((FORMAT, b"", bytes((REWIND,)) + now.to_bytes(8, "big")))
+
+
 def encode_operations(now: int, operations: Sequence[Operation], watched: Sequence[Any] = ()) -> bytes:
     """Operations on keys of one group. Their names and what they do: operations.py."""
     return cbor2.dumps((FORMAT, operations[0][1], _OPERATE + cbor2.dumps((now, watched, operations))))
 
 
-def decode(data: bytes) -> Sequence[Write] | Claim | Found | Clear | Operations | Refused:
+def decode(data: bytes) -> Sequence[Write] | Claim | Found | Clear | Rewind | Operations | Refused:
     """Decode a command.
 
     Raises:
@@ -269,8 +283,8 @@ def decode(data: bytes) -> Sequence[Write] | Claim | Found | Clear | Operations 
     if kind == MIGRATED:
         writes = _decode_multi(key, _loads(operands[1:]))
         return writes if isinstance(writes, Refused) else Migrated(writes)
-    if kind > CLEAR:
-        raise UnknownCommand(f"kind {kind}; known are 0 to {CLEAR}")
+    if kind > REWIND:
+        raise UnknownCommand(f"kind {kind}; known are 0 to {REWIND}")
     if kind == MULTI:
         return _decode_multi(key, _loads(operands[1:]))
     if kind == CLAIM and key == CLAIM_KEY:
@@ -283,6 +297,8 @@ def decode(data: bytes) -> Sequence[Write] | Claim | Found | Clear | Operations 
         return ((key, None),)
     if kind == CLEAR and _is_key(key) and len(operands) == 1:
         return Clear(key)
+    if kind == REWIND and not key and len(operands) == 9:
+        return Rewind(int.from_bytes(operands[1:], "big"))
     if kind == OPERATE:
         return _decode_operations(_loads(operands[1:]))
     return Refused("a key or an operand that its kind of command cannot have")
@@ -297,7 +313,7 @@ def only_deletes(data: bytes) -> bool:
         return False
     if isinstance(command, Operations):
         return all(operation[0] in DELETIONS for operation in command.operations)
-    if isinstance(command, (Claim, Found, Clear, Refused)):
+    if isinstance(command, (Claim, Found, Clear, Rewind, Refused)):
         return not isinstance(command, Refused)
     return all(value is None for _, value in command)
 
@@ -350,14 +366,16 @@ def keys_in(data: bytes) -> set[bytes]:
     command = decode(data)
     if isinstance(command, Operations):
         return {name for name in _names(command) if type(name) is bytes}
-    return set() if isinstance(command, (Refused, Claim, Found, Clear)) else {key for key, _ in command}
+    return (
+        set() if isinstance(command, (Refused, Claim, Found, Clear, Rewind)) else {key for key, _ in command}
+    )
 
 
 def is_for(command: object, keys: KeyRange) -> bool:
     """Whether all that it touches belongs to a group with these keys. What has no key belongs to any."""
     if type(command) is Operations:
         return all(type(name) is not bytes or name in keys for name in _names(command))
-    if isinstance(command, (Refused, Claim, Found)):
+    if isinstance(command, (Refused, Claim, Found, Rewind)):
         return True
     if isinstance(command, Clear):
         return command.key in keys

@@ -53,7 +53,7 @@ from multiraft.kv.requests import (
     read_range_end,
     wants_stale,
 )
-from multiraft.kv.store import LocalStore, now_ms
+from multiraft.kv.store import LocalStore
 from multiraft.types import GroupId
 
 POST_BYTES_MAX: Final = 4 << 20
@@ -214,7 +214,7 @@ class _Store:
             if len(items) == limit or room <= 0:
                 following = part.start
                 break
-            wanted = Scan(part.start, part.end, limit - len(items), room, 1 if stale else now_ms())
+            wanted = Scan(part.start, part.end, limit - len(items), room, 1 if stale else self.store.now_ms())
             try:
                 page = await self.store.scan(wanted, part.group, stale=stale)
             except OtherGroup:

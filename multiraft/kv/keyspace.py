@@ -1,7 +1,8 @@
 """A group's keys as one command finds and changes them: rows below, strings and hashes above.
 
 The group's time decides whether a key has expired, not any clock. Entries of the log carry that time, and it
-never goes back. So all members decide alike, and no key that was gone comes back with a new leader.
+goes back only after the expired keys are deleted (expiry.py). So all members decide alike, and no key that
+was gone comes back with a new leader.
 """
 
 from __future__ import annotations
@@ -90,6 +91,7 @@ class Keyspace:
         "ordered",
         "orphans",
         "parts",
+        "purged_before",
         "space",
         "time",
         "writes",
@@ -125,6 +127,8 @@ class Keyspace:
     def lie_in(self, parts: Parts) -> None:
         """Where the rows are from now on."""
         self.parts = parts
+        self.purged_before = 0
+        """The expiry index has no earlier row. Unlike `next_moment`, this also holds during a sweep."""
         self.space = parts.spaces[0] if len(parts.spaces) == 1 else None
         """The only space; None: there are several, and `parts` knows which one a key is in."""
 
@@ -230,6 +234,7 @@ class Keyspace:
         if record.expires:
             writes[space.moment_row(record.expires, key)] = b""
             self.next_moment = min(self.next_moment, record.expires)
+            self.purged_before = min(self.purged_before, record.expires)
         if record.expires or record.kind != STRING:
             self.mixed = True
 

@@ -37,15 +37,18 @@ from multiraft.kv.commands import (
     Moved,
     Operations,
     Refused,
+    Rewind,
     Scan,
     decode,
     is_for,
     only_deletes,
 )
+from multiraft.kv.expiry import EXPIRED_EARLY, SKEW_MS, expires_early, rewind
 from multiraft.kv.keyspace import Keyspace, OperationError, OtherGroup
-from multiraft.kv.operations import READS, run
+from multiraft.kv.operations import READS, ResultTooLarge, run
 from multiraft.kv.pages import Names, Rows
 from multiraft.kv.ranges import covers
+from multiraft.kv.results import RESULT_BYTES_MAX, WRITE_TOO_LARGE, result_bytes
 from multiraft.ranges.state import received
 from multiraft.ranges.state.cleaner import Cleaner
 from multiraft.ranges.state.parts import NOWHERE, Parts
@@ -362,6 +365,7 @@ class KeyValueMachine(Divisible):
             keys.time, keys.mixed = time, mixed
             keys.ordered.clear()  # some of them are not written now
             keys.left.clear()
+            keys.purged_before = 0
             if keys.parts is not parts:
                 keys.lie_in(parts)
             raise
@@ -386,6 +390,8 @@ class KeyValueMachine(Divisible):
             return command
         if isinstance(command, (Claim, Found)):
             return claim(keys, command)
+        if isinstance(command, Rewind):
+            return rewind(keys, command.now)
         if isinstance(command, Clear):
             self._machines.flush()
             if keys.writes or self._machines.spaces.has_keys(keys.parts):
@@ -418,14 +424,25 @@ class KeyValueMachine(Divisible):
                     return None
         except _MALFORMED as error:
             return Refused(f"ERR {error}")
+        # Size and clock checks change only results. Older replicas must reach the same state.
+        is_ahead, room = keys.time > command.now + SKEW_MS, RESULT_BYTES_MAX
         for operation in command.operations:
+            if room < 0:
+                results.clear()
+                if operation[0] in READS:
+                    continue
             try:
-                results.append(keys.whole(run, operation))
+                result = keys.whole(run, operation)
+                room -= result_bytes(result)
+                is_early = is_ahead and expires_early(operation, command.now, keys.time)
+                results.append(EXPIRED_EARLY if is_early and keys.record(operation[1]) is None else result)
+            except ResultTooLarge:
+                room = -1
             except OperationError as error:
                 results.append(Refused(str(error)))
             except _MALFORMED as error:
                 results.append(Refused(f"ERR {operation[0]}: {error}"))
-        return results
+        return Refused(WRITE_TOO_LARGE) if room < 0 else results
 
     # --- reading ------------------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from fractions import Fraction
 from typing import Any, Final
 
 from multiraft.kv.keyspace import FIELDS_AT_ONCE, VALUE_BYTES_MAX, Hash, Keyspace, OperationError
+from multiraft.kv.results import READ_TOO_LARGE, RESULT_BYTES_MAX
 from multiraft.ranges.state.rows import HASH, STRING, Record
 from multiraft.types import KeyRange
 
@@ -30,6 +31,10 @@ _INFINITE = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
 _FLOAT = re.compile(rb"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?")
 
 Operation = Callable[..., object]
+
+
+class ResultTooLarge(OperationError):
+    """A read stopped at `RESULT_BYTES_MAX`."""
 
 
 def integer(text: bytes) -> int | None:
@@ -310,7 +315,14 @@ def get_field(keys: Keyspace, key: bytes, field: bytes) -> object:
 
 def get_fields(keys: Keyspace, key: bytes, *fields: bytes) -> object:
     found = keys.hash(key)
-    return [None if found is None else found.get(field) for field in fields]
+    values, size = [], 0
+    for field in fields:
+        value = None if found is None else found.get(field)
+        size += len(value or b"")
+        if size > RESULT_BYTES_MAX:
+            raise ResultTooLarge(READ_TOO_LARGE)
+        values.append(value)
+    return values
 
 
 def delete_fields(keys: Keyspace, key: bytes, *fields: bytes) -> object:

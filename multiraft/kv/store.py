@@ -7,10 +7,10 @@ hosts that carry them. Two doors in one process share a store.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
-from contextlib import AbstractContextManager, nullcontext
-from time import time_ns
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Final, Protocol, TypeVar, cast
 
+import attrs
 import trio
 
 from multiraft.cluster.standing import is_member, key_range
@@ -27,22 +27,29 @@ from multiraft.host.host import Host
 from multiraft.host.open import bare
 from multiraft.kv.commands import (
     CLEAR_PROTOCOL,
+    REWIND_PROTOCOL,
     Ask,
     List,
     Moved,
     Operation,
+    Operations,
     Page,
     Refused,
     Scan,
+    decode,
     encode_clear,
     encode_operations,
+    encode_rewind,
     undone,
 )
 from multiraft.kv.division import Division
+from multiraft.kv.expiry import SKEW_MS, expires_early
 from multiraft.kv.keyspace import MomentPassed, OperationError, OtherGroup, TooMany
 from multiraft.kv.machine import KeyValueMachine, KeyValueMachines
 from multiraft.kv.pages import SUMS, Due, Names, Rows
 from multiraft.kv.ranges import Ranges
+from multiraft.kv.results import READ_TOO_LARGE, RESULT_BYTES_MAX, result_bytes
+from multiraft.logs import get_logger
 from multiraft.ranges.state.rows import Row
 from multiraft.types import GroupId, KeyRange
 
@@ -53,12 +60,16 @@ SWEEP_INTERVAL_S: Final = 1.0
 """Between two looks for keys that expired and that nobody asks for."""
 SWEEP_KEYS: Final = 500
 """Expired keys in one entry."""
+REWINDS_MAX: Final = 4
+"""Ranges that a host rewinds at a time. Others wait."""
 
 AGAIN: Final = (OtherGroup, GroupMerged, SnapshotUnavailable)
 """Why a read is tried again in a moment: its keys have gone to another group, or the state here is being
 replaced by a snapshot."""
 
 T = TypeVar("T")
+
+log = get_logger("multiraft")
 
 NAMES_LEAST: Final = 1000
 """Keys looked at for one answer, if there are so many. Asking all groups takes longer than to read these."""
@@ -84,6 +95,9 @@ class Store(Protocol):
     def ranges(self) -> object:
         """Another one whenever keys have gone to other places. What is written from then on may overtake what
         was written before: whoever relies on that order waits for it first."""
+
+    def now_ms(self) -> int:
+        """The time for commands and expiries: see `Host.now_ms`."""
 
     def place(self, key: bytes) -> Hashable:
         """Commands may have several keys if these have the same place."""
@@ -142,10 +156,6 @@ class Store(Protocol):
         """
 
 
-def now_ms() -> int:
-    return time_ns() // 1_000_000
-
-
 class LocalStore:
     """A `Store` whose groups are all on this host. The parts that a store of many hosts has on each."""
 
@@ -159,6 +169,12 @@ class LocalStore:
         self._machines = machines
         self._nursery = nursery
         self._readers = trio.CapacityLimiter(READERS_MAX)
+        self._has_met_peer = False
+        self._rewinding: set[GroupId] = set()
+        self._rewinders = trio.CapacityLimiter(REWINDS_MAX)
+
+    def now_ms(self) -> int:
+        return self.host.now_ms()
 
     def begin_with(self, ranges: Ranges) -> None:
         """Before anything is served: how the keys are divided was not known before."""
@@ -185,10 +201,34 @@ class LocalStore:
 
     def submit(self, key: bytes, command: bytes, waiter: Waiter) -> None:
         group_id = self.ranges.group_of(key)
+        self._check_time(group_id, command)
         try:
             self.submit_to(group_id, command, waiter)
         except GroupMerged:
             self.moved(Moved(command, group_id), waiter)
+
+    def _check_time(self, group_id: GroupId, command: bytes) -> None:
+        """Raises: ProposalDropped if the command's time is unverified, or its key would expire at once."""
+        group = self.host.groups.get(group_id)
+        if not self._is_clock_compared(group) and isinstance(decode(command), Operations):
+            raise ProposalDropped("this host has not reached a peer yet to compare its clock")
+        if group is not None and (time := _time_of(group)) > self.now_ms() + SKEW_MS:
+            decoded = decode(command)
+            if isinstance(decoded, Operations) and any(
+                expires_early(each, decoded.now, time) for each in decoded.operations
+            ):
+                raise ProposalDropped(
+                    f"a wrong clock put the time of group {group_id} ahead, so the key would expire at once; "
+                    "the group recovers once all its hosts are up and run this version"
+                )
+
+    def _is_clock_compared(self, group: Group | None) -> bool:
+        """Whether this host has met a peer, or needs none to write to the group."""
+        if self._has_met_peer or (group is not None and (not group.routes or group in self.host.leading)):
+            return True
+        protocols = {peer.protocol for each in self.host.groups.values() for peer in each.routes.values()}
+        self._has_met_peer = any(protocols)
+        return self._has_met_peer or not protocols
 
     def submit_to(self, group_id: GroupId, command: bytes, waiter: Waiter) -> None:
         """The same, for a group by its id. Raises: GroupMerged."""
@@ -243,9 +283,10 @@ class LocalStore:
             waiter.fail(error)
 
     async def _read_each(self, operations: Sequence[Operation], waiter: Waiter, until: float) -> None:
-        outcomes = [Outcome() for _ in operations]
-        for operation, outcome in zip(operations, outcomes, strict=True):
+        distinct = {tuple(operation): Outcome() for operation in operations}  # a repeated key is read once
+        for operation, outcome in distinct.items():
             self._nursery.start_soon(self.read_elsewhere, [operation], outcome, until)
+        outcomes = [distinct[tuple(operation)] for operation in operations]
         try:
             waiter.resolve([cast("list[object]", await outcome.wait())[0] for outcome in outcomes])
         except MultiraftError as error:
@@ -255,7 +296,9 @@ class LocalStore:
 
     async def propose(self, key: bytes, command: bytes) -> object:
         """As `submit`."""
-        return await self.settled(await self.propose_to(self.ranges.group_of(key), command))
+        group_id = self.ranges.group_of(key)
+        self._check_time(group_id, command)
+        return await self.settled(await self.propose_to(group_id, command))
 
     async def propose_to(self, group_id: GroupId, command: bytes) -> object:
         """The same, for keys of one group. The result may be `Moved`: see `settled`."""
@@ -298,7 +341,7 @@ class LocalStore:
             await trio.lowlevel.checkpoint()
         else:
             await reached(group).read_barrier()
-        return await self._carry_out(group, operation, 1 if stale else now_ms())
+        return await self._carry_out(group, operation, 1 if stale else self.now_ms())
 
     async def scan(self, wanted: Scan, group_id: GroupId, *, stale: bool = False) -> Page:
         """The strings in a range of one group's keys. Raises: OtherGroup when some of them are not."""
@@ -313,6 +356,8 @@ class LocalStore:
         group = self.host.group(group_id)
         if not stale:
             await reached(group).read_barrier()
+            # After the barrier: before it, this host may not have compared its clock with any peer's.
+            wanted = attrs.evolve(wanted, now=self.now_ms())
         while True:
             rows = cast("Rows", group.stale_query(wanted))
             try:
@@ -436,7 +481,7 @@ class LocalStore:
                     nursery.start_soon(group.read_barrier)
         except ExceptionGroup as errors:
             raise bare(errors) from None  # another host may have asked, and has to know what it is
-        now = now_ms()
+        now = self.now_ms()
         found: list[T] = []
 
         def read_all() -> None:
@@ -468,9 +513,27 @@ class LocalStore:
         while True:
             await trio.sleep(SWEEP_INTERVAL_S)
             await self.in_thread(self._machines.database.watch_room)
-            now = now_ms()
+            now = self.now_ms()
+            ahead = [group for group in self.host.leading if _time_of(group) > now + SKEW_MS]
+            if ahead and not any(each.older_host(REWIND_PROTOCOL) for each in self.host.groups.values()):
+                for group in ahead:
+                    if group.id not in self._rewinding:
+                        self._rewinding.add(group.id)
+                        self._nursery.start_soon(self._rewind, group)
             for group_id, machine in [*self._machines.expiring.items()]:
-                await self._sweep_group(group_id, machine, now)
+                await self._sweep_group(group_id, machine, self.now_ms())
+
+    async def _rewind(self, group: Group) -> None:
+        """Set back a range's time. After a failure, its leader's next sweep continues."""
+        with suppress(MultiraftError):
+            async with self._rewinders:
+                # A replica that was never met may be older too, and would stop at this command.
+                while all(peer.protocol >= REWIND_PROTOCOL for peer in group.routes.values()):
+                    ahead_s = (_time_of(group) - self.now_ms()) // 1000
+                    if await group.propose(encode_rewind(self.now_ms())):
+                        log.warning("set a range's time back to the clock", group=group.id, ahead_s=ahead_s)
+                        break
+        self._rewinding.discard(group.id)
 
     async def _sweep_group(self, group_id: GroupId, machine: KeyValueMachine, now: int) -> None:
         group = self.host.groups.get(group_id)
@@ -521,13 +584,25 @@ class Read:
             self._waiter.fail(error)
 
     def resolve(self, _: object) -> None:
-        now = now_ms()
+        now = self._store.now_ms()
         try:
-            self._waiter.resolve([self._read(operation, now) for operation in self._operations])
+            self._waiter.resolve(self._read_all(now))
         except (MomentPassed, TooMany, *AGAIN):
             self._store.later(self._slowly, now)
         except MultiraftError as error:
             self._waiter.fail(error)
+
+    def _read_all(self, now: int) -> list[object]:
+        results: list[object] = []
+        size = 0
+        for operation in self._operations:
+            if results and (size := size + result_bytes(results[-1])) > RESULT_BYTES_MAX:
+                return self._too_large()
+            results.append(self._read(operation, now))
+        return results
+
+    def _too_large(self) -> list[object]:
+        return [Refused(READ_TOO_LARGE)] * len(self._operations)
 
     def _read(self, operation: Operation, now: int) -> object:
         try:
@@ -538,8 +613,13 @@ class Read:
     async def _slowly(self, now: int) -> None:
         """Some of it has to be read in a thread, or an entry has to say first that a key has expired."""
         results: list[object] = []
+        size = 0
         try:
             while len(results) < len(self._operations):
+                size = size + result_bytes(results[-1]) if results else 0
+                if size > RESULT_BYTES_MAX:
+                    results = self._too_large()
+                    break
                 try:
                     results.append(self._read(self._operations[len(results)], now))
                 except MomentPassed as passed:
@@ -592,6 +672,11 @@ def reached(group: Group) -> Group:
             "does not hear enough of its hosts: ask another"
         )
     return group
+
+
+def _time_of(group: Group) -> int:
+    machine = group.machine
+    return machine.keys.time if type(machine) is KeyValueMachine else 0
 
 
 def _not_found(key: bytes) -> NoLeader:

@@ -117,7 +117,7 @@ def test_what_is_no_command_is_refused_when_applied(command: object) -> None:
         ([2, b"k", b"\0v"], "format 2"),
         ([2], "format 2"),
         ([300, {"any": "thing"}], "format 300"),
-        ([1, b"k", b"\7"], "kind 7"),
+        ([1, b"k", b"\x08"], "kind 8"),
         ([1, b"k", b"\4" + cbor2.dumps([1, [], [["polish", b"k"]]])], "operation 'polish'"),
         ([1, b"", b"\xffmore"], "kind 255"),
     ],

@@ -48,7 +48,10 @@ class Queues(LocalStore):
         self.written = defaultdict[bytes, list[bytes | None]](list)
         self.events, events = trio.open_memory_channel[object](0)
         host = SimpleNamespace(
-            groups={}, config=SimpleNamespace(leader_wait_s=PATIENCE_S), events=lambda: events
+            groups={},
+            config=SimpleNamespace(leader_wait_s=PATIENCE_S),
+            events=lambda: events,
+            now_ms=lambda: 1,
         )
         super().__init__(cast("Any", host), Ranges(), cast("Any", None), nursery)
         self.server = Server()

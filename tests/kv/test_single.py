@@ -16,7 +16,7 @@ from multiraft.groups.proposals import listens
 from multiraft.kv.commands import encode_operations
 from multiraft.kv.serve import Served
 from multiraft.kv.single import Singles
-from multiraft.kv.store import Store, Waiter, now_ms
+from multiraft.kv.store import Store, Waiter
 from tests.kv.hosts import open_one, wait_ready
 
 ELSEWHERE = b"Connection: keep-alive, TE\r\n"
@@ -99,7 +99,9 @@ async def test_both_ways_give_the_same_answers(tmp_path: Path) -> None:
     """Each request on a new connection, and all of them one after the other on one."""
     async with ready(tmp_path, max_proposal_bytes=10_000) as served:
         group = served.host.group(2)
-        await group.propose(encode_operations(now_ms(), [["set_fields", b"hash", b"field", b"value"]]))
+        await group.propose(
+            encode_operations(served.host.now_ms(), [["set_fields", b"hash", b"field", b"value"]])
+        )
         one, other = [Client(await dial(served)) for _ in range(2)]
         for method, path, body in REQUESTS:
             answers = []

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hmac
 import os
+from collections.abc import Callable
 from time import monotonic, time_ns
 from typing import Final
 
@@ -77,9 +78,11 @@ class About:
     Args:
         port: Its number.
         password: What AUTH has to say; None: nothing.
+        now_ms: The store's time.
     """
 
-    def __init__(self, port: int, password: str | None) -> None:
+    def __init__(self, port: int, password: str | None, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
         self._port = port
         self._password = password
         self._began = monotonic()
@@ -134,7 +137,9 @@ class About:
             case b"SELECT":
                 return self._select(words[1])
             case b"TIME":
-                seconds, rest = divmod(time_ns() // 1000, 1_000_000)
+                local_us, store_us = time_ns() // 1000, self._now_ms() * 1000
+                is_outlier = abs(local_us - store_us) > 1_000_000  # otherwise keep the microseconds
+                seconds, rest = divmod(store_us if is_outlier else local_us, 1_000_000)
                 return [b"%d" % seconds, b"%d" % rest]
             case b"COMMAND":
                 return _describe(words[1:])

@@ -94,7 +94,7 @@ class Port:
             self._listeners[listener.fileno()] = listener
             self._epoll.register(listener, system.READABLE)
         port = next(iter(self._listeners.values())).getsockname()[1]
-        self.about = About(port, password)
+        self.about = About(port, password, store.now_ms)
         self._clients: dict[int, Connection] = {}
         self._parting = 0
         """Clients that are told why their connections end. They hold files like all others."""

@@ -11,6 +11,7 @@ from multiraft.kv.commands import TWO_GROUPS, Moved, Operation, Refused, undone
 from multiraft.kv.redis.failures import failure_text, may_be_applied
 from multiraft.kv.redis.limits import GUARANTEED_BYTES, TOTAL_REPLY_BYTES_MAX
 from multiraft.kv.redis.wire import OK, Raw, ReplyTooLarge, encode, error
+from multiraft.kv.results import READ_TOO_LARGE, RESULT_BYTES_MAX, WRITE_TOO_LARGE, result_bytes
 
 if TYPE_CHECKING:
     from multiraft.kv.redis.session import Session
@@ -119,6 +120,7 @@ class Joined:
         self._results: list[object] = [None] * count
         self._left = parts
         self._done = 0
+        self._room = RESULT_BYTES_MAX
         self._trouble: Exception | Refused | None = None
 
     def moved(self, moved: Moved, part: Part) -> None:
@@ -132,8 +134,12 @@ class Joined:
     def done(
         self, places: Sequence[int], results: Sequence[object], trouble: Exception | Refused | None
     ) -> None:
+        if isinstance(trouble, Refused) and trouble.reason == WRITE_TOO_LARGE:
+            trouble, self._room = None, -1  # this part was applied
         for place, result in zip(places, results, strict=False):
-            self._results[place] = result
+            self._room -= result_bytes(result)
+            if self._room >= 0:
+                self._results[place] = result
         if trouble is None:
             self._done += 1
         elif not (isinstance(self._trouble, Exception) and may_be_applied(self._trouble)):
@@ -141,7 +147,9 @@ class Joined:
         self._left -= 1
         if self._left:
             return
-        if self._trouble is None:
+        if self._trouble is None and self._room < 0:
+            self._reply.resolve(Refused(WRITE_TOO_LARGE if self._reply.read is None else READ_TOO_LARGE))
+        elif self._trouble is None:
             self._reply.resolve(self._results)
         elif self._done:
             # The error of one part may say that nothing was applied. That is not true of the whole.

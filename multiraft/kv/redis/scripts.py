@@ -16,9 +16,10 @@ from weakref import WeakValueDictionary
 import trio
 
 from multiraft.kv.commands import Refused, check_key, encode_operations
+from multiraft.kv.expiry import EXPIRED_EARLY
 from multiraft.kv.redis.sandbox import Sandbox
 from multiraft.kv.redis.words import Words, Wrong, number
-from multiraft.kv.store import Outcome, Store, now_ms
+from multiraft.kv.store import Outcome, Store
 
 SCRIPTS_MAX: Final = 1000
 SCRIPTS_BYTES_MAX: Final = 32 << 20
@@ -82,7 +83,8 @@ def _running(source: bytes, words: Words) -> Job:
 
     async def run_until_done(store: Store) -> object:
         for _ in range(RUNS_MAX):
-            now, found = now_ms(), await _read(store, names)
+            found = await _read(store, names)
+            now = store.now_ms()  # after the read, which may be the first contact with a peer
             reply, writes, watched = await trio.to_thread.run_sync(
                 _sandbox.carry_out, source, names, arguments, found, now, limiter=_turn
             )
@@ -92,6 +94,8 @@ def _running(source: bytes, words: Words) -> Job:
                 # While a group divides, keys are read one after the other. They have to be of one moment.
                 writes = [["version", names[0]]]
             result = await store.propose(names[0], encode_operations(now, writes, watched))
+            if isinstance(result, list) and EXPIRED_EARLY in result:
+                return EXPIRED_EARLY
             if result is not None:  # else a key has changed
                 return result if isinstance(result, Refused) else reply
         return Refused("TRYAGAIN others change the keys of the script all the time; nothing was done")

@@ -37,7 +37,7 @@ from multiraft.kv.redis.table import COMMANDS, Command, Plan, refusal_in
 from multiraft.kv.redis.together import Gathered, Together
 from multiraft.kv.redis.wire import OK, Raw, encode, error, null_array
 from multiraft.kv.redis.words import Words, Wrong
-from multiraft.kv.store import Store, now_ms
+from multiraft.kv.store import Store
 
 QUEUED_MAX: Final = 10_000
 """Commands in one transaction."""
@@ -325,13 +325,12 @@ class Session:
             return self.carry_out(plan)
         return True
 
-    @staticmethod
-    def _plan(name: bytes, command: Command, words: Words) -> Plan | str:
+    def _plan(self, name: bytes, command: Command, words: Words) -> Plan | str:
         """What to do, or what is wrong."""
         if len(words) < command.least or (command.most is not None and len(words) > command.most):
             return f"ERR wrong number of arguments for '{name.decode().lower()}' command"
         try:
-            return command.plan(words, now_ms())
+            return command.plan(words, self.server.store.now_ms())
         except Wrong as wrong:
             return str(wrong)
         except ValueError as wrong:
@@ -402,7 +401,7 @@ class Session:
         store, key = self.server.store, operations[0][1]
         try:
             if write:
-                store.submit(key, encode_operations(now_ms(), operations), waiter)
+                store.submit(key, encode_operations(store.now_ms(), operations), waiter)
             else:
                 store.read(key, operations, waiter)
         except MultiraftError as trouble:
@@ -689,7 +688,9 @@ class Session:
         self._alone = True
         key = operations[0][1]
         try:
-            self.server.store.submit(key, encode_operations(now_ms(), operations, watched), reply)
+            self.server.store.submit(
+                key, encode_operations(self.server.store.now_ms(), operations, watched), reply
+            )
         except MultiraftError as trouble:
             reply.fail(trouble)
 

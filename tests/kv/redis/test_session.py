@@ -27,6 +27,9 @@ class Outcomes:
         self.ranges: object = None
         self.crowded: Collection[Hashable] = ()
 
+    def now_ms(self) -> int:
+        return 1_800_000_000_000
+
     def place(self, key: bytes) -> int:
         return key[0]
 
@@ -66,7 +69,7 @@ class Server:
     def __init__(self) -> None:
         self.store: Store = Outcomes()
         self.gathered = Gathered(self.store)
-        self.about = About(6379, None)
+        self.about = About(6379, None, self.store.now_ms)
         self.password: str | None = None
         self.tick = 0
         self.buffered = Buffered()
