@@ -180,6 +180,8 @@ def _run_instead(words: Sequence[str]) -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     sys.argv = [*words]
+    # The inherited object remembers a seekable file, and the descriptor is a pipe now.
+    sys.stdout = os.fdopen(1, "w", closefd=False)
     status = 0
     try:
         runpy.run_module(words[0], run_name="__main__", alter_sys=True)
