@@ -283,6 +283,13 @@ class Host(RecoveryCalls):
         """The groups that this host leads: a live view, not to be changed."""
         return self._scheduler.leading.keys()
 
+    @property
+    def removed_from(self) -> AbstractSet[int]:
+        """The ids of the groups that are still on this host although its member was removed."""
+        if not self._scheduler.had_removals:  # health checks ask every second, so avoid the scan
+            return frozenset()
+        return {id_ for id_, group in self.groups.items() if group.removed is not None}
+
     def follow_trace(self, headers: Mapping[str, str]) -> AbstractContextManager[None]:
         """Within this block, proposals belong to the trace of a client's request.
 

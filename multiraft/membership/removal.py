@@ -43,6 +43,8 @@ class Removals:
         self._events = host.events
         self._log = log
         self._election_ticks = host.config.election_ticks
+        self.any_local = False
+        """Whether this host has had a removed member since it opened."""
         self._leaving: dict[Group, int] = {}
         """Groups whose member here was removed, and the tick at which they fall silent."""
         self._to_tell: list[tuple[int, Group, MemberId, str]] = []
@@ -63,6 +65,7 @@ class Removals:
 
     def linger(self, group: Group) -> None:
         """The removed member goes on answering, since its removal or since a restart after it."""
+        self.any_local = True
         self._leaving[group] = self._host.ticks + LINGER_TIMEOUTS * self._election_ticks
 
     def tell_later(self, group: Group, member: MemberId, address: str) -> None:

@@ -479,6 +479,10 @@ class Scheduler(HostState):
 
     # --- groups come and go: registry.py -----------------------------------------------------------
 
+    @property
+    def had_removals(self) -> bool:
+        return self._removals.any_local
+
     def add_group(self, group: Group) -> None:
         """The group is here from now on."""
         self.groups[group.id] = group

@@ -221,8 +221,10 @@ async def test_a_host_gets_ready_with_a_removed_member_of_the_first_group(
             async with open_kv(config(tmp_path / "b", listen=second), join=[first]):
                 await move_first_group(a, second)
                 await until(lambda: a.host.groups[FIRST_GROUP].removed is not None)
-        async with open_one(tmp_path / "a", listen=first) as (_, client):
+                assert a.host.removed_from == {FIRST_GROUP}
+        async with open_one(tmp_path / "a", listen=first) as (a, client):
             await wait_ready(client)
+            assert a.host.removed_from == {FIRST_GROUP}
             assert (await client.get("/kv/x")).status_code == 404
 
 

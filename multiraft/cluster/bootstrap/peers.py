@@ -90,8 +90,9 @@ class Peers:
 
     def unreachable(self) -> str | None:
         """Without a directory group, a host cannot serve the groups that it was removed from."""
-        groups = {} if self._cluster.router.has_table else self._host.groups
-        removed = sum(id_ in groups and groups[id_].removed is not None for id_ in self._ranges.groups)
+        if self._cluster.router.has_table or not (groups := self._host.removed_from):
+            return None
+        removed = sum(id_ in groups for id_ in self._ranges.groups)
         advice = "which it has to join again (multiraft join)"
         return f"this host was removed from {count(removed, 'group')}, {advice}" if removed else None
 
