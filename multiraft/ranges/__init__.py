@@ -7,7 +7,6 @@ protocols belong to them, and placement and routing to `multiraft.cluster`.
 from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
 from multiraft.ranges.errors import (
     Abort,
-    Compacted,
     Conflict,
     FunctionFailed,
     IdempotencyError,
@@ -27,7 +26,6 @@ from multiraft.ranges.values import Refused
 __all__ = [
     "KEY_BYTES_MAX",
     "Abort",
-    "Compacted",
     "Conflict",
     "Database",
     "DatabaseStatistics",

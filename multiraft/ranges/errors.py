@@ -40,7 +40,3 @@ class TransactionTooLarge(MultiraftError):
 
 class IdempotencyError(MultiraftError):
     """An idempotency key was used before with other arguments, or is a UUIDv7 that is too old to check."""
-
-
-class Compacted(MultiraftError):
-    """The changes after a cursor are no longer retained, or the cursor is from another cluster."""
