@@ -123,6 +123,8 @@ class KeyValueMachines:
         self._failure: StorageFailed | None = None
         self.expiring: dict[GroupId, KeyValueMachine] = {}
         """Machines that may have keys which expire."""
+        self.time_max = 0
+        """The latest time that any machine has had. Unless it is ahead, no range needs a rewind."""
 
     def __call__(self, group_id: GroupId) -> KeyValueMachine:
         """The machine of `group_id`, standing where the folder says."""
@@ -316,6 +318,7 @@ class KeyValueMachine(Divisible):
         parts = attrs.evolve(parts, keys=self._key_range)
         self.keys = Keyspace(parts, self._machines.find, self._machines.iterate, standing.time)
         self.keys.mixed = standing.mixed
+        self._machines.time_max = max(self._machines.time_max, standing.time)
         self.keys.ordered = self._machines.ordered
         if standing.mixed:
             self._machines.expiring[self.group] = self
@@ -371,6 +374,7 @@ class KeyValueMachine(Divisible):
             raise
         finally:
             keys.writes = {}
+        self._machines.time_max = max(self._machines.time_max, keys.time)
         if keys.mixed and not mixed:
             self._machines.expiring[self.group] = self
         return results

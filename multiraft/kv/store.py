@@ -514,7 +514,8 @@ class LocalStore:
             await trio.sleep(SWEEP_INTERVAL_S)
             await self.in_thread(self._machines.database.watch_room)
             now = self.now_ms()
-            ahead = [group for group in self.host.leading if _time_of(group) > now + SKEW_MS]
+            suspects = self.host.leading if self._machines.time_max > now + SKEW_MS else ()
+            ahead = [group for group in suspects if _time_of(group) > now + SKEW_MS]
             if ahead and not any(each.older_host(REWIND_PROTOCOL) for each in self.host.groups.values()):
                 for group in ahead:
                     if group.id not in self._rewinding:
