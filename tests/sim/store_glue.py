@@ -51,7 +51,7 @@ async def open_on(host, config, machines):
         open_store(cluster, Ranges(), machines) as store,
     ):
         server = SimpleNamespace(
-            store=store, gathered=Gathered(store), about=About(0, None), buffered=Buffered()
+            store=store, gathered=Gathered(store), about=About(0, None, store.now_ms), buffered=Buffered()
         )
         vars(server).update(password=None, split_transactions=False, tick=0, not_ready=lambda: None)
         yield cluster, server

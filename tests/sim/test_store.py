@@ -51,4 +51,5 @@ def test_a_planted_bug_is_caught(plant, symptoms, monkeypatch):
         except SimulationFailed as failed:
             if isinstance(failed.error, Violation) and any(each in str(failed.error) for each in symptoms):
                 return
+            raise
     pytest.fail("no seed shows the bug")
