@@ -21,8 +21,6 @@ WARN_FRACTION: Final = 0.25
 
 _PEM: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
-log = get_logger("multiraft")
-
 
 @attrs.frozen
 class Expiry:
@@ -57,7 +55,9 @@ def read_expiries(config: TlsConfig, field: str) -> Iterator[Expiry]:
                     # In a bundle, a renewed CA supersedes its earlier certificate.
                     key = cert.subject if name == "ca" else block
                 except (ValueError, x509.InvalidVersion) as error:  # OpenSSL is more lenient
-                    log.warning("cannot read the expiry of a certificate", file=path, reason=str(error))
+                    get_logger().warning(
+                        "cannot read the expiry of a certificate", file=path, reason=str(error)
+                    )
                     continue
                 if key not in found or end > found[key].end:
                     found[key] = Expiry(setting, path, start, end)

@@ -25,8 +25,6 @@ from multiraft.transport.certificates import read_expiries
 POLL_S: Final = 1.0
 REPEAT_S: Final = 24 * 3600
 
-log = get_logger("multiraft")
-
 
 @attrs.frozen
 class Tls:
@@ -214,11 +212,11 @@ class CertificateWatch:
             logged = {warning: logged.get(warning, now) for warning in self.warnings()}
             for warning, due in logged.items():
                 if now >= due:
-                    log.warning("certificate needs attention", reason=warning)
+                    get_logger().warning("certificate needs attention", reason=warning)
                     logged[warning] = now + REPEAT_S
             await trio.sleep(POLL_S)
             if await run_in_thread(self._reload):
-                log.info("certificates reloaded", setting=self._tls.field)
+                get_logger().info("certificates reloaded", setting=self._tls.field)
 
     def _reload(self) -> bool:
         tls = self._tls

@@ -125,6 +125,7 @@ STATISTICS: Final = Record(  # more counters come with every version, so none is
         Field("collections", COUNT, "Looks of Python's collector of garbage at young objects."),
         Field("collection_ms_max", Number(math.inf, zero=True), "The longest of them, in ms."),
         Field("timings", Open(), "How long writes, reads, passes, syncs and applying took."),
+        Field("store", Open(), "Metrics of the state store. Empty on a host without one."),
     ),
 )
 STATUS: Final = Record(

@@ -18,7 +18,6 @@ import click
 
 from multiraft.config import TlsConfig, normalize_address, read_token
 from multiraft.errors import ConfigError, MultiraftError
-from multiraft.transport.tls import load_tls, why_refused
 
 TIMEOUT_S: Final = 10.0
 """Timeout of questions."""
@@ -358,6 +357,8 @@ _WHICH_ADDRESS: Final = "give the host's http address, not the one that it liste
 
 def _context(cert: str | None, key: str | None, ca: str | None) -> ssl.SSLContext:
     """Raises: ConfigError, in the words of the command line."""
+    from multiraft.transport.tls import load_tls  # imports trio, which plain HTTP does not need
+
     for name, value in (("--cert", cert), ("--key", key), ("--ca", ca)):
         if not value:
             raise ConfigError(name, "is required: HTTPS needs --cert, --key and --ca")
@@ -381,6 +382,8 @@ def _tls_refusal(error: BaseException) -> str | None:
         return None
     if getattr(seen, "reason", None) in {"WRONG_VERSION_NUMBER", "HTTP_REQUEST"}:
         return "it does not speak TLS: leave away https://, --cert, --key and --ca"
+    from multiraft.transport.tls import why_refused
+
     told = why_refused(seen) or f"TLS failed: {seen}"
     for ours, theirs in (
         ("in its tls.ca", "in its http_tls.ca"),

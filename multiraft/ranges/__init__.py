@@ -4,24 +4,28 @@ Applications use only the names exported here. Data types and network
 protocols belong to them, and placement and routing to `multiraft.cluster`.
 """
 
-from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
-from multiraft.ranges.errors import (
-    Abort,
-    Conflict,
-    FunctionFailed,
-    IdempotencyError,
-    TransactionTooLarge,
-    UnknownFunction,
-    WatchConflict,
-)
-from multiraft.ranges.functions import Function, function
-from multiraft.ranges.item import Fields, Item
-from multiraft.ranges.limits import KEY_BYTES_MAX, check_key
-from multiraft.ranges.open import open_database
-from multiraft.ranges.requests import Seen
-from multiraft.ranges.scans import Page
-from multiraft.ranges.transactions.transaction import Transaction
-from multiraft.ranges.values import Refused
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
+    from multiraft.ranges.errors import (
+        Abort,
+        Conflict,
+        FunctionFailed,
+        IdempotencyError,
+        TransactionTooLarge,
+        UnknownFunction,
+        WatchConflict,
+    )
+    from multiraft.ranges.functions import Function, function
+    from multiraft.ranges.item import Fields, Item
+    from multiraft.ranges.limits import KEY_BYTES_MAX, check_key
+    from multiraft.ranges.open import open_database
+    from multiraft.ranges.requests import Seen
+    from multiraft.ranges.scans import Page
+    from multiraft.ranges.transactions.transaction import Transaction
+    from multiraft.ranges.values import Refused
 
 __all__ = [
     "KEY_BYTES_MAX",
@@ -46,3 +50,37 @@ __all__ = [
     "function",
     "open_database",
 ]
+
+# Imported on first use, so that reading a configuration file does not load the engine and RocksDB.
+_EXPORTS = {
+    "database": ("Database", "DatabaseStatistics", "Pipeline"),
+    "errors": (
+        "Abort",
+        "Conflict",
+        "FunctionFailed",
+        "IdempotencyError",
+        "TransactionTooLarge",
+        "UnknownFunction",
+        "WatchConflict",
+    ),
+    "functions": ("Function", "function"),
+    "item": ("Fields", "Item"),
+    "limits": ("KEY_BYTES_MAX", "check_key"),
+    "open": ("open_database",),
+    "requests": ("Seen",),
+    "scans": ("Page",),
+    "transactions.transaction": ("Transaction",),
+    "values": ("Refused",),
+}
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> Any:
+        for module, names in _EXPORTS.items():
+            if name in names:
+                value = globals()[name] = getattr(import_module(f"{__name__}.{module}"), name)
+                return value
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
