@@ -21,8 +21,8 @@ from multiraft.admin.guard import host_of, is_loopback
 from multiraft.cli.output import print_facts, print_json
 from multiraft.config import HostConfig, TlsConfig, normalize_address, read_token
 from multiraft.errors import ConfigError
-from multiraft.kv.access import access_warnings
 from multiraft.kv.config import KvTable, ServeConfig, load_serve_config, misspelled, read_tables
+from multiraft.kv.http.access import access_warnings
 from multiraft.transport.tls import CertificateWatch, load_tls, own_fault
 
 WIDTH: Final = 100

@@ -16,15 +16,15 @@ from multiraft.cluster import Dismissed, Node, PeersConfig, Site, open_node
 from multiraft.config import HostConfig
 from multiraft.errors import ConfigError
 from multiraft.host.host import Host
-from multiraft.kv.access import access_warnings, key_guard
 from multiraft.kv.claims import StoreState
 from multiraft.kv.config import DEFAULT_GROUPS, HttpAccess, RedisPort
 from multiraft.kv.far import open_store
-from multiraft.kv.http import REQUEST_TIMEOUT_S, make_app
+from multiraft.kv.http.access import access_warnings, key_guard
+from multiraft.kv.http.app import REQUEST_TIMEOUT_S, make_app
+from multiraft.kv.http.single import open_singles
 from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.redis.port import open_port
-from multiraft.kv.single import open_singles
 from multiraft.kv.stopping import Stopping
 from multiraft.kv.store import LocalStore
 from multiraft.logs import get_logger

@@ -14,8 +14,8 @@ import trio
 
 from multiraft.agreement import HostSettings
 from multiraft.errors import CorruptRecord, NoLeader
+from multiraft.kv.http.single import Singles
 from multiraft.kv.redis.parser import ProtocolError, RequestParser
-from multiraft.kv.single import Singles
 from multiraft.messages import (
     AppendAcks,
     Appends,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from multiraft import errors
-from multiraft.kv.answers import CODES, failure_of
+from multiraft.kv.http.answers import CODES, failure_of
 from multiraft.types import Member
 
 

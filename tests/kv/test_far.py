@@ -24,9 +24,9 @@ from multiraft.host.halves import _Birth
 from multiraft.host.host import Host
 from multiraft.kv import far as far_store
 from multiraft.kv import far_writes, http
-from multiraft.kv.answers import failure_of
 from multiraft.kv.config import RedisPort
 from multiraft.kv.division import FENCE
+from multiraft.kv.http.answers import failure_of
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
 from multiraft.kv.store import LocalStore

@@ -14,7 +14,7 @@ import httpx
 import pytest
 import trio
 
-from multiraft.kv.http import POST_BYTES_MAX
+from multiraft.kv.http.app import POST_BYTES_MAX
 from multiraft.kv.serve import Served
 from tests.kv.hosts import open_one, wait_ready
 

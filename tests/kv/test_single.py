@@ -14,8 +14,8 @@ import trio.testing
 
 from multiraft.groups.proposals import listens
 from multiraft.kv.commands import encode_operations
+from multiraft.kv.http.single import Singles
 from multiraft.kv.serve import Served
-from multiraft.kv.single import Singles
 from multiraft.kv.store import Store, Waiter
 from tests.kv.hosts import open_one, wait_ready
 

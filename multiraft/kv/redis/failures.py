@@ -7,7 +7,7 @@ nothing was applied, and UNKNOWN, which no client knows, that it may have been.
 from __future__ import annotations
 
 from multiraft.errors import MultiraftError, ProposalDropped, StorageFull
-from multiraft.kv.answers import failure_of
+from multiraft.kv.http.answers import failure_of
 
 NOT_HERE = {"host_closed", "group_not_here", "not_a_member", "restoring"}
 

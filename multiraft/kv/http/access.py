@@ -11,8 +11,8 @@ import attrs
 
 from multiraft.admin.guard import Guard, check_token, host_of, is_loopback
 from multiraft.config import HostConfig
-from multiraft.kv.answers import Failure
 from multiraft.kv.config import HttpAccess, RedisPort
+from multiraft.kv.http.answers import Failure
 
 
 @attrs.frozen

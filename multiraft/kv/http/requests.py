@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from multiraft.kv.bodies import JSON, BadRequest, Format
 from multiraft.kv.commands import check_key
+from multiraft.kv.http.bodies import JSON, BadRequest, Format
 from multiraft.kv.ranges import decode_key
 
 CONDITIONAL: Final = frozenset({b"if-match", b"if-none-match", b"if-unmodified-since", b"content-range"})

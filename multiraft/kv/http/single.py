@@ -25,11 +25,11 @@ import trio
 
 from multiraft.admin.reply_budget import SMALL_BYTES, ReplyBudget, Reservation
 from multiraft.errors import MultiraftError
-from multiraft.kv.access import OPEN, KeyGuard
-from multiraft.kv.answers import NO_SUCH_KEY, Failure, failure_of, timed_out, wrong_type
-from multiraft.kv.bodies import JSON, BadRequest, Format
 from multiraft.kv.commands import Moved, Refused, encode_delete, encode_put, undone
-from multiraft.kv.requests import CONDITIONAL, read_key
+from multiraft.kv.http.access import OPEN, KeyGuard
+from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, timed_out, wrong_type
+from multiraft.kv.http.bodies import JSON, BadRequest, Format
+from multiraft.kv.http.requests import CONDITIONAL, read_key
 from multiraft.kv.store import Store
 from multiraft.transport.accepted import UnreadStream
 from multiraft.transport.asgi import HttpServer

@@ -29,9 +29,6 @@ from multiraft.admin.live import Span
 from multiraft.admin.web import HttpApp
 from multiraft.cluster.admin import install as install_cluster
 from multiraft.errors import MultiraftError, ProposalDropped
-from multiraft.kv.access import OPEN, KeyGuard
-from multiraft.kv.answers import NO_SUCH_KEY, Failure, failure_of, starting, timed_out, wrong_type
-from multiraft.kv.bodies import JSON, BadRequest, Format, page_body, read_writes
 from multiraft.kv.commands import (
     TWO_GROUPS,
     Refused,
@@ -42,9 +39,10 @@ from multiraft.kv.commands import (
     encode_put,
 )
 from multiraft.kv.far import WideStore
-from multiraft.kv.keyspace import OperationError, OtherGroup
-from multiraft.kv.ranges import Ranges, encode_key, last_key
-from multiraft.kv.requests import (
+from multiraft.kv.http.access import OPEN, KeyGuard
+from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, starting, timed_out, wrong_type
+from multiraft.kv.http.bodies import JSON, BadRequest, Format, page_body, read_writes
+from multiraft.kv.http.requests import (
     accepted_format,
     check_headers,
     read_arguments,
@@ -53,6 +51,8 @@ from multiraft.kv.requests import (
     read_range_end,
     wants_stale,
 )
+from multiraft.kv.keyspace import OperationError, OtherGroup
+from multiraft.kv.ranges import Ranges, encode_key, last_key
 from multiraft.kv.store import LocalStore
 from multiraft.types import GroupId
 
