@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
@@ -12,28 +11,28 @@ import trio
 
 from multiraft.admin.guard import OPEN_ADDRESS
 from multiraft.admin.serve import Door, address_of, listening, open_door, serving
-from multiraft.cluster import Dismissed, Node, PeersConfig, Site, open_node
+from multiraft.cluster import Dismissed, PeersConfig, Site
 from multiraft.config import HostConfig
 from multiraft.errors import ConfigError
 from multiraft.host.host import Host
-from multiraft.kv.claims import StoreState
+from multiraft.kv import types
 from multiraft.kv.config import DEFAULT_GROUPS, HttpAccess, RedisPort
-from multiraft.kv.far import open_store
 from multiraft.kv.http.access import access_warnings, key_guard
 from multiraft.kv.http.app import REQUEST_TIMEOUT_S, make_app
+from multiraft.kv.http.batch import expect
 from multiraft.kv.http.single import open_singles
-from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.redis.port import open_port
 from multiraft.kv.stopping import Stopping
-from multiraft.kv.store import LocalStore
 from multiraft.logs import get_logger
-from multiraft.ranges.state.rocks import FOLDER, TABLE_BYTES
+from multiraft.ranges import Database, StoreState, open_database
 from multiraft.threads import run_in_thread
 from multiraft.types import Member
 
 REMOVAL_S = 1.0
 RUNS = "the key-value store"
+DIRECTORY = "kv"
+FUNCTIONS = (*types.FUNCTIONS, expect)
 
 log = get_logger("multiraft.kv")
 
@@ -47,6 +46,8 @@ class Served:
     """`host:port` of the HTTP API, with the real port."""
     redis: str | None = None
     """The same of the port for Redis' clients, if there is one."""
+    db: Database = attrs.field(kw_only=True)
+    """The keys, for code in this process."""
 
 
 async def serve_kv(
@@ -140,63 +141,44 @@ async def open_kv(
     if config.http is None:
         raise ConfigError("http", "is required: the store is served there")
     ranges, site = ranges or Ranges.even(groups), site or Site()
-    peers = PeersConfig(host=config, state=StoreState(), ranges=ranges, members=members, join=join, site=site)
+    peers = PeersConfig(
+        host=config, state=StoreState(), ranges=ranges, members=members, join=join, site=site
+    )
     if redis is not None and shared_http is None:
         # It is served last. If the port is taken, this host must not have begun or joined a cluster by then.
         async with listening(redis.address, "kv.redis"):
             pass
-    machines = _machines(config)
-    try:
-        # open_host lets exceptions out bare, those of the nurseries below included.
-        async with (
-            open_door(config, None if shares_late else shared_http) as door,
-            open_node(peers, machines, kind=RUNS, report=door.front.tell) as node,
-            open_store(node.cluster, Ranges.of(node.initial_spans) or Ranges(), machines) as store,
-            _serving(store, node, door, redis, access, shared=shared_http is not None) as served,
-        ):
-            served.host.watch_store(machines.database)
-            if shares_late and shared_http is not None:
-                await door.share(shared_http)
-            yield served
-    finally:
-        machines.close()
-
-
-def _machines(config: HostConfig) -> KeyValueMachines:
-    table_bytes = min(TABLE_BYTES, config.segment_bytes // 2)
-    return KeyValueMachines(os.path.join(config.data_dir, FOLDER), table_bytes=table_bytes)
+    # open_host lets exceptions out bare, those of the nurseries below included.
+    async with (
+        open_door(config, None if shares_late else shared_http) as door,
+        open_database(peers, FUNCTIONS, kind=RUNS, directory=DIRECTORY, report=door.front.tell) as db,
+        _serving(db, door, redis, access, shared=shared_http is not None) as served,
+    ):
+        if shares_late and shared_http is not None:
+            await door.share(shared_http)
+        yield served
 
 
 @asynccontextmanager
 async def _serving(
-    store: LocalStore,
-    node: Node,
+    db: Database,
     door: Door,
     redis: RedisPort | None,
     access: HttpAccess | None,
     *,
     shared: bool,
 ) -> AsyncIterator[Served]:
-    host, learning = store.host, not node.initial_spans
-
-    def not_ready() -> str | None:
-        nonlocal learning
-        if learning and (ranges := Ranges.of(node.initial_spans)):  # with `join=True` they come late
-            learning = False
-            store.begin_with(ranges)
-            store.division.hear()
-        return node.not_ready()
-
+    host, not_ready = db.cluster.host, db.node.not_ready
     access = access or HttpAccess()
     guard = await run_in_thread(key_guard, host.config, access, door.guard)
     warnings = access_warnings(host.config, access, redis, loopback=door.guard.loopback)
-    app = make_app(store, door.guard, key_guard=guard, not_ready=not_ready)
+    app = make_app(db, door.guard, key_guard=guard, not_ready=not_ready)
     if door.guard.closed:
         log.warning("the admin API is closed", http=door.address, reason=OPEN_ADDRESS)
     async with (
-        serving(host, app, door, not_ready=lambda: not_ready() or node.unhealthy(), warnings=warnings),
+        serving(host, app, door, not_ready=db.node.unhealthy, warnings=warnings),
         open_singles(
-            store,
+            db,
             door.server,
             not_ready=not_ready,
             timeout_s=REQUEST_TIMEOUT_S,
@@ -206,12 +188,12 @@ async def _serving(
         ),
     ):
         if redis is None:
-            yield Served(host, door.address)
+            yield Served(host, door.address, db=db)
         else:
             async with (
                 listening(redis.address, "kv.redis", shared=shared) as listeners,
                 open_port(
-                    store,
+                    db,
                     [each.socket.fileno() for each in listeners],
                     password=redis.password,
                     split_transactions=redis.split_transactions,
@@ -219,4 +201,4 @@ async def _serving(
                     not_ready=not_ready,
                 ),
             ):
-                yield Served(host, door.address, address_of(listeners[0]))
+                yield Served(host, door.address, address_of(listeners[0]), db=db)

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     )
     from multiraft.ranges.functions import Function, function
     from multiraft.ranges.item import Fields, Item
-    from multiraft.ranges.limits import KEY_BYTES_MAX, check_key
+    from multiraft.ranges.legacy.claims import StoreState
+    from multiraft.ranges.limits import KEY_BYTES_MAX, KEYS_MAX, check_key
     from multiraft.ranges.open import open_database
     from multiraft.ranges.requests import Seen
     from multiraft.ranges.scans import Page
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from multiraft.ranges.values import Refused
 
 __all__ = [
+    "KEYS_MAX",
     "KEY_BYTES_MAX",
     "Abort",
     "Conflict",
@@ -42,6 +44,7 @@ __all__ = [
     "Pipeline",
     "Refused",
     "Seen",
+    "StoreState",
     "Transaction",
     "TransactionTooLarge",
     "UnknownFunction",
@@ -65,7 +68,8 @@ _EXPORTS = {
     ),
     "functions": ("Function", "function"),
     "item": ("Fields", "Item"),
-    "limits": ("KEY_BYTES_MAX", "check_key"),
+    "legacy.claims": ("StoreState",),
+    "limits": ("KEYS_MAX", "KEY_BYTES_MAX", "check_key"),
     "open": ("open_database",),
     "requests": ("Seen",),
     "scans": ("Page",),

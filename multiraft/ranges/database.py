@@ -8,7 +8,7 @@ from typing import Any, TypeVar, TypeVarTuple
 import attrs
 import trio
 
-from multiraft.cluster import Cluster
+from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Order, Waiter
 from multiraft.ranges.commands import Call, code_of, error_of
 from multiraft.ranges.functions import GET, PUT, VERSION
@@ -62,12 +62,11 @@ class Database:
 
     Attributes:
         cluster: The `Cluster`, for settings, splits, merges, moves and status.
+        node: Tells whether this host is ready and healthy.
     """
 
-    def __init__(
-        self, cluster: Cluster, sender: Sender, recovery: Recovery, housekeeping: Housekeeping
-    ) -> None:
-        self.cluster = cluster
+    def __init__(self, node: Node, sender: Sender, recovery: Recovery, housekeeping: Housekeeping) -> None:
+        self.node, self.cluster = node, node.cluster
         self._sender, self._recovery, self._housekeeping = sender, recovery, housekeeping
         self._peers = sender.peers
         self._listing = Listing(sender)
@@ -257,6 +256,14 @@ class Database:
         """Return an ordered, callback-based way to send requests, for a server's connection."""
         return Pipeline(self._sender)
 
+    def flush(self) -> None:
+        """Send what pipelines have submitted now, instead of at the end of this turn of the event loop."""
+        self._sender.flush()
+
+    def range_of(self, key: bytes) -> int:
+        """The group that probably has the key, or 0. A hint: a batch within one range is cheaper."""
+        return self._sender.router.ranges.find(key).group
+
     def now_ms(self) -> int:
         """The time in milliseconds since 1970: this host's, or the majority's if its clock is an outlier."""
         return self._sender.host.now_ms()
@@ -292,6 +299,26 @@ class Pipeline:
         if type(value) is not bytes and value is not None:
             check_bytes(value, "a value")
         self._sender.submit(Request(((PUT, key, value),), True, waiter), self._order)
+
+    def put_many(
+        self,
+        writes: Sequence[tuple[bytes, bytes | None]],
+        waiter: Waiter,
+        *,
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> None:
+        """`put` for one or more keys, atomically and within the limits of a batch."""
+        if not writes:
+            raise ValueError("put_many() needs at least one write")
+        for key, value in writes:
+            check_key(key)
+            if value is not None:
+                check_bytes(value, "a value")
+        sender, calls, token = self._sender, [(PUT, *each) for each in writes], None
+        if idempotency_key is not None:
+            keep_s = sender.router.settings.idempotency_s
+            token = make_token(idempotency_key, writes[0][0], calls, sender.host.now_ms(), keep_s)
+        sender.submit(Request(calls, True, waiter, (), token), self._order)
 
     def batch(self, calls: Iterable[Invocation], waiter: Waiter, *, watch: Sequence[Seen] = ()) -> None:
         """Like `Database.batch`, with at least one call or watched key."""

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
 import trio
 
-from multiraft.cluster import ClusterConfig, Node, open_node
+from multiraft.cluster import ClusterConfig, Node, PeersConfig, open_node
 from multiraft.errors import ConfigError
 from multiraft.ranges.database import Database
 from multiraft.ranges.functions import AnyFunction, by_name
@@ -39,27 +39,46 @@ POLL_S: Final = 0.01
 
 @asynccontextmanager
 async def open_database(
-    config: ClusterConfig, functions: Iterable[AnyFunction] = ()
+    config: ClusterConfig | PeersConfig,
+    functions: Iterable[AnyFunction] = (),
+    *,
+    cache_bytes: int = CACHE_BYTES,
+    kind: str = KIND,
+    directory: str = FOLDER,
+    report: Callable[[str], None] | None = None,
 ) -> AsyncIterator[Database]:
     """Open a host of a database. It creates, joins or rejoins its cluster as `open_cluster` does.
 
     Args:
-        config: The host's configuration.
+        config: The host's configuration. With a `PeersConfig`, whose `state` is a `StoreState`, the
+            caller serves HTTP and must send no requests while `db.node.not_ready()`.
         functions: The application's functions. One can be called once every host has it.
+        cache_bytes: The size of RocksDB's block cache. Default: 64 MiB.
+        kind: Names the application. A host only joins hosts of the same kind.
+        directory: The name of the RocksDB directory inside `data_dir`. With another name than the default,
+            the caller must make sure that `data_dir` is not another application's.
+        report: Called with what the start is waiting for.
 
     Raises:
         ConfigError: A function is not declared or its name is taken, or the data directory belongs to another
             kind of application.
         ClusterMismatch, AddressInUse, DataDirInUse: As for `open_cluster`.
     """
-    if not isinstance(config, ClusterConfig):
+    if not isinstance(config, (ClusterConfig, PeersConfig)):
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")
-    table, path = by_name(functions), os.path.join(config.host.data_dir, FOLDER)
-    await run_in_thread(_claim_directory, config.host.data_dir, path)
+    if type(cache_bytes) is not int or cache_bytes <= 0:
+        raise ConfigError("cache_bytes", f"must be a positive integer, not {cache_bytes!r}")
+    table, path = by_name(functions), os.path.join(config.host.data_dir, directory)
+    if directory == FOLDER:
+        await run_in_thread(_claim_directory, config.host.data_dir, path)
     table_bytes = min(TABLE_BYTES, config.host.segment_bytes // 2)
-    machines = RangeMachines(partial(open_directory, path, CACHE_BYTES, table_bytes), table)
+    # RocksDB opens on first use, after the host has locked its data directory and migrated an old one.
+    machines = RangeMachines(partial(open_directory, path, cache_bytes, table_bytes), table)
     try:
-        async with open_node(config, machines, kind=KIND) as node, running(node, machines) as database:
+        async with (
+            open_node(config, machines, kind=kind, report=report) as node,
+            running(node, machines) as database,
+        ):
             node.cluster.host.watch_store(machines.state.database)
             yield database
     finally:
@@ -92,7 +111,7 @@ async def running(node: Node, machines: RangeMachines) -> AsyncIterator[Database
         replicas.register(SCAN, partial(serve_page, replicas))
         sender = Sender(proposer, replicas, peers, recovery)
         housekeeping = Housekeeping(sender, machines, queue, recovery)
-        database = Database(node.cluster, sender, recovery, housekeeping)
+        database = Database(node, sender, recovery, housekeeping)
         for job in (sender.run, peers.run, housekeeping.watch_requests, housekeeping.watch_expiry):
             nursery.start_soon(job)
         await peers.refresh()

@@ -18,7 +18,8 @@ from multiraft.cluster.bootstrap.peers import Peers, PeersConfig
 from multiraft.cluster.bootstrap.registration import meet_moved, register
 from multiraft.cluster.cluster import Cluster
 from multiraft.cluster.config import ClusterConfig
-from multiraft.cluster.standing import is_blank, key_range
+from multiraft.cluster.partition import Ranges
+from multiraft.cluster.standing import is_blank, is_member, key_range
 from multiraft.errors import (
     ConfigError,
 )
@@ -60,6 +61,16 @@ class Node:
     def unhealthy(self) -> str | None:
         """Why a load balancer should avoid this host, or None. It may still serve some keys."""
         return self.not_ready() or (self._peers.unreachable() if self._peers else None)
+
+    def ranges(self) -> Ranges:
+        """All ranges, as far as this host knows them. It reads every group, so it is not for routing."""
+        host, table = self._host, self.cluster.router.table
+        known = self.initial_spans | {row.id: row.key_range for row in table.groups.values()}
+        known = {id_: keys for id_, keys in known.items() if host.taken_into(id_) is None}
+        for group in host.groups.values():
+            if is_member(group) and (keys := key_range(group)) is not None:
+                known[group.id] = keys
+        return Ranges.of({id_: keys for id_, keys in known.items() if id_ not in table.united}) or Ranges()
 
     def _report(self, reason: str) -> None:
         self._starting = reason

@@ -2,7 +2,7 @@
 write may have been applied all the same.
 
 A client may repeat a write that was certainly not applied. After `"applied": "maybe"` a repeated
-write may be applied twice: harmless for the same value, unless another client wrote in between.
+write may be applied twice, unless it has an `Idempotency-Key`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from multiraft.errors import (
     GroupNotFound,
     HostClosed,
     MemberRemoved,
-    MultiraftError,
     NoLeader,
     NotLeader,
     NotMember,
@@ -27,6 +26,7 @@ from multiraft.errors import (
     StorageFailed,
     StorageFull,
 )
+from multiraft.ranges import Conflict, FunctionFailed, IdempotencyError, TransactionTooLarge, UnknownFunction
 
 Applied = Literal["no", "maybe"]
 
@@ -52,9 +52,14 @@ class Failure:
 
 # In this order: the first class that fits counts. OutcomeUnknown goes before all others, as any of them
 # may be one as well, and then "no" would be wrong.
-CODES: Final[tuple[tuple[type[MultiraftError], int, str, Applied], ...]] = (
+CODES: Final[tuple[tuple[type[Exception], int, str, Applied], ...]] = (
     (OutcomeUnknown, 503, "outcome_unknown", "maybe"),
     (ProposalTooLarge, 413, "too_large", "no"),
+    (TransactionTooLarge, 413, "too_large", "no"),
+    (IdempotencyError, 422, "idempotency_key_reused", "no"),
+    (Conflict, 503, "conflict", "no"),
+    (UnknownFunction, 503, "dropped", "no"),
+    (FunctionFailed, 500, "function_failed", "no"),
     (NoLeader, 503, "no_leader", "no"),
     (NotLeader, 503, "not_leader", "no"),
     (ProposalDropped, 503, "dropped", "no"),
@@ -66,11 +71,11 @@ CODES: Final[tuple[tuple[type[MultiraftError], int, str, Applied], ...]] = (
     (StateMachineFailed, 503, "state_machine_failed", "no"),
     (StorageFull, 507, "disk_full", "no"),
     (StorageFailed, 503, "storage_failed", "maybe"),
-    (MultiraftError, 503, "unavailable", "maybe"),
+    (Exception, 503, "unavailable", "maybe"),
 )
 
 
-def failure_of(error: MultiraftError) -> Failure:
+def failure_of(error: Exception) -> Failure:
     status, code, applied = next((s, c, a) for kind, s, c, a in CODES if isinstance(error, kind))
     leader = error.leader.address if isinstance(error, NotLeader) and error.leader is not None else None
     return Failure(status, code, str(error), applied, leader)

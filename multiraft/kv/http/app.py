@@ -5,7 +5,9 @@
     DELETE /kv/<key>                      204, whether or not there was such a key
     GET    /kv?start=&end=&limit=         rows in key order, `next` to go on with; ?consistency= too
     POST   /kv                            many writes, each with its own outcome
+    POST   /batch                         conditions, and writes or reads of any keys, atomically
 
+A write with an `Idempotency-Key` header is applied once, however often it is sent.
 The admin API (multiraft.admin) is served beside it.
 Keys are percent-encoded bytes; slashes need no encoding. Answers other than values are JSON, or
 CBOR where a client asks for it (`Accept: application/cbor`). What was not done says why: answers.py.
@@ -16,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import lru_cache, partial
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar, cast
 
 import trio
 from quart import Response, request
@@ -28,33 +30,26 @@ from multiraft.admin.guard import Guard, check_origin
 from multiraft.admin.live import Span
 from multiraft.admin.web import HttpApp
 from multiraft.cluster.admin import install as install_cluster
-from multiraft.errors import MultiraftError, ProposalDropped
-from multiraft.kv.commands import (
-    TWO_GROUPS,
-    Refused,
-    Scan,
-    Write,
-    encode_delete,
-    encode_multi,
-    encode_put,
-)
-from multiraft.kv.far import WideStore
+from multiraft.errors import MultiraftError
+from multiraft.host.calls import Later
 from multiraft.kv.http.access import OPEN, KeyGuard
 from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, starting, timed_out, wrong_type
-from multiraft.kv.http.bodies import JSON, BadRequest, Format, page_body, read_writes
+from multiraft.kv.http.batch import Batch, read_batch
+from multiraft.kv.http.bodies import JSON, BadRequest, Format, Write, page_body, read_writes
 from multiraft.kv.http.requests import (
     accepted_format,
     check_headers,
     read_arguments,
     read_count,
+    read_idempotency_key,
     read_key,
     read_range_end,
     wants_stale,
 )
-from multiraft.kv.keyspace import OperationError, OtherGroup
-from multiraft.kv.ranges import Ranges, encode_key, last_key
-from multiraft.kv.store import LocalStore
-from multiraft.types import GroupId
+from multiraft.kv.ranges import Ranges, encode_key
+from multiraft.kv.types import keys, strings
+from multiraft.kv.types.tags import STRING
+from multiraft.ranges import KEYS_MAX, Abort, Database, Refused, TransactionTooLarge
 
 POST_BYTES_MAX: Final = 4 << 20
 """Body of one POST."""
@@ -74,6 +69,13 @@ leader, and from there to the others."""
 WRITE_OVERHEAD_BYTES: Final = 16
 """Of a key and a value in an encoded command, at most."""
 
+ENTRY_OVERHEAD_BYTES: Final = 2048
+RESULT_BYTES_MAX: Final = 64 << 20
+"""Values that one batch reads."""
+THREADS_MAX: Final = 2
+NOT_TRIED: Final = Failure(503, "not_tried", "an earlier write of the same group failed", "no")
+
+T = TypeVar("T")
 Answer = Response
 Handler = Callable[..., Awaitable[Answer]]
 
@@ -86,7 +88,7 @@ class KeyConverter(BaseConverter):
 
 
 def make_app(
-    keys: LocalStore,
+    db: Database,
     guard: Guard,
     *,
     key_guard: KeyGuard = OPEN,
@@ -96,14 +98,14 @@ def make_app(
     """The app that serves the store, and the admin API.
 
     Args:
-        keys: The store, on an open host.
+        db: The store's database.
         guard: Who may use the admin API.
         key_guard: Who may use `/kv`. Default: any client.
         not_ready: Says why keys cannot be served yet; None: they can.
         request_timeout_s: A write without an outcome by then is answered 503, `timeout`. Large ones get
             two seconds more for each MiB. Default: 30 s.
     """
-    host = keys.host
+    host = db.cluster.host
     largest = max(POST_BYTES_MAX, host.config.max_proposal_bytes)
     app = HttpApp(
         "multiraft.kv",
@@ -113,18 +115,18 @@ def make_app(
     )
     app.url_map.merge_slashes = False
     app.url_map.converters["key"] = KeyConverter
-    store = _Store(keys, not_ready, request_timeout_s)
+    store = _Store(db, not_ready, request_timeout_s)
     for rule, method, handler in (
         ("/kv/<key:_>", "GET", partial(store.bounded, app, store.get)),
         ("/kv/<key:_>", "PUT", store.put),
         ("/kv/<key:_>", "DELETE", store.delete),
         ("/kv", "GET", partial(store.bounded, app, store.scan)),
         ("/kv", "POST", store.write_many),
+        ("/batch", "POST", partial(store.batch, app)),
     ):
         app.add_url_rule(rule, f"{method} {rule}", _answering(handler, key_guard), methods=[method])
-    if isinstance(keys, WideStore):
-        install_cluster(app, keys.cluster, guard)
-    admin.install(app, host, guard, lambda _: spans(keys.ranges))
+    install_cluster(app, db.cluster, guard)
+    admin.install(app, host, guard, lambda _: spans(db.node.ranges()))
     app.register_error_handler(HTTPException, cast("Any", _http_error))
     return app
 
@@ -137,16 +139,13 @@ def spans(ranges: Ranges) -> Sequence[Span]:
     return [Span(group, start) for group, start in zip(ranges.groups, starts, strict=True)]
 
 
-DIVIDED: Final = Failure(503, "divided", "the keys of a part have gone to two groups", "no")
-"""Never sent to clients: the writes are then sent on one by one."""
-
-
 class _Store:
-    def __init__(self, store: LocalStore, not_ready: Callable[[], str | None], timeout_s: float) -> None:
-        self.store = store
+    def __init__(self, db: Database, not_ready: Callable[[], str | None], timeout_s: float) -> None:
+        self.db, self.host = db, db.cluster.host
         self.not_ready = not_ready
         self.timeout_s = timeout_s
         self._scans = trio.CapacityLimiter(SCANS_MAX)
+        self._threads = trio.CapacityLimiter(THREADS_MAX)
 
     async def bounded(self, app: HttpApp, read: Callable[[], Awaitable[Answer]]) -> Answer:
         with self._time_limit():
@@ -158,15 +157,13 @@ class _Store:
         key = read_key(request.scope["raw_path"])
         stale = wants_stale(read_arguments(request.query_string, "consistency"))
         self._check_ready()
-        try:
-            value = await self.store.ask(key, ("get", key), stale=stale)
-        except OperationError:
-            kind = await self.store.ask(key, ("kind", key), stale=stale)
-            return _failed(wrong_type(kind))
+        value = await self.db.query(strings.get, key, stale=stale)
+        if isinstance(value, Refused):
+            return _failed(wrong_type(await self.db.query(keys.kind, key, stale=stale)))
         if value is None:
             return _failed(NO_SUCH_KEY)
         return Response(
-            cast("bytes", value),
+            value,
             content_type="application/octet-stream",
             headers={"Cache-Control": "no-store"},
         )
@@ -174,19 +171,18 @@ class _Store:
     async def put(self) -> Answer:
         key = read_key(request.scope["raw_path"])
         check_headers(request.scope["headers"])
-        return await self._write(key, encode_put(key, await _body()))
+        return await self._write(key, await _body())
 
     async def delete(self) -> Answer:
         key = read_key(request.scope["raw_path"])
         check_headers(request.scope["headers"])
-        return await self._write(key, encode_delete(key))
+        return await self._write(key, None)
 
-    async def _write(self, key: bytes, command: bytes) -> Answer:
+    async def _write(self, key: bytes, value: bytes | None) -> Answer:
+        once = read_idempotency_key(request.scope["headers"])
         self._check_ready()
-        with self._time_limit(len(command)), self._trace():
-            result = await self.store.propose(key, command)
-        if isinstance(result, Refused):
-            raise BadRequest(result.reason)
+        with self._time_limit(len(value or b"")):
+            await self._put([(key, value)], once)
         done = Response(b"", 204)
         done.headers.clear()  # there is no body, and so nothing to say of it (RFC 9110, 8.6)
         return done
@@ -208,42 +204,40 @@ class _Store:
         self._check_ready()
         items: list[tuple[bytes, bytes]] = []
         room = PAGE_BYTES_MAX
-        following: bytes | None = None
-        at: bytes | None = start
-        while at is not None and (part := next(self.store.ranges.parts(at, end), None)) is not None:
-            if len(items) == limit or room <= 0:
-                following = part.start
-                break
-            wanted = Scan(part.start, part.end, limit - len(items), room, 1 if stale else self.store.now_ms())
-            try:
-                page = await self.store.scan(wanted, part.group, stale=stale)
-            except OtherGroup:
-                # A group keeps its first key. Its last one leaves with a split, and with a merge.
-                await self.store.division.wait(last_key(part.end))
-                continue
+        following: bytes | None = start
+        while following is not None and len(items) < limit and room > 0:
+            page = await self.db.scan_page(
+                following, end, limit=limit - len(items), max_bytes=room, tag=STRING, stale=stale
+            )
             items += page.items
             room -= sum(len(key) + len(value) for key, value in page.items)
-            if not page.complete:
-                following = items[-1][0] + b"\0"  # the smallest key above the last one
-                break
-            at = part.end
-        body = await self.store.in_thread(lambda: page_body(items, following, form))
+            following = None if page.end == end else page.end
+            if page.items and following == items[-1][0] + b"\0":
+                break  # the next item did not fit
+        body = await self._in_thread(lambda: page_body(items, following, form))
         return Response(body, content_type=form.content_type)
 
     # --- many writes -------------------------------------------------------------------------
 
     async def write_many(self) -> Answer:
-        # A page of any site may have a browser send this, but neither PUT nor DELETE.
-        foreign = check_origin(request.headers.get("Origin"), request.headers.get("Host"))
-        if foreign is not None:
-            raise _Failed(Failure(foreign.status, "forbidden", foreign.reason, "no"))
-        form = Format.named(request.headers.get("Content-Type"), field="Content-Type")
-        body = await _body()
-        decode = partial(read_writes, body, form)
-        writes = decode() if len(body) <= INLINE_BYTES_MAX else await self.store.in_thread(decode)
-        self._check_ready()
+        form, writes, once = await self._posted(read_writes)
         outcomes: list[Failure | None] = [None] * len(writes)
-        await self._write_places(range(len(writes)), writes, outcomes)
+        places = range(len(writes))
+        if once is not None:
+            # A repeat must consist of the same parts, so they cannot depend on the ranges.
+            parts = (places[at : at + KEYS_MAX] for at in places[::KEYS_MAX])
+            await self._write_parts(parts, writes, outcomes, once)
+        else:
+            by_range: dict[int, list[int]] = {}
+            for place in places:
+                by_range.setdefault(self.db.range_of(writes[place][0]), []).append(place)
+            limit = self.host.config.max_proposal_bytes
+            limit = max(limit - ENTRY_OVERHEAD_BYTES, limit // 2)
+            async with trio.open_nursery() as nursery:
+                for some in by_range.values():
+                    nursery.start_soon(
+                        self._write_parts, _proposals(some, writes, limit), writes, outcomes, None
+                    )
         failed = sum(outcome is not None for outcome in outcomes)
         results = [{"ok": True} if each is None else {"ok": False, **each.body()} for each in outcomes]
         return Response(
@@ -252,72 +246,97 @@ class _Store:
             content_type=form.content_type,
         )
 
-    async def _write_places(
-        self, places: Iterable[int], writes: Sequence[Write], outcomes: list[Failure | None]
+    async def _write_parts(
+        self,
+        parts: Iterable[Sequence[int]],
+        writes: Sequence[Write],
+        outcomes: list[Failure | None],
+        once: bytes | None,
     ) -> None:
-        by_group: dict[GroupId, list[int]] = {}
-        for place in places:
-            by_group.setdefault(self.store.ranges.group_of(writes[place][0]), []).append(place)
-        async with trio.open_nursery() as nursery:
-            for group, mine in by_group.items():
-                nursery.start_soon(self._write_group, group, mine, writes, outcomes)
-
-    async def _write_group(
-        self, group: GroupId, places: list[int], writes: Sequence[Write], outcomes: list[Failure | None]
-    ) -> None:
-        """One proposal after the other: two writes of the same key must not change places."""
+        """One part after the other: two writes of the same key must not change places."""
         failure: Failure | None = None
-        here = self.store.host.groups.get(group)  # if it is not, each part is told so
-        limit = self.store.host.config.max_proposal_bytes if here is None else here.largest_proposal
-        for part in _proposals(places, writes, limit):
-            if failure is None:
-                failure = await self._settle_part([writes[place] for place in part], group)
-                if failure is DIVIDED:
-                    await self._write_places(part, writes, outcomes)
-                    # What may be applied yet must not be overtaken by a later part.
-                    failed = (outcomes[place] for place in part)
-                    failure = next((each for each in failed if each and each.error != "too_large"), None)
-                    continue
-                mine = failure
+        for number, part in enumerate(parts):
+            if failure is None or failure.error == "too_large":  # which concerns a value, not the range
+                own = once + bytes([number]) if once and number else once
+                failure = await self._write_part([writes[place] for place in part], own)
             else:
-                mine = Failure(503, "not_tried", "an earlier write of the same group failed", "no")
+                failure = NOT_TRIED
             for place in part:
-                outcomes[place] = mine
-            if failure is not None and failure.error == "too_large":
-                failure = None  # it concerns one value and not the group
+                outcomes[place] = failure
 
-    async def _settle_part(self, part: list[Write], group: GroupId) -> Failure | None:
-        """`DIVIDED` only once it is known here where the keys have gone."""
-        store, until = self.store, trio.current_time() + self.store.host.config.leader_wait_s
-        while (failure := await self._propose_part(part, group)) is DIVIDED:
-            last = max(key for key, _ in part)  # a group keeps its first key
-            await store.division.wait(last)
-            if store.place(last) != group:
-                break
-            if store.division.is_over(until):
-                return failure_of(ProposalDropped(f"key {last!r} has gone to a group that was not found"))
-        return failure
-
-    async def _propose_part(self, part: list[Write], group: GroupId) -> Failure | None:
+    async def _write_part(self, writes: Sequence[Write], once: bytes | None) -> Failure | None:
         try:
-            with self._time_limit(), self._trace():
-                result = await self.store.settled(await self.store.propose_to(group, encode_multi(part)))
+            with self._time_limit():
+                await self._put(writes, once)
         except MultiraftError as error:
             return failure_of(error)
         except _Failed as error:
             return error.failure
-        if not isinstance(result, Refused):
-            return None
-        return DIVIDED if result == TWO_GROUPS else Failure(400, "bad_request", result.reason, "no")
+        return None
+
+    async def batch(self, app: HttpApp) -> Answer:
+        form, batch, once = await self._posted(read_batch)
+        try:
+            if batch.reads:
+                return await self.bounded(app, partial(self._read_batch, batch, form))
+            with self._time_limit():
+                await self.db.batch(batch.calls(), idempotency_key=once if batch.writes else None)
+        except Abort as abort:
+            reason = (
+                f"if[{abort.value}]: key {encode_key(batch.conditions[abort.value][0])} has another value"
+            )
+            return _failed(Failure(412, "condition_failed", reason, "no"))
+        return Response(form.dumps({"values": []}), content_type=form.content_type)
+
+    async def _read_batch(self, batch: Batch, form: Format) -> Answer:
+        async with self._scans:
+            value_max = max(strings.VALUE_BYTES_MAX, self.host.config.max_proposal_bytes)
+            if len(batch.reads) * value_max > RESULT_BYTES_MAX:
+                lengths = await self.db.batch((strings.length, key) for key in batch.reads)
+                if sum(each for each in lengths if type(each) is int) > RESULT_BYTES_MAX:
+                    raise TransactionTooLarge(
+                        f"the values exceed {RESULT_BYTES_MAX >> 20} MiB; read fewer keys"
+                    )
+            values = (await self.db.batch(batch.calls()))[len(batch.conditions) :]
+            for key, value in zip(batch.reads, values, strict=True):
+                if isinstance(value, Refused):
+                    return _failed(wrong_type(await self.db.query(keys.kind, key)))
+            encoded = (None if each is None else form.value(each) for each in values)
+            body = await self._in_thread(lambda: form.dumps({"values": [*encoded]}))
+            return Response(body, content_type=form.content_type)
 
     # --- helpers -----------------------------------------------------------------------------
+
+    async def _posted(self, read: Callable[[bytes, Format], T]) -> tuple[Format, T, bytes | None]:
+        """The format, the decoded body and the idempotency key of a POST."""
+        # A page of any site may have a browser send this, but neither PUT nor DELETE.
+        foreign = check_origin(request.headers.get("Origin"), request.headers.get("Host"))
+        if foreign is not None:
+            raise _Failed(Failure(foreign.status, "forbidden", foreign.reason, "no"))
+        form = Format.named(request.headers.get("Content-Type"), field="Content-Type")
+        body = await _body()
+        decode = partial(read, body, form)
+        decoded = decode() if len(body) <= INLINE_BYTES_MAX else await self._in_thread(decode)
+        self._check_ready()
+        return form, decoded, read_idempotency_key(request.scope["headers"])
+
+    def _put(self, writes: Sequence[Write], once: bytes | None) -> Later:
+        done = Later()
+        self.db.flush()  # other clients' writes do not belong to this trace
+        with self._trace():
+            self.db.pipeline().put_many(writes, done, idempotency_key=once)
+            self.db.flush()
+        return done
+
+    async def _in_thread(self, job: Callable[[], T]) -> T:
+        return await trio.to_thread.run_sync(job, limiter=self._threads, abandon_on_cancel=True)
 
     def _trace(self) -> AbstractContextManager[None]:
         """Within this block, proposals belong to the client's trace, if it has one."""
         headers = {
             name: value for name in ("traceparent", "tracestate") if (value := request.headers.get(name))
         }
-        return self.store.host.follow_trace(headers)
+        return self.host.follow_trace(headers)
 
     def _check_ready(self) -> None:
         if (reason := self.not_ready()) is not None:
@@ -388,7 +407,7 @@ def _proposals(places: Sequence[int], writes: Sequence[Write], limit: int) -> It
     for place in places:
         key, value = writes[place]
         weight = len(key) + len(value or b"") + WRITE_OVERHEAD_BYTES
-        if part and size + weight > limit:
+        if part and (size + weight > limit or len(part) == KEYS_MAX):
             yield part
             part, size = [], WRITE_OVERHEAD_BYTES
         part.append(place)

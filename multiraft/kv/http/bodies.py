@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import binascii
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
@@ -17,14 +17,16 @@ import cbor2
 
 from multiraft import cbor
 from multiraft.admin.json_body import load_json
-from multiraft.kv.commands import Write, check_key
 from multiraft.kv.ranges import decode_key, encode_key
+from multiraft.ranges import check_key
 
 JSON: Final = "application/json"
 CBOR: Final = "application/cbor"
 
 WRITES_MAX: Final = 100_000
 """Writes in one request."""
+
+Write = tuple[bytes, bytes | None]
 
 
 class BadRequest(Exception):
@@ -52,7 +54,7 @@ class Format:
         try:
             if self.content_type == JSON:
                 return load_json(body)
-            return cbor.loads(body, depth_max=3, items_max=8 * WRITES_MAX + 2, indefinite=True)
+            return cbor.loads(body, depth_max=4, items_max=8 * WRITES_MAX + 2, indefinite=True)
         except ValueError as error:
             raise BadRequest(f"the body is not {self.content_type}: {error}") from None
 
@@ -102,10 +104,10 @@ def read_writes(body: bytes, form: Format) -> list[Write]:
         raise BadRequest("the body must be a list of writes")
     if len(items) > WRITES_MAX:
         raise BadRequest(f"{len(items)} writes; at most {WRITES_MAX} are allowed in one request")
-    return [_read_write(item, f"writes[{place}]", form) for place, item in enumerate(items)]
+    return [read_write(item, f"writes[{place}]", form) for place, item in enumerate(items)]
 
 
-def _read_write(item: object, where: str, form: Format) -> Write:
+def read_write(item: object, where: str, form: Format) -> Write:
     if not isinstance(item, Mapping):
         raise BadRequest(f"{where}: must be an object")
     kind = item.get("op")
@@ -114,17 +116,26 @@ def _read_write(item: object, where: str, form: Format) -> Write:
     )
     if wanted is None:
         raise BadRequest(f"{where}.op: must be 'put' or 'delete'")
+    read_object(item, where, wanted)
+    key = read_field(form.read_key, item["key"], f"{where}.key")
+    return key, read_field(form.read_value, item["value"], f"{where}.value") if kind == "put" else None
+
+
+def read_object(item: object, where: str, wanted: set[str]) -> Mapping[str, object]:
+    if not isinstance(item, Mapping):
+        raise BadRequest(f"{where}: must be an object")
     for name in sorted(wanted - item.keys()):
         raise BadRequest(f"{where}.{name}: is missing")
     for name in sorted(map(str, item.keys() - wanted)):
         raise BadRequest(f"{where}.{name}: no such field")
-    field = "key"
+    return item
+
+
+def read_field(read: Callable[[object], bytes], value: object, where: str) -> bytes:
     try:
-        key = form.read_key(item["key"])
-        field = "value"
-        return key, form.read_value(item["value"]) if kind == "put" else None
+        return read(value)
     except ValueError as error:
-        raise BadRequest(f"{where}.{field}: {error}") from None
+        raise BadRequest(f"{where}: {error}") from None
 
 
 def page_body(items: Sequence[tuple[bytes, bytes]], following: bytes | None, form: Format) -> bytes:

@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from multiraft.kv.commands import check_key
 from multiraft.kv.http.bodies import JSON, BadRequest, Format
 from multiraft.kv.ranges import decode_key
+from multiraft.ranges import check_key
 
+IDEMPOTENCY_KEY: Final = b"idempotency-key"
+IDEMPOTENCY_BYTES_MAX: Final = 255
 CONDITIONAL: Final = frozenset({b"if-match", b"if-none-match", b"if-unmodified-since", b"content-range"})
 
 
@@ -34,8 +36,19 @@ def check_headers(headers: Iterable[tuple[bytes, bytes]]) -> None:
         if name in CONDITIONAL:
             raise BadRequest(
                 f"{name.decode()}: a value is written as a whole, and without conditions; for these there "
-                "are Redis' commands, as SET with NX"
+                "are POST /batch and Redis' commands, as SET with NX"
             )
+
+
+def read_idempotency_key(headers: Iterable[tuple[bytes, bytes]]) -> bytes | None:
+    """The header's value without its optional quotes. Raises: BadRequest."""
+    values = [value.strip() for name, value in headers if name == IDEMPOTENCY_KEY]
+    if not values:
+        return None
+    key = values[0][1:-1] if values[0][:1] == values[0][-1:] == b'"' else values[0]
+    if len(values) > 1 or not 0 < len(key) <= IDEMPOTENCY_BYTES_MAX:
+        raise BadRequest(f"Idempotency-Key: must be given once, with 1 to {IDEMPOTENCY_BYTES_MAX} bytes")
+    return key
 
 
 def read_arguments(query_string: bytes, *known: str) -> dict[str, bytes]:

@@ -6,7 +6,7 @@ A task, a parser and a dozen objects for each request cost more than the write i
 cleartext are read here first. A plain request of these three goes into the store with an object that waits
 for its outcome, and answers that are ready at the same time leave together. At any other request the
 connection goes on to the HTTP server, with that request unread: other paths, arguments, long bodies,
-mistakes. http.py answers all requests in the same words.
+mistakes. app.py answers all requests in the same words.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ import trio
 
 from multiraft.admin.reply_budget import SMALL_BYTES, ReplyBudget, Reservation
 from multiraft.errors import MultiraftError
-from multiraft.kv.commands import Moved, Refused, encode_delete, encode_put, undone
 from multiraft.kv.http.access import OPEN, KeyGuard
 from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, timed_out, wrong_type
 from multiraft.kv.http.bodies import JSON, BadRequest, Format
-from multiraft.kv.http.requests import CONDITIONAL, read_key
-from multiraft.kv.store import Store
+from multiraft.kv.http.requests import CONDITIONAL, IDEMPOTENCY_KEY, read_idempotency_key, read_key
+from multiraft.kv.types import keys, strings
+from multiraft.ranges import Database, Refused
 from multiraft.transport.accepted import UnreadStream
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.visits import Visit, present
@@ -50,7 +50,9 @@ just when its connection is closed."""
 
 BEGINNINGS: Final = (b"GET /kv/", b"PUT /kv/", b"DELETE /kv/")
 TRACE: Final = (b"traceparent", b"tracestate")
-USED: Final = frozenset((b"host", b"authorization", b"content-length", b"connection", *TRACE))
+USED: Final = frozenset(
+    (b"host", b"authorization", b"content-length", b"connection", IDEMPOTENCY_KEY, *TRACE)
+)
 UNSUPPORTED: Final = CONDITIONAL | {b"expect", b"transfer-encoding", b"upgrade"}
 """A request with one of these headers, or with a USED one twice, goes to the HTTP server. Both ignore all
 other headers, such as those that proxies add."""
@@ -58,7 +60,7 @@ other headers, such as those that proxies add."""
 DONE: Final = b""
 VALUE: Final = b"cache-control: no-store\r\ncontent-type: application/octet-stream\r\n"
 PROBLEM: Final = b"content-type: application/json\r\n"
-"""Headers of the answers, as http.py's have them."""
+"""Headers of the answers, as app.py's have them."""
 
 
 class Singles:
@@ -66,7 +68,7 @@ class Singles:
 
     def __init__(
         self,
-        store: Store,
+        db: Database,
         not_ready: Callable[[], str | None],
         timeout_s: float,
         nursery: trio.Nursery,
@@ -79,7 +81,7 @@ class Singles:
         self.guard = guard
         self.replies = replies or ReplyBudget()
         self._idle_s = idle_s
-        self.store = store
+        self.db = db
         self.follow_trace = follow_trace
         self.not_ready = not_ready
         self.tick = 0
@@ -148,6 +150,7 @@ class Singles:
                         client.close()
                 elif waits_s > self._timeout_s:
                     client.reply.failed(timed_out(self._timeout_s))
+                    client.pipeline = self.db.pipeline()  # its next request must not queue behind this one
 
     async def close(self) -> None:
         """Take no more requests, and let those under way have their answers, for a while.
@@ -181,6 +184,7 @@ class _Client:
 
     def __init__(self, singles: Singles, stream: trio.SocketStream) -> None:
         self.singles = singles
+        self.pipeline = singles.db.pipeline()
         self.since = singles.tick
         """When it sent something last, or was answered."""
         self.reply: _Reply | None = None
@@ -301,6 +305,7 @@ class _Client:
             return False
         try:
             key = read_key(self._url)
+            once = read_idempotency_key(self._headers.items()) if IDEMPOTENCY_KEY in self._headers else None
         except BadRequest:
             return False
         if body:
@@ -311,14 +316,13 @@ class _Client:
         try:
             if method == b"GET":
                 reply.read()
+            elif b"traceparent" in self._headers:
+                singles.db.flush()  # other clients' writes do not belong to this trace
+                with singles.follow_trace(self._trace_headers()):
+                    reply.write(body if method == b"PUT" else None, once)
+                    singles.db.flush()
             else:
-                reply.writes = True
-                command = encode_put(key, body) if method == b"PUT" else encode_delete(key)
-                if b"traceparent" in self._headers:
-                    with singles.follow_trace(self._trace_headers()):
-                        singles.store.submit(key, command, reply)
-                else:
-                    singles.store.submit(key, command, reply)
+                reply.write(body if method == b"PUT" else None, once)
         except MultiraftError as error:
             reply.fail(error)
         return True
@@ -410,19 +414,21 @@ class _Reply:
 
     def read(self) -> None:
         """Start reading the value. Raises: MultiraftError."""
-        self._client.singles.store.read(self._key, [("get", self._key)], self)
+        self._client.pipeline.batch(((strings.get, self._key),), self)
+
+    def write(self, value: bytes | None, idempotency_key: bytes | None) -> None:
+        self.writes = True
+        if idempotency_key is None:
+            self._client.pipeline.put(self._key, value, self)
+        else:
+            self._client.pipeline.put_many([(self._key, value)], self, idempotency_key=idempotency_key)
 
     def resolve(self, value: object) -> None:
         """See `Waiter`."""
         if not self.is_awaited():
             return
         if self.writes:
-            if type(value) is Moved:
-                self._client.singles.store.moved(value, self)
-            elif isinstance(value, Refused):
-                self.failed(Failure(400, "bad_request", value.reason, "no"))
-            else:
-                self._client.answer(204, DONE, b"")
+            self._client.answer(204, DONE, b"")
             return
         (value,) = cast("list[object]", value)
         if isinstance(value, Refused):
@@ -436,10 +442,7 @@ class _Reply:
 
     def fail(self, error: Exception) -> None:
         """See `Waiter`."""
-        if (moved := undone(error)) is not None:
-            self.resolve(moved)
-        elif self.is_awaited():
-            assert isinstance(error, MultiraftError), error
+        if self.is_awaited():
             self.failed(failure_of(error))
 
     def failed(self, failure: Failure) -> None:
@@ -454,7 +457,7 @@ class _Reply:
         """The key holds no string. Look up what it holds, to say so."""
         asked = _Kind(self)
         try:
-            self._client.singles.store.read(self._key, [("kind", self._key)], asked)
+            self._client.pipeline.batch([(keys.kind, self._key)], asked)
         except MultiraftError as error:
             self.fail(error)
 
@@ -474,7 +477,7 @@ class _Kind:
 
 @asynccontextmanager
 async def open_singles(
-    store: Store,
+    db: Database,
     server: HttpServer,
     *,
     not_ready: Callable[[], str | None],
@@ -494,7 +497,7 @@ async def open_singles(
     """
     async with trio.open_nursery() as nursery:
         singles = Singles(
-            store,
+            db,
             not_ready,
             timeout_s,
             nursery,
