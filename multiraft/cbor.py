@@ -6,6 +6,7 @@ also builds as many objects as it is sent. Either lets a small input cost second
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final, NoReturn
 
 import cbor2
@@ -35,6 +36,7 @@ def loads(
     items_max: int = ITEMS_MAX,
     indefinite: bool = False,
     any_keys: bool = False,
+    tags: Mapping[int, Any] = _REJECT_TAGS,
 ) -> Any:
     """Decode one item that has no tags and no duplicate map keys.
 
@@ -44,6 +46,7 @@ def loads(
         items_max: Maximum number of values, counting containers and map keys.
         indefinite: Accept items of indefinite length, which streaming encoders produce.
         any_keys: Accept map keys other than strings. Not for clients' input: their hashes can collide.
+        tags: cbor2's `semantic_decoders`, to accept some tags. The default rejects all.
 
     Raises:
         InvalidCBOR: With the reason.
@@ -57,7 +60,7 @@ def loads(
             allow_indefinite=indefinite,
             allow_duplicate_keys=False,
             strict_hashable_types=not any_keys,
-            semantic_decoders=_REJECT_TAGS,
+            semantic_decoders=tags,
         )
     except (cbor2.CBORDecodeError, ValueError, TypeError, OverflowError, MemoryError) as error:
         raise InvalidCBOR(f"{error} ({error.__cause__})" if error.__cause__ else str(error)) from None

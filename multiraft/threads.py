@@ -19,6 +19,17 @@ LOOKUPS_MAX: Final = 32
 """Names that are looked up at once. One that nobody waits for any more may take a thread for minutes."""
 
 
+def require_trio(name: str) -> None:
+    """Raise `RuntimeError` unless trio is running. `name` is the entry point that was called."""
+    try:
+        trio.lowlevel.current_task()
+    except RuntimeError:
+        raise RuntimeError(
+            f"this {name}() needs trio; use multiraft.aio.{name} under asyncio, "
+            f"or multiraft.sync.{name} in blocking code"
+        ) from None
+
+
 async def run_in_thread(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
     """As `trio.to_thread.run_sync`, without a share in the program's limit.
 

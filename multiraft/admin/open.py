@@ -11,6 +11,7 @@ from multiraft.errors import ConfigError
 from multiraft.host import open as engine
 from multiraft.host.host import Host
 from multiraft.interfaces import Files, MachineFactory
+from multiraft.threads import require_trio
 
 if TYPE_CHECKING:
     from multiraft.admin.guard import Guard
@@ -41,6 +42,7 @@ async def open_host(
         ClusterMismatch: The data folder belongs to another cluster.
         CorruptRecord, StorageFailed: The data folder is damaged, or does not read.
     """
+    require_trio("open_host")
     async with open_with(config, machines, lambda *_: None, files=files) as host:
         yield host
 

@@ -86,6 +86,11 @@ class WholeBody(TrioBody):
 class WholeRequest(TrioRequest):
     body_class = WholeBody
 
+    def __init__(self, *args: Any, **options: Any) -> None:
+        limit = options["max_content_length"] = options["scope"]["body_bytes_max"]
+        super().__init__(*args, **options)
+        self.max_content_length = limit
+
 
 class MatchingRule(QuartRule):
     """A rule that addresses are matched with, and not built from.
@@ -145,6 +150,8 @@ class HttpApp(QuartTrio):
         self.before_request(_take_body)
         self.after_request(_hold_answer)
         self.replies = ReplyBudget()
+        self.body_limits: dict[str, int] = {}
+        """Paths that have another limit than `body_bytes_max`."""
         self._under_way = 0
         self._idle = trio.lowlevel.ParkingLot()
         self._at_close: list[Callable[[], None]] = []
@@ -179,6 +186,7 @@ class HttpApp(QuartTrio):
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         self._under_way += 1
+        scope["body_bytes_max"] = self.body_limits.get(scope.get("path"), self.config["MAX_CONTENT_LENGTH"])
         share = Share()
         _share.set(share)
         try:

@@ -20,6 +20,7 @@ from multiraft.errors import (
 from multiraft.host.host import Host
 from multiraft.host.open import open_host
 from multiraft.interfaces import MachineFactory
+from multiraft.threads import require_trio
 
 if TYPE_CHECKING:
     from multiraft.admin.guard import Guard
@@ -41,6 +42,7 @@ async def open_cluster(config: ClusterConfig, machines: MachineFactory) -> Async
         ClusterMismatch: A host in `join` belongs to another cluster.
         ConfigError, AddressInUse, DataDirInUse, and others: As `open_host`.
     """
+    require_trio("open_cluster")
     if not isinstance(config, ClusterConfig):
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")
     async with open_node(config, machines) as node:

@@ -62,6 +62,17 @@ def make_token(
     return Token(anchor or _hash(raw), raw, _hash(dumps(arguments, canonical=True)), issued, expires)
 
 
+def digest_of(arguments: Sequence[object]) -> bytes:
+    """Hash the arguments of a transaction's body. Those that are not CBOR values all count as equal."""
+    digest = blake2b(digest_size=16)
+    for each in arguments:
+        try:
+            digest.update(dumps(each, canonical=True))
+        except TypeError:
+            digest.update(dumps(cbor2.undefined))
+    return digest.digest()
+
+
 def _hash(data: bytes) -> bytes:
     return blake2b(data, digest_size=16).digest()
 

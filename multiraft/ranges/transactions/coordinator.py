@@ -15,7 +15,7 @@ from multiraft.ranges.requests import OVERHEAD_BYTES, Read, Request, Seen, check
 from multiraft.ranges.tasks import gather
 from multiraft.ranges.transactions.attempt import Attempt, Restart, Work
 from multiraft.ranges.transactions.recovery import Recovery
-from multiraft.ranges.transactions.transaction import Transaction
+from multiraft.ranges.transactions.transaction import HostTransaction, Transaction
 from multiraft.ranges.values import copied
 
 if TYPE_CHECKING:
@@ -30,6 +30,10 @@ Body = Callable[[Transaction], Awaitable[Any]]
 
 class SpansRanges(MultiraftError):
     """Reads that were grouped for one range have to be grouped again."""
+
+
+class ReadOnly:
+    """A body's result that is not stored under the idempotency key, since the body has written nothing."""
 
 
 class Coordinator:
@@ -69,9 +73,9 @@ class Coordinator:
 
         async def attempt(number: int) -> list[Any]:
             if number < OPTIMISTIC_ATTEMPTS:
-                return await self._run_body(body, Transaction(self._sender, age, None), token)
+                return await self._run_body(body, HostTransaction(self._sender, age, None), token)
             with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
-                return await self._run_body(body, Transaction(self._sender, age, locking), token)
+                return await self._run_body(body, HostTransaction(self._sender, age, locking), token)
 
         return (await self._repeat(attempt, token))[0]
 
@@ -99,7 +103,7 @@ class Coordinator:
         found = None if token is None else await self._sender.request((), False, token=token)
         return found if isinstance(found, Replayed) else None
 
-    async def _run_body(self, body: Body, tx: Transaction, token: Token | None) -> list[Any]:
+    async def _run_body(self, body: Body, tx: HostTransaction, token: Token | None) -> list[Any]:
         """One attempt. Returns a list with the body's result."""
         try:
             try:
@@ -109,6 +113,8 @@ class Coordinator:
         except Exception:
             await self._check_consistent(tx)
             raise
+        if isinstance(result, ReadOnly) and not tx._calls:
+            token = None
         if token is not None:
             result = copied(result)
             token = token._replace(results=[result])
@@ -121,7 +127,7 @@ class Coordinator:
             raise
         return results if isinstance(results, Replayed) else [result]
 
-    async def _finish(self, tx: Transaction, token: Token | None) -> Sequence[Any]:
+    async def _finish(self, tx: HostTransaction, token: Token | None) -> Sequence[Any]:
         calls, reads, sender = tx._calls, tx._reads(), self._sender
         if tx._too_large is not None:
             raise tx._too_large  # the body has caught it, and some of its writes are missing
@@ -135,7 +141,7 @@ class Coordinator:
         except SpansRanges:
             return await self._commit(calls, reads, token, tx._age)
 
-    async def _check_consistent(self, tx: Transaction) -> None:
+    async def _check_consistent(self, tx: HostTransaction) -> None:
         """Raise `Restart` unless the attempt's reads were all true at one moment."""
         if tx._locking is not None:
             try:

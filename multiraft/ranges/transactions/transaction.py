@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
@@ -23,7 +24,7 @@ from multiraft.ranges.requests import (
     check_seen,
     check_size,
 )
-from multiraft.ranges.scans import check_span, read_page
+from multiraft.ranges.scans import Page, check_span, read_page
 from multiraft.ranges.transactions.attempt import Attempt, Work
 from multiraft.ranges.transactions.locks import within
 from multiraft.ranges.values import dumps
@@ -35,22 +36,27 @@ Ts = TypeVarTuple("Ts")
 R = TypeVar("R")
 
 
-class Transaction:
+class Catalog(Protocol):
+    """The functions that a caller can use."""
+
+    def make_call(self, invocation: Invocation) -> Call: ...
+
+    def writes(self, calls: Sequence[Call]) -> bool: ...
+
+
+class Transaction(ABC):
     """One attempt of `Database.transact`. Reads are awaited; writes are buffered until the body returns.
 
     Every method raises `TransactionTooLarge` beyond 10,000 keys or 8 MiB of writes.
     """
 
-    def __init__(self, sender: Sender, age: bytes, locking: Attempt | None) -> None:
-        self._sender, self._age, self._locking = sender, age, locking
+    def __init__(self, catalog: Catalog) -> None:
+        self._catalog = catalog
         self._calls: list[Call] = []
         self._written: dict[bytes, list[Call]] = {}
         """For each key, the buffered calls since its last put or delete."""
-        self._versions: dict[Seen, None] = {}
-        self._spans: list[SeenSpan] = []
-        self._locked: set[bytes] = set()
         self._keys: set[bytes] = set()
-        self._size = self._read_requests = 0
+        self._size = 0
         self._too_large: TransactionTooLarge | None = None
         self._is_open = True
 
@@ -78,15 +84,8 @@ class Transaction:
         found: list[Pair] = []
         wanted = KEYS_MAX + 1 if limit is None else limit
         while at is not None and (end is None or at < end) and len(found) < wanted:
-            upper = end
-            if self._locking is not None:
-                _, _, upper = next(self._sender.router.ranges.cut(at, end))
-                await self._locking.lock([(at, upper)])
-            page = await read_page(self._sender, at, upper, wanted - len(found), age=self._age)
-            keys = [key for key, _ in page.items]
-            self._spans.append(SeenSpan(at, page.end, page.mark, keys))
-            self._read_requests += 1
-            self._use(keys)
+            page = await self._page(at, end, wanted - len(found))
+            self._use(key for key, _ in page.items)
             own = {key: self._buffered(key) for key in self._written if within(key, at, page.end)}
             found += islice(overlay(iter(page.items), own, at, page.end), wanted - len(found))
             at = page.end
@@ -98,8 +97,8 @@ class Transaction:
         Raises:
             ValueError: The function is not read-only, or this transaction has written the key.
         """
-        call = self._sender.peers.make_call((function, key, *args))
-        if self._sender.peers.writes([call]):
+        call = self._catalog.make_call((function, key, *args))
+        if self._catalog.writes([call]):
             raise ValueError(f"function {call[0]!r} is not read_only; use call() or preview()")
         if key in self._written:
             raise ValueError(f"key {key!r} was written in this transaction; use preview()")
@@ -117,11 +116,10 @@ class Transaction:
 
     async def preview_many(self, calls: Iterable[Invocation]) -> list[Any]:
         """`preview` for several `(function, key, *args)`, with one request for each range."""
-        peers = self._sender.peers
-        made = [*map(peers.make_call, calls)]
+        made = [*map(self._catalog.make_call, calls)]
         results = await self._run(made)
         for call in made:
-            if not peers.functions[call[0]].read_only:
+            if self._catalog.writes([call]):
                 self._buffer(call)
         return results
 
@@ -146,7 +144,7 @@ class Transaction:
 
     def call(self, function: Callable[[Item, *Ts], Any], key: bytes, *args: *Ts) -> None:
         """Run a function when the transaction commits. If it raises, nothing is applied."""
-        self._buffer(self._sender.peers.make_call((function, key, *args)))
+        self._buffer(self._catalog.make_call((function, key, *args)))
 
     def _buffer(self, call: Call) -> None:
         key = call[1]
@@ -183,19 +181,50 @@ class Transaction:
         """Run calls on top of the buffered ones without storing anything, and record the reads."""
         keys = [*dict.fromkeys(call[1] for call in calls)]
         self._use(keys)
+        earlier = [call for key in keys for call in self._written.get(key, ())]
+        return (await self._execute(keys, [*earlier, *calls]))[len(earlier) :]
+
+    @abstractmethod
+    async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
+        """Run calls on the stored items, and record the reads of their `keys`."""
+
+    @abstractmethod
+    async def _page(self, start: bytes, end: bytes | None, limit: int) -> Page:
+        """Read and record one page of stored items."""
+
+
+class HostTransaction(Transaction):
+    """An attempt on the coordinating host."""
+
+    def __init__(self, sender: Sender, age: bytes, locking: Attempt | None) -> None:
+        super().__init__(sender.peers)
+        self._sender, self._age, self._locking = sender, age, locking
+        self._versions: dict[Seen, None] = {}
+        self._spans: list[SeenSpan] = []
+        self._locked: set[bytes] = set()
+        self._read_requests = 0
+
+    async def _page(self, start: bytes, end: bytes | None, limit: int) -> Page:
+        if self._locking is not None:
+            _, _, end = next(self._sender.router.ranges.cut(start, end))
+            await self._locking.lock([(start, end)])
+        page = await read_page(self._sender, start, end, limit, age=self._age)
+        self._spans.append(SeenSpan(start, page.end, page.mark, [key for key, _ in page.items]))
+        self._read_requests += 1
+        return page
+
+    async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         if self._locking is not None and (new := [key for key in keys if key not in self._locked]):
             await self._locking.lock(new)
             self._locked.update(new)
-        earlier = [call for key in keys for call in self._written.get(key, ())]
         try:
-            results = await self._read(keys, [*earlier, *calls])
+            return await self._read(keys, calls)
         except (Abort, FunctionFailed, TransactionTooLarge):
             # A failure also tells the body something about the keys, but comes without their versions. So
             # read those, and fail again between that read and its validation.
             await self._read(keys, ())
             self._read_requests += 1
-            results = await self._read(keys, [*earlier, *calls])
-        return results[len(earlier) :]
+            return await self._read(keys, calls)
 
     async def _read(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         work = Work(dict(enumerate([*((VERSION, key) for key in keys), *calls])))
