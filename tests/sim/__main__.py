@@ -11,6 +11,7 @@ import structlog
 
 from tests.sim.cluster import SimulationFailed, simulate
 from tests.sim.fleet import simulate_fleet
+from tests.sim.fleet_database import simulate_database
 from tests.sim.fleet_store import simulate_store
 from tests.sim.plan import draw_plan_with_lost_disk
 
@@ -27,6 +28,7 @@ def main() -> int:
         "--lost-disk", action="store_true", help="splits, merges and changes of members, and one lost disk"
     )
     parser.add_argument("--store", action="store_true", help="the key-value store, with pipelining clients")
+    parser.add_argument("--database", action="store_true", help="functions and transactions")
     parser.add_argument("--verbose", action="store_true", help="print every line of the trace")
     parser.add_argument("--lines", type=int, default=60, help="lines of the trace shown with a failure (60)")
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first failure")
@@ -44,6 +46,8 @@ def main() -> int:
         try:
             if options.store:
                 outcome = simulate_store(seed, sink=sink, lines=options.lines)
+            elif options.database:
+                outcome = simulate_database(seed, sink=sink, lines=options.lines)
             elif options.clusters:
                 outcome = simulate_fleet(seed, sink=sink, lines=options.lines)
             else:

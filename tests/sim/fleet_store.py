@@ -67,11 +67,12 @@ class StoreHost(FleetHost):
 class StoreFleet(Fleet):
     option = "--store "
     host_type = StoreHost
+    clients_type = StoreClients
 
     def __init__(self, plan, sink, patch):
         super().__init__(plan, sink)
         self.patch = patch
-        self.clients = StoreClients(self)
+        self.clients = self.clients_type(self)
         self._threads = self.world.random("threads")
         patch.setattr(trio.to_thread, "run_sync", self._in_thread)
         store_glue.patch_clocks(patch, self.world)
@@ -116,6 +117,12 @@ class StoreFleet(Fleet):
         await self._need("every range is on its target hosts", self._placed)
         await self._need("merged ranges are deleted", self.unions.all_gone)
         await self._need("every range has one leader", self._led)
+        await self._check_clients()
+        await self._need("all replicas are equal", lambda: self._caught_up() and self._equal())
+        self.members.outcomes["batches lost"] = sum(host.drive.batches_lost for host in self.hosts)
+
+    async def _check_clients(self):
+        clients = self.clients
         for client, history in enumerate(clients.histories):
             keys = [key for key in KEYS if key.endswith((b"l", b"r", b"%d" % client))]
             clients.send(client, self.hosts[client % len(self.hosts)], [[b"GET", key] for key in keys])
@@ -123,8 +130,6 @@ class StoreFleet(Fleet):
             if any(each.outcome is not Outcome.DONE for each in history[-len(keys) :]):
                 raise Violation(f"client {client} cannot read every key of a healthy cluster")
         clients.check()
-        await self._need("all replicas are equal", lambda: self._caught_up() and self._equal())
-        self.members.outcomes["batches lost"] = sum(host.drive.batches_lost for host in self.hosts)
 
     def _placed(self):
         return self.tables()[0].groups.keys() >= set(self.group_ids) and super()._placed()

@@ -36,6 +36,9 @@ class MemoryRows:
     def iterate(self, start, end, *_, reverse=False, **__):
         return iter(sorted((row for row in self._rows.items() if start <= row[0] < end), reverse=reverse))
 
+    def view(self, *_):
+        return MemoryRows(self._rows)
+
     def first(self, start, end, count):
         return list(self.iterate(start, end))[:count]
 

@@ -1,0 +1,147 @@
+"""`multiraft.ranges` on the simulated cluster of `fleet_store.py`: exactly-once writes and transactions."""
+
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import attrs
+import pytest
+import trio
+
+from multiraft.cluster import Node
+from multiraft.cluster.machines import machines_of
+from multiraft.cluster.routing.router import Router
+from multiraft.errors import OutcomeUnknown
+from multiraft.ranges import housekeeping, proposer
+from multiraft.ranges.functions import by_name
+from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.open import KIND, running
+from multiraft.ranges.state.cleaner import Cleaner
+from multiraft.ranges.state.rows import KEY_AT
+from multiraft.ranges.state.shared import SharedState
+from tests.sim.database_clients import FUNCTIONS, WORKLOADS, DatabaseClients
+from tests.sim.fleet import run_fleet
+from tests.sim.fleet_store import StoreFleet, StoreHost, draw_store_plan
+from tests.sim.world import Violation
+
+BUSY = {
+    "hosts": 3,
+    "groups": 4,
+    "join_every_s": 0.0,
+    "fault_s": 7.0,
+    "aim_every_s": 0.08,
+    "tick_interval_s": 0.05,
+    "election_ticks": 5,
+    "latency_s": 0.0005,
+    "jitter_s": 0.002,
+    "sync_s": 0.001,
+    "clock_step_s": 0.0,
+}
+"""Changes to a plan for a small, fast cluster in which many transactions meet a split or a merge."""
+
+
+class DatabaseHost(StoreHost):
+    def _factory(self):
+        rows = self.drive.rows
+        cleaner = Cleaner(rows)
+        cleaner._add = self._clean
+        self._machines = RangeMachines(lambda: SharedState(rows, cleaner), by_name(FUNCTIONS))
+        return machines_of(self._machines, self._observed)
+
+    @asynccontextmanager
+    async def _running(self, host, config):
+        node = Node(host, config, KIND)
+        async with node.running() as cluster, running(node, self._machines) as self.server:
+            yield cluster
+
+
+class DatabaseFleet(StoreFleet):
+    option = "--database "
+    host_type = DatabaseHost
+    clients_type = DatabaseClients
+
+    def __init__(self, plan, sink, patch):
+        super().__init__(plan, sink, patch)
+        ids = self.world.random("process ids")
+        patch.setattr(proposer, "random", SimpleNamespace(SystemRandom=lambda: ids))
+        if plan.seed % 2:  # any timing must be safe
+            patch.setattr(housekeeping, "INTERVAL_S", 0.1)
+            patch.setattr(housekeeping, "RECEIPTS_S", 0.1)
+            patch.setattr(housekeeping, "ABANDONED_S", 0.3)
+        self._disturb_proposals()
+
+    def _disturb_proposals(self):
+        """Delay some entries, and lose some replies. Crashes alone do that to only a few in each run."""
+        at_key, random = Router.at_key, self.world.random("proposals")
+
+        async def disturbed(router, key, verb, arguments, **options):
+            async def send(delay_s):
+                await trio.sleep(delay_s)
+                return await at_key(router, key, verb, arguments, **options)
+
+            host = next((each for each in self.hosts if each.ready and each.node.router is router), None)
+            if (
+                self.calm
+                or host is None
+                or verb not in (proposer.PROPOSE, proposer.QUEUE)
+                or random.random() > 0.1
+            ):
+                return await at_key(router, key, verb, arguments, **options)
+            delay_s, fault = 0.6 * random.random() ** 2, random.choice(("slow", "late", "reply lost"))
+            self.world.log(host.name, f"proposal for {key}: {fault}")
+            if fault == "slow":
+                return await send(delay_s)
+            if fault == "late":
+                host.server._sender.tasks.try_soon(send, delay_s)
+            else:
+                await send(0)
+                await trio.sleep(delay_s)
+            raise OutcomeUnknown("the connection broke")
+
+        self.patch.setattr(Router, "at_key", disturbed)
+
+    async def _check_clients(self):
+        await self._need("no lock or commit record is left", self._resolved)
+        self.clients.run(0, self.hosts[0], "verify")
+        await self._need("the final reads have replies", lambda: not self.clients.pending)
+        if not self.clients.outcomes["verify"]:
+            raise Violation("a request failed in a healthy cluster")
+        for host in self.hosts:
+            counts = host.server.statistics()
+            self.clients.outcomes.update(conflicts=counts.conflicts, recoveries=counts.recoveries)
+
+    def _replicas(self, group):
+        return [host.scheduler.groups[group].machine.keys for host in self._members_of(group)]
+
+    def _resolved(self):
+        return self._caught_up() and not any(
+            keys.pending
+            and (keys.pending.locks or any(each.spans for each in keys.pending.receipts.values()))
+            for group in self.group_ids
+            for keys in self._replicas(group)
+        )
+
+    def _equal(self):
+        states = ([*map(_replicated_state, self._replicas(group))] for group in self.group_ids)
+        return all(each == first for first, *others in states for each in others)
+
+
+def _replicated_state(keys):
+    pending, tokens = keys.pending, keys.side.by_anchor(keys.rows.iterate)
+    return (
+        [*keys.heads(b"", None)],
+        [(row[KEY_AT:], value) for row, value in tokens],
+        pending and (pending.horizon, {id_: pending.outcomes(id_) for id_ in pending.receipts}),
+    )
+
+
+def simulate_database(seed, *, sink=None, lines=60, workloads=WORKLOADS, **changes):
+    """Run one seed, with `changes` to its plan. Raises: SimulationFailed."""
+    plan = draw_store_plan(seed)
+    # A transaction takes many round trips, so few would finish on the slowest networks.
+    plan = attrs.evolve(
+        plan, latency_s=plan.latency_s / 4, jitter_s=plan.jitter_s / 4, fault_s=plan.fault_s * 0.6
+    )
+    with pytest.MonkeyPatch.context() as patch:
+        fleet = DatabaseFleet(attrs.evolve(plan, **changes), sink, patch)
+        fleet.clients.workloads = workloads
+        return run_fleet(fleet, lines)
