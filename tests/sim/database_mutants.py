@@ -1,23 +1,38 @@
 """Wrong variants of the commit protocol, which the simulated database must expose."""
 
-import attrs
-import trio
+from functools import partial
 
-from multiraft.ranges import apply, commands, idempotency, replica
-from multiraft.ranges.proposer import ID_AT, Proposer
+import attrs
+
+from multiraft.errors import OutcomeUnknown
+from multiraft.ranges import apply, commands, execution, idempotency, proposer, replica
+from multiraft.ranges.machine import RangeMachine
+from multiraft.ranges.proposer import Proposer
 from multiraft.ranges.receipts import Pending
+from multiraft.ranges.transactions import queue
+from multiraft.ranges.transactions.attempt import Attempt
 from multiraft.ranges.transactions.locks import Footprint
 from multiraft.ranges.transactions.recovery import Recovery
-from tests.sim.fleet_database import BUSY
+from tests.sim import database_scenes as scenes
+from tests.sim.database_scenes import merge, nothing, recovery, split
 
-MUTANTS = {}
-"""Each one with the arguments of `simulate_database` that expose it soonest."""
-ANOMALIES = ("applied twice", "applied despite", "lost write", "not serializable", "unbalanced", "miscounted")
+SCRIPTED = []
+"""A rule of docs/spec/Commit.cfg, a bug that breaks it, and the scene that shows that."""
+RANDOM = {}
+"""Bugs that test the checks of the random runs, with workloads that expose them in almost any seed."""
 
 
-def planted(*workloads, symptoms=ANOMALIES, **changes):
+def without(rule, scene, **options):
     def register(plant):
-        MUTANTS[plant] = symptoms, BUSY | {"workloads": workloads, "faults": (), "aim_every_s": 5} | changes
+        SCRIPTED.append((rule, plant, partial(scene, **options)))
+        return plant
+
+    return register
+
+
+def found_by(*workloads):
+    def register(plant):
+        RANDOM[plant] = workloads
         return plant
 
     return register
@@ -28,25 +43,7 @@ def wrap(patch, owner, name, wrapper):
     patch.setattr(owner, name, lambda *arguments, **options: wrapper(real, *arguments, **options))
 
 
-@planted("batch")
-def settle_leaves_no_tombstone(patch):
-    wrap(patch, Pending, "add_receipt", lambda real, *arguments: arguments[-1] and real(*arguments))
-
-
-@planted("batch")
-def an_unknown_outcome_is_retried_without_settle(patch):
-    async def find_out(_, entry, _unknown):
-        return [[commands.BARRED, None]] * len(apply.requests_in(entry))
-
-    patch.setattr(Proposer, "find_out", find_out)
-
-
-@planted("append", "batch")
-def expiry_does_not_raise_the_horizon(patch):
-    wrap(patch, Pending, "raise_horizons", lambda real, pending, *_, **__: real(pending))
-
-
-def _hand_over_without(patch, method):
+def _skip_in_hand_over(patch, method):
     def hand_over(real, *arguments):
         with patch.context() as during:
             during.setattr(Pending, method, lambda *_: None)
@@ -55,37 +52,151 @@ def _hand_over_without(patch, method):
     wrap(patch, Pending, "hand_over", hand_over)
 
 
-@planted("append", "batch", "count", aim_every_s=0.08)
-def splits_and_merges_lose_receipts(patch):
-    _hand_over_without(patch, "add_receipt")
+def _resend(patch, kind):
+    async def propose(real, self, entry, age=None):
+        try:
+            return await real(self, entry, age)
+        except OutcomeUnknown:
+            if entry[1] != kind:
+                raise
+            return await real(self, entry, age)
+
+    wrap(patch, Proposer, "propose", propose)
 
 
-@planted("batch", "count", aim_every_s=0.08)
-def splits_and_merges_lose_locks(patch):
-    _hand_over_without(patch, "add_lock")
+# --- exactly once ---------------------------------------------------------------------------------
 
 
-@planted("batch", "read", "read")
-def reads_do_not_wait_for_intents(patch):
-    patch.setattr(Pending, "blocking_read", lambda *_: [])
+@without("Tombstone", scenes.commit_arrives_after_its_retry)
+def settle_leaves_no_tombstone(patch):
+    wrap(patch, Pending, "add_receipt", lambda real, *arguments: arguments[-1] and real(*arguments))
 
 
-@planted("batch")
-def writes_do_not_wait_for_locks(patch):
-    patch.setattr(Pending, "blocking_write", lambda *_: [])
+@without("CommitOnce", scenes.commit_arrives_after_its_retry)
+def a_commit_is_resent(patch):
+    _resend(patch, commands.WRITE)
 
 
-@planted("transact", "append")
+@without("PrepareOnce", scenes.prepare_arrives_after_resolve)
+def a_prepare_is_resent(patch):
+    _resend(patch, commands.PREPARE)
+
+
+@found_by("batch")
+def an_unknown_outcome_is_retried_without_settle(patch):
+    async def find_out(_, entry, _unknown):
+        return [[commands.BARRED, None]] * len(apply.requests_in(entry))
+
+    patch.setattr(Proposer, "find_out", find_out)
+
+
+@without("Horizon", scenes.commit_arrives_after_its_retry, after_expiry=nothing)
+def expired_ids_are_admitted(patch):
+    patch.setattr(Pending, "admits", lambda pending, id_: id_ not in pending.receipts)
+
+
+@without("Doubt", scenes.receipt_expires_before_settle)
+def an_expired_receipt_means_not_applied(patch):
+    async def settle(real, *arguments):
+        verdict, outcomes = await real(*arguments)
+        return commands.BARRED_EARLIER if verdict == commands.FORGOTTEN else verdict, outcomes
+
+    wrap(patch, Proposer, "settle", settle)
+
+
+@without("SplitHorizon", scenes.commit_arrives_after_its_retry, after_expiry=split)
+@without("MergeHorizon", scenes.commit_arrives_after_its_retry, after_expiry=merge)
+def the_horizon_is_lost(patch):
+    _skip_in_hand_over(patch, "raise_horizons")
+
+
+@without("SplitReceipts", scenes.reply_is_lost, meanwhile=split)
+@without("SplitReceipts", scenes.reply_is_lost, meanwhile=merge)
+def receipts_are_lost(patch):
+    _skip_in_hand_over(patch, "add_receipt")
+
+
+@without("OwnerDrops", scenes.reply_is_lost, meanwhile=recovery)
+def recovery_drops_the_receipt(patch):
+    patch.setattr(Pending, "close", Pending.drop)
+
+
+@found_by("count")
+@without("TokenAtCommit", scenes.repeat_overtakes_the_request)
+def idempotency_keys_are_not_checked(patch):
+    patch.setattr(idempotency, "check_unused", lambda *_: None)
+
+
+# --- recovery -------------------------------------------------------------------------------------
+
+
+@without("AskHome", scenes.coordinator_stalls_before_commit)
+def recovery_does_not_ask_the_home_range(patch):
+    patch.setattr(Recovery, "recover", lambda self, _, id_, spans: self._proposer.resolve(id_, False, spans))
+
+
+@without("KeepRecord", scenes.coordinator_stalls_before_resolve)
+def the_commit_record_is_dropped_before_resolve(patch):
+    async def release(real, attempt):
+        attempt._proposer.drop_later(attempt.anchor, attempt.id, is_record=True)
+        await real(attempt)
+
+    wrap(patch, Attempt, "_release", release)
+
+
+@without("KeepRecord", scenes.coordinator_stalls_before_resolve)
+def commit_records_expire(patch):
+    wrap(patch, Pending, "expire", lambda real, pending, id_: (pending.close(id_), real(pending, id_)))
+
+
+@without("ByKey", scenes.range_splits_before_resolve)
+def resolve_ignores_a_split(patch):
+    patch.setattr(proposer, "outside", lambda *_: [])
+
+
+@without("Recover", scenes.coordinator_crashes)
+def locks_are_not_recovered(patch):
+    patch.setattr(Recovery, "start", lambda *_, **__: None)
+
+
+@without("Wound", scenes.write_skew)
+def older_transactions_wait_for_younger_ones(patch):
+    patch.setattr(queue, "WOUND_S", queue.ABORT_S)
+
+
+@without("Wound", scenes.write_skew)
+def younger_transactions_abort_older_ones(patch):
+    patch.setattr(queue, "ABORT_S", queue.WOUND_S)
+
+
+# --- isolation ------------------------------------------------------------------------------------
+
+
+@without("SplitLocks", scenes.write_skew, meanwhile=split)
+@without("SplitLocks", scenes.write_skew, meanwhile=merge, scan=True)
+def locks_are_lost(patch):
+    _skip_in_hand_over(patch, "add_lock")
+
+
+@without("MergeMarks", scenes.scanned_key_changes, value=b"new", meanwhile=merge)
+def a_merge_keeps_the_left_mark(patch):
+    def merged(real, left, entry, right):
+        right._ahead = -right.seen
+        real(left, entry, right)
+
+    wrap(patch, RangeMachine, "merge", merged)
+
+
+@without("ReadLocks", scenes.write_skew)
 def prepare_takes_no_shared_locks(patch):
     def add_lock(real, pending, lock):
         points = {key: True for key, exclusive in lock.footprint.points.items() if exclusive}
-        spans = [span for span in lock.footprint.spans if span[2]]
-        real(pending, attrs.evolve(lock, footprint=Footprint(points, spans)))
+        real(pending, attrs.evolve(lock, footprint=Footprint(points, lock.footprint.spans)))
 
     wrap(patch, Pending, "add_lock", add_lock)
 
 
-@planted("transact", "append")
+@without("GapLocks", scenes.write_skew, scan=True)
 def scans_lock_no_spans(patch):
     def add_lock(real, pending, lock):
         real(pending, attrs.evolve(lock, footprint=Footprint(lock.footprint.points)))
@@ -93,44 +204,46 @@ def scans_lock_no_spans(patch):
     wrap(patch, Pending, "add_lock", add_lock)
 
 
-@planted("batch", "append")
-def the_commit_record_is_dropped_before_resolve(patch):
-    async def write(real, proposer, entry, age):
-        outcomes = await real(proposer, entry, age)
-        if commands.code_of(outcomes[0]) is None and len(outcomes) > len(apply.requests_in(entry)):
-            await proposer.repeatable(commands.WRITE, entry[2], 0, b"", [entry[ID_AT]], (), None, None)
-            await trio.sleep(0.05)  # a slow coordinator, so that a waiter recovers its locks
-        return outcomes
+@without("Count", scenes.scanned_key_changes, value=b"")
+def validation_does_not_count_keys(patch):
+    def is_unchanged(keys, start, end, mark, _count):
+        return all(head.version <= mark for _, head in keys.heads(start, end))
 
-    wrap(patch, Proposer, "write", write)
+    patch.setattr(execution, "_is_unchanged", is_unchanged)
 
 
-@planted("batch")
-def recovery_does_not_ask_the_home_range(patch):
-    patch.setattr(Recovery, "recover", lambda self, _, id_, spans: self._proposer.resolve(id_, False, spans))
+@without("WritesWait", scenes.write_skew)
+def writes_do_not_wait_for_locks(patch):
+    patch.setattr(Pending, "blocking_write", lambda *_: [])
 
 
-@planted("batch", symptoms=("no lock or commit record is left",))
-def nobody_recovers_locks(patch):
-    patch.setattr(Recovery, "start", lambda *_, **__: None)
+@found_by("batch", "read", "read")
+@without("ReadsWait", scenes.coordinator_stalls_before_resolve)
+def reads_do_not_wait_for_intents(patch):
+    patch.setattr(Pending, "blocking_read", lambda *_: [])
 
 
-@planted("transact")
+@without("CheckWaits", scenes.audit_spans_a_commit)
+def validation_does_not_wait_for_intents(patch):
+    wrap(patch, replica, "footprint_of", lambda real, calls, _checks, functions: real(calls, (), functions))
+
+
+@without("Deleted", scenes.item_evades_an_audit)
+def validation_ignores_deletions(patch):
+    wrap(patch, replica, "validate", lambda real, *arguments, **_: real(*arguments))
+
+
+@found_by("transact")
 def commits_do_not_validate(patch):
     patch.setattr(apply, "validate", lambda *_: None)
 
 
-@planted("transfer", "audit")
+@found_by("transfer", "audit")
 def read_only_transactions_do_not_validate(patch):
     patch.setattr(replica, "validate", lambda *_, **__: None)
 
 
-@planted("count")
-def idempotency_keys_are_not_stored(patch):
-    patch.setattr(idempotency, "remember", lambda *_: None)
-
-
-@planted("pipeline")
+@found_by("pipeline")
 def requests_overtake_a_blocked_one_of_their_pipeline(patch):
     patch.setitem(
         apply.KINDS, commands.WRITE, lambda *operands: apply.write(*operands[:-2], None, operands[-1])

@@ -1,6 +1,7 @@
 """Exactly-once writes and transactions in the cluster simulator."""
 
 import os
+import re
 import subprocess
 import sys
 from collections import Counter
@@ -10,10 +11,14 @@ import pytest
 
 from tests.sim.cluster import SimulationFailed
 from tests.sim.database_clients import WORKLOADS
-from tests.sim.database_mutants import MUTANTS
+from tests.sim.database_mutants import RANDOM, SCRIPTED
+from tests.sim.database_stage import WrongResult, play
 from tests.sim.fleet_database import BUSY, simulate_database
 
 pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parents[2]
+ANOMALIES = ("applied twice", "applied despite", "lost write", "not serializable", "unbalanced", "miscounted")
 
 
 def test_transactions_are_serializable_and_applied_once_under_faults():
@@ -36,7 +41,7 @@ def test_transactions_are_serializable_and_applied_once_under_faults():
 def test_a_seed_replays_exactly_in_another_process():
     replay = subprocess.run(
         [sys.executable, "-m", "tests.sim", "--database", "--seed", "12"],
-        cwd=Path(__file__).parents[2],
+        cwd=ROOT,
         env=os.environ | {"PYTHONHASHSEED": "1"},
         capture_output=True,
         text=True,
@@ -45,14 +50,30 @@ def test_a_seed_replays_exactly_in_another_process():
     assert str(simulate_database(12)) in replay.stdout
 
 
-@pytest.mark.parametrize("plant", MUTANTS)
-def test_a_planted_bug_is_caught(plant, monkeypatch):
-    symptoms, options = MUTANTS[plant]
+@pytest.mark.parametrize("plant", RANDOM)
+def test_random_runs_catch_a_planted_bug(plant, monkeypatch):
     plant(monkeypatch)
-    for seed in range(1, 60, 2):  # receipts expire only with odd seeds
-        try:
+    options = BUSY | {"workloads": RANDOM[plant], "faults": (), "aim_every_s": 5, "fault_s": 4.0}
+    with pytest.raises(SimulationFailed) as failed:  # noqa: PT012 - any of the seeds
+        for seed in range(1, 30):
             simulate_database(seed, **options)
-        except SimulationFailed as failed:
-            if any(each in str(failed.error) for each in symptoms):
-                return
-    pytest.fail("no seed shows the bug")
+    assert str(failed.value.error).startswith(ANOMALIES), failed.value
+
+
+@pytest.mark.parametrize(
+    ("plant", "scene"),
+    [pytest.param(plant, scene, id=f"{rule}-{plant.__name__}") for rule, plant, scene in SCRIPTED],
+)
+def test_a_scene_passes_only_with_its_rule(plant, scene, monkeypatch):
+    play(scene)
+    plant(monkeypatch)
+    with pytest.raises(SimulationFailed) as failed:
+        play(scene)
+    assert isinstance(failed.value.error, WrongResult), failed.value
+
+
+def test_every_wrong_variant_of_the_model_is_planted():
+    variants = re.findall(r"without: (\w+).* -> (\w+)", (ROOT / "docs/spec/Commit.cfg").read_text())
+    wanted = Counter(rule for rule, claim in variants if claim != "Cut")
+    assert wanted
+    assert not wanted - Counter(rule for rule, _, _ in SCRIPTED)

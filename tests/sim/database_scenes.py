@@ -1,0 +1,204 @@
+"""The interleavings for which docs/spec/Commit.tla needs its rules. Each checks only what clients see."""
+
+import trio
+
+from multiraft.errors import OutcomeUnknown
+from multiraft.ranges.commands import PREPARE, RESOLVE, WRITE
+from multiraft.ranges.housekeeping import ABANDONED_S, INTERVAL_S
+from multiraft.ranges.sender import Sender
+from multiraft.ranges.transactions.queue import ABORT_S
+from tests.sim.database_clients import add
+from tests.sim.database_stage import Held, expect
+
+A, B = b"\x70", b"\xd0"
+"""`split` and `merge` give A to another range. B is always in a different one."""
+BESIDE_A = b"\x50"
+DROPPED_S = 3 * INTERVAL_S
+"""By then a coordinator has dropped its receipt."""
+
+
+async def split(stage):
+    await stage.db.cluster.split(b"\x60")
+
+
+async def merge(stage):
+    await stage.db.cluster.merge(b"\x40")
+
+
+async def recovery(_):
+    await trio.sleep(ABANDONED_S + DROPPED_S)
+
+
+async def nothing(_):
+    pass
+
+
+async def increment_until(stage, kind, keys=(A, B), **options):
+    """The first key is the anchor."""
+    return await stage.start_until(kind, stage.db.batch, [(add, key, 1) for key in keys], **options)
+
+
+async def expect_applied_once(stage, result, keys=(A, B)):
+    expect("the result", await result, [1] * len(keys))
+    expect("the counters", [await stage.db.get(key) for key in keys], [b"1"] * len(keys))
+
+
+# --- exactly once ---------------------------------------------------------------------------------
+
+
+async def commit_arrives_after_its_retry(stage, after_expiry=None):
+    commit, result = await increment_until(stage, WRITE)
+    commit.disconnect()
+    await trio.sleep(DROPPED_S)
+    if after_expiry:
+        await stage.expire(commit)
+        await after_expiry(stage)
+    await commit.deliver()
+    await expect_applied_once(stage, result)
+
+
+async def reply_is_lost(stage, meanwhile):
+    commit, result = await increment_until(stage, WRITE)
+    await commit.deliver()
+    await meanwhile(stage)
+    commit.disconnect()
+    await expect_applied_once(stage, result)
+
+
+async def receipt_expires_before_settle(stage):
+    commit, result = await increment_until(stage, WRITE)
+    await commit.deliver()
+    await recovery(stage)
+    await stage.expire(commit)
+    commit.disconnect()
+    expect("result and counter", (await result, await stage.db.get(A)), (OutcomeUnknown, b"1"))
+
+
+async def prepare_arrives_after_resolve(stage):
+    prepare, result = await increment_until(stage, PREPARE)
+    prepare.disconnect()
+    await result
+    await stage.hold(WRITE).reached.wait()  # the entry that drops the commit record
+    await prepare.deliver()
+    await expect_applied_once(stage, result)
+
+
+async def repeat_overtakes_the_request(stage):
+    prepare, result = await increment_until(stage, PREPARE, idempotency_key="once")
+    await stage.db.batch([(add, A, 1), (add, B, 1)], idempotency_key="once")
+    prepare.release()
+    await expect_applied_once(stage, result)
+
+
+# --- recovery -------------------------------------------------------------------------------------
+
+
+async def coordinator_stalls_before_commit(stage):
+    commit, result = await increment_until(stage, WRITE)
+    expect("an uncommitted counter", await stage.db.get(B), None)
+    commit.release()
+    await expect_applied_once(stage, result)
+
+
+async def coordinator_stalls_before_resolve(stage):
+    commit, result = await increment_until(stage, WRITE)
+    stage.hold(RESOLVE)
+    commit.release()
+    await trio.sleep(DROPPED_S)
+    await stage.expire(commit)
+    await expect_applied_once(stage, result)
+
+
+async def coordinator_crashes(stage):
+    await increment_until(stage, WRITE)
+    await stage.crash()
+    await expect_applied_once(stage, stage.start(stage.db.batch, [(add, A, 1), (add, B, 1)]))
+
+
+async def range_splits_before_resolve(stage):
+    resolve, result = await increment_until(stage, RESOLVE, keys := (B, BESIDE_A, A))
+    await split(stage)
+    resolve.release()
+    await trio.sleep(DROPPED_S)
+    await expect_applied_once(stage, result, keys)
+
+
+# --- isolation ------------------------------------------------------------------------------------
+
+
+async def write_skew(stage, scan=False, meanwhile=nothing):
+    """Each of two transactions creates its key if the other's is missing. Both prepare, then both commit."""
+    attempts = []
+
+    async def claim(tx, mine, other):
+        attempts.append(mine)
+        if not await (tx.scan(other, other + b"!") if scan else tx.get(other)):
+            tx.put(mine, b"claimed")
+            return True
+        return False
+
+    commit, older = await stage.start_until(WRITE, stage.db.transact, claim, B, A)
+    await meanwhile(stage)
+    younger = stage.start(stage.db.transact, claim, A, B)
+    await trio.sleep(0.5)
+    commit.release()
+    with trio.move_on_after(ABORT_S / 2) as timeout:
+        expect("claims", [await older, await younger], [True, False], [False, True])
+    expect("deadlock", timeout.cancelled_caught, False)
+    expect("attempts of the older transaction", attempts.count(B), 1)
+
+
+async def scanned_key_changes(stage, value, meanwhile=nothing):
+    db, attempts = stage.db, []
+    for _ in range(30):  # its range's mark gets ahead of the left neighbour's
+        await db.put(A, b"old")
+
+    async def copy(tx):
+        attempts.append(dict(await tx.scan(A, A + b"!")))
+        if len(attempts) == 1:
+            await meanwhile(stage)
+            await (db.put(A, value) if value else db.delete(A))
+            expect("an uncommitted copy", await db.get(B), None)
+        tx.put(B, attempts[-1].get(A, b""))
+
+    await db.transact(copy)
+    expect("the copy", await db.get(B), value)
+
+
+async def audit_spans_a_commit(stage):
+    attempts = []
+
+    async def audit(tx):
+        attempts.append(await tx.get(B))
+        if len(attempts) == 1:
+            await increment_until(stage, RESOLVE)
+        return await tx.get(A), attempts[-1]
+
+    expect("the audit", await stage.db.transact(audit), (None, None), (b"1", b"1"))
+
+
+async def item_evades_an_audit(stage):
+    """One of two keys always exists, but each is missing when it is read and when it is validated."""
+    db, attempts = stage.db, []
+    await db.call(add, B, 1)
+
+    async def move(source, target):
+        if len(attempts) == 1:
+            await db.batch([(add, source, -1), (add, target, 1)])
+
+    async def audit(tx):
+        attempts.append(await tx.get(A))
+        await move(B, A)
+        found = {attempts[-1], await tx.get(B)}
+        await move(A, B)
+        return found
+
+    def validates_b(_sender, _calls, _write, reads=(), *_):
+        return [read.key for read in reads] == [B]
+
+    validation, result = Held(stage.patch, Sender, "request", validates_b), stage.start(db.transact, audit)
+    await validation.reached.wait()
+    await trio.sleep(0.5)
+    await move(B, A)
+    validation.release()
+    expect("the audit", await result, {None, b"1"})
