@@ -16,6 +16,7 @@ if TYPE_CHECKING:
         IdempotencyError,
         TransactionTooLarge,
         UnknownFunction,
+        UpgradeInProgress,
         WatchConflict,
     )
     from multiraft.ranges.functions import Function, function
@@ -45,6 +46,7 @@ __all__ = [
     "Transaction",
     "TransactionTooLarge",
     "UnknownFunction",
+    "UpgradeInProgress",
     "WatchConflict",
     "check_key",
     "function",
@@ -61,6 +63,7 @@ _EXPORTS = {
         "IdempotencyError",
         "TransactionTooLarge",
         "UnknownFunction",
+        "UpgradeInProgress",
         "WatchConflict",
     ),
     "functions": ("Function", "function"),

@@ -18,7 +18,7 @@ requests that must keep their order. `spans` makes the entry a Commit. A `now` o
 A request's outcome is null for a put, the CBOR bytes of its results, or `[code, detail]` if it was rejected.
 
 A replica stops at a format, kind or function that it does not know, because skipping the entry would make it
-diverge. So new operands need a new kind. Format 1 is the key-value store's.
+diverge. So new operands need a new kind. Format 1 is in legacy/commands.py.
 """
 
 from __future__ import annotations

@@ -124,6 +124,8 @@ class Database:
     async def _read(self, call: Call, stale: bool) -> Any:
         if not stale:
             return (await self._sender.request([call], False))[0]
+        if self._peers.older is not None:
+            return await self._sender.legacy.read_stale(call)
         key, router = call[1], self._sender.router
         arguments = [key, dumps(([call], (), None)), b"", True]
         (outcome,) = await router.at_key(key, READ_ONE, arguments, again=True, stale=True)
@@ -260,6 +262,11 @@ class Database:
     def now_ms(self) -> int:
         """The time in milliseconds since 1970: this host's, or the majority's if its clock is an outlier."""
         return self._sender.host.now_ms()
+
+    @property
+    def upgraded(self) -> bool:
+        """False while a host of an earlier release is known. New features then raise `UpgradeInProgress`."""
+        return self._peers.older is None
 
     def statistics(self) -> DatabaseStatistics:
         coordinator, watched = self._sender.coordinator, self._housekeeping

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from multiraft.errors import MultiraftError
+from multiraft.errors import MultiraftError, ProposalDropped
 
 
 class Abort(MultiraftError):
@@ -36,6 +36,10 @@ class WatchConflict(Conflict):
 
 class TransactionTooLarge(MultiraftError):
     """A call, batch or transaction is over a size limit. The message names the limit."""
+
+
+class UpgradeInProgress(ProposalDropped):
+    """The request needs a feature that is off until every host has been upgraded."""
 
 
 class IdempotencyError(MultiraftError):

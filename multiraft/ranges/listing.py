@@ -48,7 +48,7 @@ class Listing:
         now = self._router.host.now_ms()
         while True:
             machine = self._replicas.machine(group, key)
-            span = machine.span
+            span = self._replicas.span(group)
             try:
                 found = await self._sender.tasks.in_thread(
                     partial(read, machine.keys.pinned(), now, *arguments)
@@ -62,6 +62,8 @@ class Listing:
 
     async def _ask(self, verb: str, arguments: Sequence[object], range_: Range) -> Any:
         """One range's answer. None if it has other keys than the map says, which is then corrected."""
+        if not await self._sender.peers.is_upgraded():
+            return await self._sender.legacy.whole_range(range_, arguments)
         key = range_.start or FIRST_KEY
         found, actual = loads(await self._router.at_key(key, verb, [key, *arguments], again=True))
         self._router.ranges.update(Range(*actual))
@@ -107,6 +109,8 @@ class Listing:
         return following % SUMS, [key for _, key in found]
 
     async def clear(self) -> None:
+        if not await self._sender.peers.is_upgraded():
+            self._sender.legacy.check_clear()
         try:
             await gather(self._clear_span, [span for _, *span in self._router.ranges.cut(b"", None)])
         except MultiraftError as error:
@@ -119,6 +123,8 @@ class Listing:
 
     async def _clear_range(self, key: bytes) -> Any:
         """Returns the end of the range."""
+        if not self._sender.peers.upgraded:
+            return await self._sender.legacy.clear(key)
         proposer = self._sender.proposer
         age, deadline = proposer.new_id(), trio.current_time() + self._router.host.config.leader_wait_s
         while True:

@@ -22,6 +22,7 @@ from multiraft.interfaces import StateMachine
 from multiraft.ranges.apply import KINDS, frees_space
 from multiraft.ranges.commands import FORMAT, MOVED, Rejected, UnknownCommand
 from multiraft.ranges.functions import AnyFunction
+from multiraft.ranges.legacy import apply as legacy
 from multiraft.ranges.receipts import HORIZONS_SLOT, Pending
 from multiraft.ranges.state import received
 from multiraft.ranges.state.keyspace import NO_PARTS, Keyspace
@@ -66,6 +67,7 @@ class RangeMachines:
         expiring: Ranges that may have items or idempotency keys that expire.
         unresolved: Ranges that may have locks or commit records.
         requests: For each range with recent writes, how many more requests than entries it applied.
+        upgraded: All hosts read the current formats.
     """
 
     def __init__(self, open_state: Callable[[], SharedState], functions: Mapping[str, AnyFunction]) -> None:
@@ -74,6 +76,7 @@ class RangeMachines:
         self.expiring: dict[GroupId, RangeMachine] = {}
         self.unresolved: dict[GroupId, RangeMachine] = {}
         self.requests = defaultdict[GroupId, int](int)
+        self.upgraded = False
 
     @cached_property
     def state(self) -> SharedState:
@@ -206,7 +209,7 @@ class RangeMachine(Divisible):
         self.keys.begin(entry.index + self._ahead)
         command = _decode(entry.data)
         if command is None:
-            return Refused("not a command")
+            return legacy.apply(self, entry)
         kind = KINDS.get(command[1])
         if kind is None:
             raise UnknownCommand(f"kind {command[1]} of format {FORMAT}")
@@ -232,7 +235,7 @@ class RangeMachine(Divisible):
     def makes_room(self, data: bytes) -> bool:
         try:
             command = _decode(data)
-            return command is not None and frees_space(command, self.functions)
+            return legacy.frees_space(data) if command is None else frees_space(command, self.functions)
         except (UnknownCommand, *MALFORMED):
             return False
 
@@ -253,7 +256,7 @@ class RangeMachine(Divisible):
             slots = keys.state.iterate(prefix, after(prefix))
             pending = ((bytes(NUMBER.size) + PENDING + row[len(prefix) :], value) for row, value in slots)
             rows = chain(rows, keys.side.by_anchor(keys.state.iterate), pending)
-        return write_stream(standing, rows, receipts=True)
+        return write_stream(standing, rows, receipts=keys.pending is not None)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state by a snapshot's, atomically: its rows go to new spaces, which then take over.

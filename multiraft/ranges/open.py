@@ -15,6 +15,7 @@ from multiraft.errors import ConfigError
 from multiraft.ranges.database import Database
 from multiraft.ranges.functions import AnyFunction, by_name
 from multiraft.ranges.housekeeping import Housekeeping
+from multiraft.ranges.legacy import server as legacy
 from multiraft.ranges.machine import RangeMachines
 from multiraft.ranges.peers import Peers
 from multiraft.ranges.proposer import Proposer
@@ -81,16 +82,21 @@ def _claim_directory(data_dir: str, path: str) -> None:
 
 
 @asynccontextmanager
-async def running(node: Node, machines: RangeMachines) -> AsyncIterator[Database]:
+async def running(
+    node: Node, machines: RangeMachines, *, may_be_older: bool = False
+) -> AsyncIterator[Database]:
     """The database on a host that is open with these machines."""
     host, router = node.cluster.host, node.cluster.router
     async with trio.open_nursery() as nursery:
-        tasks, proposer, peers = Tasks(nursery), Proposer(router), Peers(router, machines.functions)
+        peers = Peers(router, machines, may_be_older=may_be_older)
+        tasks, proposer = Tasks(nursery), Proposer(router)
         recovery = Recovery(proposer, tasks)
         queue = LockQueue(machines, recovery, host.config.leader_wait_s)
         replicas = Replicas(router, queue, tasks)
         replicas.register(SCAN, partial(serve_page, replicas))
         sender = Sender(proposer, replicas, peers, recovery)
+        if may_be_older:
+            legacy.register(sender)
         housekeeping = Housekeeping(sender, machines, queue, recovery)
         database = Database(node.cluster, sender, recovery, housekeeping)
         for job in (sender.run, peers.run, housekeeping.watch_requests, housekeeping.watch_expiry):

@@ -27,12 +27,14 @@ from multiraft.ranges.commands import (
 )
 from multiraft.ranges.execution import run_calls, validate
 from multiraft.ranges.idempotency import Token
+from multiraft.ranges.legacy.commands import encode_operations
 from multiraft.ranges.machine import RangeMachine
 from multiraft.ranges.proposer import ID_AT, PROPOSE, QUEUE
 from multiraft.ranges.tasks import Tasks
 from multiraft.ranges.transactions.locks import Footprint, Lock
 from multiraft.ranges.transactions.queue import LockQueue
 from multiraft.ranges.values import dumps, loads
+from multiraft.types import KeyRange
 
 T = TypeVar("T")
 
@@ -142,6 +144,10 @@ class Replicas:
             raise NotHere
         return machine
 
+    def span(self, group: Group) -> KeyRange:
+        """A range's keys, also for a group of the first release that has not been told them yet."""
+        return machine_of(group).key_range or self.router.key_ranges(group) or KeyRange()
+
     # --- writes -----------------------------------------------------------------------------------
 
     def _propose(self, group: Group, arguments: Any) -> Later:
@@ -177,10 +183,13 @@ class Replicas:
         try:
             step = max(1, group.largest_proposal // (2 * max(map(len, keys), default=0) + 64))
             for at in range(0, len(keys), step):
-                start = machine_of(group).span.start
-                await group.propose(
-                    cbor2.dumps((commands.FORMAT, commands.SWEEP, start, now, keys[at : at + step]))
-                )
+                machine, some = machine_of(group), keys[at : at + step]
+                if machine.keys.pending is None:  # some replica may know only the old format
+                    await group.propose(encode_operations(now, [["sweep", *some]]))
+                else:
+                    await group.propose(
+                        cbor2.dumps((commands.FORMAT, commands.SWEEP, machine.span.start, now, some))
+                    )
         except (OutcomeUnknown, GroupMerged):
             raise NotHere from None
 

@@ -52,6 +52,8 @@ async def read_page(
     stale: bool = False,
     age: bytes = b"",
 ) -> Page:
+    if sender.peers.older if stale else not await sender.peers.is_upgraded():
+        return Page(*await sender.legacy.page(start, end, limit, max_bytes, stale=stale), 0)
     queued = b""
     while True:
         arguments = [start, end, limit, max_bytes, tag, stale, queued]
@@ -76,7 +78,14 @@ async def serve_page(
 ) -> list[Any]:
     async def read(machine: RangeMachine, now: int) -> list[Any]:
         job = partial(
-            _read, machine.keys.pinned(), start, lower(end, machine.span.end), limit, max_bytes, tag, now
+            _read,
+            machine.keys.pinned(),
+            start,
+            lower(end, replicas.span(group).end),
+            limit,
+            max_bytes,
+            tag,
+            now,
         )
         return [*await replicas.tasks.in_thread(job)]
 

@@ -30,6 +30,7 @@ from multiraft.errors import (
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.poller import Standby
+from multiraft.ranges.apply import SKEW_MS
 from multiraft.ranges.commands import (
     AGAIN,
     AHEAD,
@@ -42,6 +43,7 @@ from multiraft.ranges.commands import (
     error_of,
 )
 from multiraft.ranges.idempotency import Token, replayed
+from multiraft.ranges.legacy.client import LegacyClient
 from multiraft.ranges.peers import Peers
 from multiraft.ranges.proposer import ID_AT, PROPOSE, Proposer
 from multiraft.ranges.replica import READ, READ_ONE, NotHere, Replicas, reachable, read_now
@@ -68,6 +70,7 @@ class Sender:
         """Requests up to this size can share an entry with others, and with drops."""
         self.batcher = Batcher[Request](self.router.ranges, self, self.small_bytes)
         self.coordinator = Coordinator(self, recovery)
+        self.legacy = LegacyClient(self)
         self._flusher = Standby(self.flush)
 
     def submit(self, request: Request, order: Order | None = None) -> None:
@@ -123,6 +126,8 @@ class Sender:
         first = batch.requests[0]
         if self.tasks.closed:
             self.fail(batch, HostClosed("the database is closed"))
+        elif not self.peers.upgraded:
+            self.in_task(batch, partial(self._send_gated, batch))
         elif first.span is not None and not (
             batch.range.covers(*first.span) and (first.size <= self.small_bytes or not batch.write)
         ):
@@ -131,6 +136,25 @@ class Sender:
             _Writes(self, batch).start()
         else:
             _Reads(self, batch).start()
+
+    async def _send_gated(self, batch: Batch[Request]) -> None:
+        """`send` just after the start, and during a rolling upgrade."""
+        first, offset = batch.requests[0], self._clock_offset_ms()
+        upgraded = await self.peers.is_upgraded()
+        if batch.write and abs(self._clock_offset_ms() - offset) > SKEW_MS:
+            # The caller may have computed an expiry from it.
+            raise ProposalDropped("this host has just corrected its clock by those of its peers; retry")
+        if upgraded:
+            self.send(batch)
+        elif batch.write:
+            await self.legacy.write(batch)
+        elif first.span is None or batch.range.covers(*first.span):
+            await self.legacy.read(batch)
+        else:
+            await self._coordinate(first)
+
+    def _clock_offset_ms(self) -> float:
+        return self.host.now_ms() - 1000 * trio.current_time()
 
     async def _coordinate(self, request: Request) -> None:
         if request.is_piece:
@@ -251,14 +275,19 @@ class _Writes:
     def fail(self, error: Exception) -> None:
         if isinstance(error, OutcomeUnknown):
             self._sender.in_task(self._batch, partial(self._settle, error))
-        elif isinstance(error, Elsewhere) or is_elsewhere(error):
+        elif isinstance(error, (Elsewhere, ProposalTooLarge)) or is_elsewhere(error):
             self._sender.in_task(self._batch, self._route)
         else:
             self._sender.fail(self._batch, error)
 
     async def _route(self) -> None:
-        first = self._batch.requests[0]
-        self._finish(await self._sender.proposer.write(self._entry, (first.alone and first.age) or None))
+        sender, first = self._sender, self._batch.requests[0]
+        try:
+            self._finish(await sender.proposer.write(self._entry, (first.alone and first.age) or None))
+        except ProposalTooLarge as error:
+            if len(self._batch.requests) > 1 or not sender.legacy.fits(first, error.limit):
+                raise
+            await sender.legacy.write(self._batch)
 
     async def _settle(self, error: OutcomeUnknown) -> None:
         self._finish(await self._sender.proposer.find_out(self._entry, error))

@@ -41,6 +41,7 @@ class Waiting:
         sender.replicas.register(WAIT, self._serve)
 
     async def wait(self, seen: Sequence[Seen]) -> None:
+        await self._sender.peers.require_upgrade("waiting for a key")
         self._sender.tasks.check_open()
         woken, polls = trio.Event(), dict[Seen, _Poll]()
         for each in seen:
@@ -56,6 +57,7 @@ class Waiting:
                 del poll.callers[woken]
                 if not poll.callers:
                     self._end(each, poll)
+        await self._sender.peers.require_upgrade("waiting for a key")
         self._sender.tasks.check_open()
         for poll in polls.values():
             if poll.error is not None:

@@ -92,7 +92,7 @@ class Router:
         self.starting = False
         """Not all verbs are registered yet. A host that asks for a missing one is sent to another replica."""
         self.ranges = RangeMap(self)
-        self._key_ranges = key_ranges
+        self.key_ranges = key_ranges
         self._learned: dict[GroupId, GroupRow] = {}
         self._leaders: dict[GroupId, str] = {}
         self._direct: dict[GroupId, str] = {}
@@ -158,7 +158,7 @@ class Router:
         # The groups here know their own keys, and need no table.
         here = (group for group in self.host.groups.values() if self._has(group, key))
         group = next(here, None)
-        keys = None if group is None else self._key_ranges(group)
+        keys = None if group is None else self.key_ranges(group)
         if group is None or keys is None:
             return row
         return self.row_of(group, keys)
@@ -182,7 +182,7 @@ class Router:
         group = self.host.groups.get(range_.group)
         if group is None or not self.serves(group, may_write=may_write):
             return None
-        keys = self._key_ranges(group)
+        keys = self.key_ranges(group)
         if keys is not None and (keys.start, keys.end) != range_[1:]:
             self.ranges.update(Range(group.id, keys.start, keys.end))
         return group
@@ -207,7 +207,7 @@ class Router:
         return not is_member(group) or self._has(group, key)
 
     def _has(self, group: Group, key: bytes) -> bool:
-        keys = self._key_ranges(group)
+        keys = self.key_ranges(group)
         return keys is not None and key in keys and is_member(group)
 
     def serves(self, group: Group, *, stale: bool = False, may_write: bool = False) -> bool:
@@ -371,7 +371,7 @@ class Router:
         The table hears of that a moment later, or never while it has no quorum. All hosts in it may be wrong.
         """
         group = self.host.groups.get(row.id)
-        keys = None if group is None or group.removed is None else self._key_ranges(group)
+        keys = None if group is None or group.removed is None else self.key_ranges(group)
         if group is None or keys is None:
             return row
         own = self.row_of(group, keys)
@@ -509,7 +509,7 @@ class Router:
     def _now(self, group_id: GroupId) -> GroupRow | None:
         """What is known here of a group that is not here: where it is, or which one took it in."""
         group = self.host.groups.get(self.host.taken_into(group_id) or 0)
-        keys = None if group is None or not is_member(group) else self._key_ranges(group)
+        keys = None if group is None or not is_member(group) else self.key_ranges(group)
         if group is not None and keys is not None:
             return self.row_of(group, keys)
         row = self.table.group(group_id)

@@ -11,10 +11,11 @@ import attrs
 import trio
 
 from multiraft.cluster.routing.range_map import Range, RangeMap
+from multiraft.cluster.standing import is_member, key_range
 from multiraft.errors import OutcomeUnknown, ProposalDropped
 from multiraft.ranges import commands
 from multiraft.ranges.commands import BARRED, BLOCKED, FORMAT, REPLAYED, Call, code_of, error_of, with_locks
-from multiraft.ranges.errors import Conflict, TransactionTooLarge
+from multiraft.ranges.errors import Conflict, TransactionTooLarge, UpgradeInProgress
 from multiraft.ranges.idempotency import Token, replayed
 from multiraft.ranges.proposer import DROP_BYTES, Proposer
 from multiraft.ranges.requests import Read, SeenSpan, keys_of
@@ -182,6 +183,12 @@ class Attempt:
             self._check_retry(*outcome)
 
     def _room(self, range_: Range) -> int:
+        group = self._host.groups.get(range_.group)
+        if group is not None and is_member(group) and key_range(group) is None:
+            # Its Commit or Resolve would claim to cover the locks of all other ranges.
+            raise UpgradeInProgress(
+                f"group {group.id} of an earlier version does not know its keys yet; retry"
+            )
         return self._proposer.entry_bytes(range_.group) - HEADER_BYTES - len(self.anchor)
 
     async def _prepare_all(self, parts: dict[Range, Work]) -> Work:
@@ -195,7 +202,7 @@ class Attempt:
         while True:
             request, span = work.encode(), work.hull()
             size = len(request) + len(span[0]) + len(host.address) + len(dumps(work.locks))
-            if len(work) == 1 or size <= self._room(range_):
+            if size <= self._room(range_) or len(work) == 1:
                 break
             left.add(work.split_off_half())
         self._spans[range_] = Work(locks=[span, self._spans.get(range_, span)]).hull()

@@ -1,0 +1,94 @@
+"""Entries and RPC methods of protocol 7."""
+
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from multiraft.kv.types import FUNCTIONS, hashes, strings
+from multiraft.ranges import UpgradeInProgress, WatchConflict, open_database, peers
+from multiraft.ranges import open as wiring
+from multiraft.ranges.functions import by_name
+from multiraft.ranges.legacy import commands
+from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.state.shared import open_directory
+from multiraft.ranges.state.stream import MAGIC
+from tests.ranges import old_log
+from tests.ranges.hosts import config, pending, reshape, until
+from tests.ranges.test_machine import apply, prepare
+
+
+@pytest.fixture
+def machines(tmp_path):
+    made = RangeMachines(partial(open_directory, str(tmp_path), 1 << 20, 1 << 20), by_name(FUNCTIONS))
+    yield made
+    made.close()
+
+
+@pytest.mark.slow
+def test_an_old_log_gives_the_results_items_and_snapshot_format_of_the_old_release(machines):
+    recorded = Path(old_log.__file__).with_suffix(".txt").read_text().split()
+    assert old_log.digests(machines, commands.dumps) == recorded
+    assert b"".join(machines(1).snapshot()).startswith(MAGIC)
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        commands.encode_put(b"a", b"1"),
+        commands.encode_multi([(b"b", b"1"), (b"a", None)]),
+        commands.encode_clear(b"b"),
+        commands.encode_operations(0, [["delete", b"b", b"a"]]),
+        commands.encode_operations(0, [["add", b"b", 1]], [b"a", 0]),
+    ],
+)
+def test_old_entries_respect_locks(machines, entry):
+    machine = machines(1)
+    assert apply(machine, prepare(b"1", ("add", b"a", 1)), entry) == commands.LOCKED
+    assert not [*machine.keys.heads(b"", None)]
+
+
+async def increment_field(tx):
+    return await tx.preview(hashes.add_to_field, b"hash", b"n", 1)
+
+
+async def use_old_features(a, b):
+    await b.put(b"a", b"1")
+    seen = await b.watch(b"a")
+    await reshape(a.cluster.split, b"m")
+    assert await b.call(strings.add, b"z", 5) == 5
+    assert await b.batch([(strings.add, b"a", 1), (strings.add, b"b", 1)], watch=[seen]) == [2, 1]
+    with pytest.raises(WatchConflict):
+        await b.batch([(strings.add, b"a", 1)], watch=[seen])
+    assert [await db.transact(increment_field) for db in (a, b)] == [1, 2]
+    await reshape(a.cluster.split, b"t")
+    assert await b.batch([(strings.get, b"a"), (strings.get, b"z")]) == [b"2", b"5"]
+    assert [each async for each in b.scan()] == [(b"a", b"2"), (b"b", b"1"), (b"z", b"5")]
+    await reshape(a.cluster.merge, b"t")
+    assert (await b.count(), await b.get(b"z", stale=True)) == (4, b"5")
+    assert sorted((await b.list_keys())[1]) == [b"a", b"b", b"hash", b"z"]
+    await b.clear()
+
+
+@pytest.mark.slow
+async def test_only_old_entries_are_proposed_until_every_host_is_upgraded(tmp_path, monkeypatch):
+    running = wiring.running
+    monkeypatch.setattr(wiring, "running", lambda *args, **kw: running(*args, **kw | {"may_be_older": True}))
+    older = ["old:1"]
+    monkeypatch.setattr(peers.Peers, "_older_peer", lambda _: older[0])
+    async with open_database(config(tmp_path / "a"), FUNCTIONS) as a:
+        await a.cluster.configure(copies=1, paused=True, ready_after_s=0)
+        async with open_database(config(tmp_path / "b", join=[a.cluster.host.address]), FUNCTIONS) as b:
+            await use_old_features(a, b)
+            new = [
+                partial(b.batch, [(strings.add, b"a", 1), (strings.add, b"z", 1)]),
+                partial(b.call, hashes.add_float, b"hash", b"n", b"1.5"),
+                partial(b.put, b"once", b"", idempotency_key=b"1"),
+            ]
+            for request in new:
+                with pytest.raises(UpgradeInProgress, match="old:1"):
+                    await request()
+            assert (await b.count(), pending(a), b.upgraded) == (0, [], False)
+            older[0] = None
+            await until(lambda: b.upgraded)
+            assert [await request() for request in new] == [[1, 1], b"1.5", None]
