@@ -9,17 +9,8 @@ from multiraft.cluster.partition import FIRST_GROUP as FIRST_GROUP
 from multiraft.cluster.partition import GROUPS_MAX as GROUPS_MAX
 from multiraft.cluster.partition import Ranges as Ranges
 from multiraft.cluster.partition import covers as covers
-from multiraft.kv.commands import KEY_BYTES_MAX
 
 _BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
-
-
-def last_key(end: bytes | None) -> bytes:
-    """The highest key there can be below `end`, which is not empty."""
-    if end is not None and end.endswith(b"\0"):
-        return end[:-1]
-    first = b"" if end is None else end[:-1] + bytes([end[-1] - 1])
-    return first.ljust(KEY_BYTES_MAX, b"\xff")
 
 
 def encode_key(key: bytes) -> str:

@@ -141,9 +141,7 @@ async def open_kv(
     if config.http is None:
         raise ConfigError("http", "is required: the store is served there")
     ranges, site = ranges or Ranges.even(groups), site or Site()
-    peers = PeersConfig(
-        host=config, state=StoreState(), ranges=ranges, members=members, join=join, site=site
-    )
+    peers = PeersConfig(host=config, state=StoreState(), ranges=ranges, members=members, join=join, site=site)
     if redis is not None and shared_http is None:
         # It is served last. If the port is taken, this host must not have begun or joined a cluster by then.
         async with listening(redis.address, "kv.redis"):

@@ -9,10 +9,12 @@ from pathlib import Path
 import pytest
 
 from multiraft import GroupMerged, Role, open_host
-from multiraft.kv.machine import KeyValueMachines
 from multiraft.transport.wire import decode
 from tests.formats.make import HERE, KEYS, RANGES, SNAPSHOT, config, told
 from tests.kv.hosts import open_one, wait_ready
+from tests.ranges.machines import (
+    open_machines,
+)
 
 VERSIONS = sorted(path.name.removesuffix(".frames") for path in HERE.glob("*.frames"))
 
@@ -43,7 +45,7 @@ async def test_a_data_folder_is_opened(folder: Path) -> None:
 @pytest.mark.slow
 async def test_a_snapshot_is_restored(folder: Path) -> None:
     """As from a backup, on a host of this version."""
-    machines = KeyValueMachines(str(folder / "new" / "kv"))
+    machines = open_machines(folder / "new" / "kv")
     async with open_host(config(folder / "new", listen="127.0.0.1:0"), machines) as host:
         group = await host.restore_group(9, snapshot=folder / SNAPSHOT)
         assert group.snapshot_index > 0

@@ -73,6 +73,9 @@ class NoStore:
 
     requests = 0
 
+    def pipeline(self):
+        return self
+
     def __getattr__(self, _):
         self.requests += 1
         raise NoLeader("no store")

@@ -6,13 +6,20 @@ from contextlib import closing
 import pytest
 import trio
 
-from multiraft.kv.commands import Ask, encode_operations, encode_rewind
 from multiraft.kv.config import RedisPort
-from multiraft.kv.expiry import EXPIRED_EARLY, REWIND_KEYS
+from multiraft.ranges.commands import AHEAD, REWIND
+from multiraft.ranges.state.keyspace import PURGE_KEYS
 from multiraft.types import Member
 from tests.kv.hosts import open_one, three_hosts, wait_ready
 from tests.kv.redis.servers import Client
-from tests.kv.test_machine import entries
+from tests.ranges.machines import (
+    ask,
+    encode,
+    encode_operations,
+    named,
+    open_machines,
+)
+from tests.ranges.test_state import entries
 
 NOW, YEAR = 1_800_000_000_000, 365 * 86_400_000
 REDIS = RedisPort(address="127.0.0.1:0")
@@ -38,24 +45,26 @@ async def until_stored(served, *words):
 
 
 @pytest.mark.parametrize("batch", [1, 2, 3, 6])
-def test_rewind_deletes_expired_keys_first_however_entries_are_batched(machines, batch):
-    machine, keys = machines(1), [b"%d" % n for n in range(2 * REWIND_KEYS)]
+def test_rewind_deletes_expired_keys_first_however_entries_are_batched(tmp_path, request, batch):
+    machines = open_machines(tmp_path)
+    request.addfinalizer(machines.close)
+    machine, keys = machines(1), [b"%d" % n for n in range(2 * PURGE_KEYS)]
     log = entries(
         [
             encode_operations(NOW, [put(key, NOW + 10 + int(key)) for key in keys] + [put(b"kept", NOW + 5)]),
             encode_operations(NOW + YEAR, [put(b"kept", NOW + 2 * YEAR)]),
-            encode_rewind(NOW),
-            encode_operations(NOW, [put(b"late", NOW + 1), ["exists", *keys]]),
-            encode_rewind(NOW),
-            encode_rewind(NOW),
+            encode(REWIND, b"a", NOW),
+            encode_operations(NOW, [put(b"late", NOW + 1)]),
+            encode(REWIND, b"a", NOW),
+            encode(REWIND, b"a", NOW),
         ]
     )
     results = [each for at in range(0, len(log), batch) for each in machine.apply(log[at : at + batch])]
-    assert results[2:] == [False, [EXPIRED_EARLY, 0], False, True]
+    assert results[2:] == [False, [[AHEAD, NOW + YEAR]], False, True]
     reopened = machines(1)
     assert reopened.keys.time == NOW
-    assert reopened.query(Ask(["exists", b"late", *keys])) == 0
-    assert reopened.query(Ask(["get", b"kept"])) == b"v"
+    assert named(reopened) == [b"kept"]
+    assert ask(reopened, "get", b"kept") == b"v"
 
 
 @pytest.mark.slow
@@ -86,25 +95,3 @@ async def test_outlier_expires_nothing_before_or_after_it_meets_a_peer(tmp_path)
             assert await call(a, "INCR", "b") == 1
             assert await call(a, "GET", "a") == await call(b, "GET", "a") == b"kept"
             assert abs(int((await call(a, "TIME"))[0]) - time.time()) < 600
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("protocol", [0, 7])
-async def test_rewind_waits_for_older_and_unknown_hosts(tmp_path, monkeypatch, protocol):
-    monkeypatch.setattr("multiraft.kv.store.SWEEP_INTERVAL_S", 0.01)
-    configs = three_hosts(tmp_path)[:2]
-    options = {"members": [Member(n, each.listen) for n, each in enumerate(configs, 1)], "redis": REDIS}
-    async with open_one(configs[0], **options) as (a, one), open_one(configs[1], **options) as (b, two):
-        await wait_ready(one, two)
-        assert await call(a, "SET", "a", "old") == b"OK"
-        with monkeypatch.context() as patch:
-            for served in (a, b):
-                for peer in served.host.group(1).routes.values():
-                    patch.setattr(peer, "protocol", protocol)
-            await a.host.group(1).propose(encode_operations(a.host.now_ms() + YEAR, [["get", b"a"]]))
-            for _ in range(20):
-                assert str(await call(a, "SET", "a", "new", "EX", 600)).startswith("TRYAGAIN")
-                await trio.sleep(0.01)
-        assert await call(a, "GET", "a") == b"old"
-        await until_stored(a, "SET", "a", "new", "EX", 600)
-        assert await call(b, "GET", "a") == b"new"

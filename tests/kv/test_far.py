@@ -22,16 +22,17 @@ from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.host.halves import _Birth
 from multiraft.host.host import Host
-from multiraft.kv import far as far_store
-from multiraft.kv import far_writes, http
 from multiraft.kv.config import RedisPort
-from multiraft.kv.division import FENCE
+from multiraft.kv.http import app
 from multiraft.kv.http.answers import failure_of
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
-from multiraft.kv.store import LocalStore
+from multiraft.ranges.replica import Replicas
 from multiraft.storage.reserve import Reserve
 from tests.kv.hosts import config, open_one, wait_ready
+from tests.ranges.machines import (
+    encode_delete,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -59,22 +60,13 @@ async def far(folder: Path) -> AsyncIterator[tuple[Host, RedisDoor, httpx.AsyncC
         yield near.host, door, client
 
 
-async def test_transactions_follow_splits_and_merges_that_no_write_has_met(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(far_store, "HEARD_S", 0.5)
-    monkeypatch.setattr(far_store, "TABLE_S", 0.5)
+async def test_transactions_follow_splits_and_merges_that_no_write_has_met(tmp_path: Path) -> None:
     async with far(tmp_path) as (near, door, _):
-
-        async def until_it_begins(word: str) -> None:
-            commands = [[b"MULTI"], [b"SET", b"a", b"1"], [b"SET", b"z", b"1"], [b"EXEC"]]
-            while not str((await door.ask(commands))[-1]).startswith(word):  # noqa: ASYNC110 - its table
-                await trio.sleep(0.05)
-
+        commands = [[b"MULTI"], [b"INCR", b"a"], [b"INCR", b"z"], [b"EXEC"]]
         right = await near.group(1).split(b"", at=b"m")
-        await until_it_begins("EXECABORT")
+        assert (await door.ask(commands))[-1] == [1, 1]
         await near.group(1).merge(right.id)
-        await until_it_begins("[b'OK'")
+        assert (await door.ask(commands))[-1] == [2, 2]
 
 
 async def test_keys_are_counted_while_their_group_is_taken_into_another(
@@ -145,28 +137,22 @@ async def test_a_group_that_was_taken_in_leaves_the_table_though_the_other_divid
 async def test_half_a_group_is_not_counted_as_the_whole(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with far(tmp_path) as (near, door, _):
+    async with far(tmp_path) as (_, door, _):
         assert await door.ask([[b"SET", b"a", b"1"], [b"SET", b"z", b"1"]]) == [b"OK"] * 2
-        listed = LocalStore._list
+        catch_up = Replicas.catch_up
 
-        async def divided_first(store: LocalStore, *given: Any) -> Any:
-            if store.host is near and store.place(b"z") == 1:
-                await near.group(1).split(b"", at=b"m")
-                while store.place(b"z") == 1:
-                    await store.division.wait()
-            return await listed(store, *given)
+        async def divided_first(replicas: Replicas, group: Group) -> None:
+            if group.id == 1 and b"z" in group.machine.key_range:
+                await group.split(b"", at=b"m")
+            await catch_up(replicas, group)
 
-        monkeypatch.setattr(LocalStore, "_list", divided_first)
+        monkeypatch.setattr(Replicas, "catch_up", divided_first)
         assert await door.ask([[b"DBSIZE"]]) == [2]
 
 
-async def test_pipelines_wait_where_many_writes_do_and_are_not_refused(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(far_writes, "WAITING_MAX", 40)
-    monkeypatch.setattr(far_writes, "CROWDED", 10)
+async def test_a_long_pipeline_keeps_its_order(tmp_path: Path) -> None:
     async with far(tmp_path) as (_, door, _):
-        assert await door.ask([[b"INCR", b"n"]] * 200) == [*range(1, 201)]
+        assert await door.ask([[b"INCR", b"n"]] * 2000) == [*range(1, 2001)]
 
 
 async def test_a_pattern_that_would_keep_the_host_busy_is_refused(tmp_path: Path) -> None:
@@ -205,7 +191,7 @@ async def test_a_host_that_got_a_group_after_its_split_finds_the_other_half(
         assert (await client.post("/admin/cluster/move", json={"group": 1, "to": [1, 2]})).status_code == 200
         while not (await client.get("/admin/groups/1")).json().get("members"):  # noqa: ASYNC110 - it moves
             await trio.sleep(0.05)
-        await near.group(1).propose(FENCE)
+        await near.group(1).propose(encode_delete(b"a"))
         with trio.fail_after(10):
             while (await client.get("/admin/groups/1")).json()["applied"] < near.group(1).applied:  # noqa: ASYNC110 - too
                 await trio.sleep(0.05)
@@ -235,12 +221,12 @@ async def test_who_is_asked_for_a_key_waits_for_the_half_that_it_makes(
     assert [cbor2.loads(each)[0] for each in answers] == [77]
 
 
-async def test_no_write_of_a_batch_follows_a_divided_part_whose_outcome_is_unknown(
+async def test_no_write_of_a_batch_follows_a_part_whose_outcome_is_unknown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """That part may be applied yet, behind a later write of the same key."""
-    outcomes = [http.DIVIDED, failure_of(OutcomeUnknown("its answer was lost")), None]
-    monkeypatch.setattr(http._Store, "_settle_part", lambda *_: Later.of(outcomes.pop(0)))
+    outcomes = [failure_of(OutcomeUnknown("its answer was lost")), None]
+    monkeypatch.setattr(app._Store, "_write_part", lambda *_: Later.of(outcomes.pop(0)))
     async with open_one(tmp_path, ranges=Ranges(), **SMALL) as (_, client):
         await wait_ready(client)
         large = {"op": "put", "key": "a", "value": "AAAA" * 8000}  # two do not fit into one proposal

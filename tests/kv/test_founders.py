@@ -6,12 +6,15 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from multiraft.ranges.legacy.commands import (
+    encode_found,
+)
+
 from multiraft.cluster.bootstrap.directory import DirectoryFounding
 from multiraft.cluster.bootstrap.join import DirectoryRequest
 from multiraft.cluster.site import Site
-from multiraft.kv.claims import StoreState
-from multiraft.kv.commands import GetFounders, encode_found
 from multiraft.kv.ranges import Ranges
+from multiraft.ranges import StoreState
 from tests.kv.hosts import open_one, wait_ready
 
 
@@ -32,4 +35,4 @@ async def test_founders_that_are_said_while_a_host_asks_around_stay(tmp_path: Pa
         request = DirectoryRequest()
         founding = Overtaken(cluster, Site(), StoreState(), request)
         request.made.set()
-        assert [await founding._known()] == said == [group.stale_query(GetFounders())]
+        assert [await founding._known()] == said == [StoreState().founders(group)]

@@ -10,6 +10,10 @@ import cbor2
 import httpx
 import pytest
 import trio
+from multiraft.ranges.legacy.commands import (
+    CLEAR_PROTOCOL,
+    FOUND_PROTOCOL,
+)
 from structlog.testing import capture_logs
 
 from multiraft import Member, Role
@@ -19,10 +23,10 @@ from multiraft.cluster.machines import DIRECTORY, Directory
 from multiraft.cluster.reconciler import Reconciler
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.calls import Later
-from multiraft.kv.commands import CLEAR_PROTOCOL, FOUND_PROTOCOL, GetFounders
 from multiraft.kv.config import RedisPort, members_of
 from multiraft.kv.ranges import FIRST_GROUP, Ranges
 from multiraft.kv.serve import Served, open_kv
+from multiraft.ranges import StoreState
 from tests.cluster.test_any_key import until
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
 
@@ -78,7 +82,7 @@ async def test_a_store_from_a_backup_never_joins_the_cluster_that_it_was_taken_o
     with trio.fail_after(60):
         async with open_kv(old) as served, open_kv(new, join=[first]):
             monkeypatch.undo()
-            said: Any = served.host.group(FIRST_GROUP).stale_query(GetFounders())
+            said: Any = StoreState().founders(served.host.group(FIRST_GROUP))
             generation, _ = cbor2.loads(said)  # as earlier versions read it
             assert generation == served.host.group(DIRECTORY).generation
             saved = await served.host.group(FIRST_GROUP).snapshot()

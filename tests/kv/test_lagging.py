@@ -16,10 +16,10 @@ import trio
 from multiraft.cluster.routing import router
 from multiraft.cluster.routing.wire import Elsewhere, decode
 from multiraft.cluster.standing import leads
-from multiraft.kv.machine import KeyValueMachine
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import Served
 from multiraft.messages import Envelope, Hello, Lane, MessageType, has_entries
+from multiraft.ranges.machine import RangeMachine
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.reserve import Reserve
 from multiraft.types import Member
@@ -49,9 +49,9 @@ async def test_a_host_whose_copy_lags_has_its_leader_answer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It was away, and is sent a snapshot that takes long."""
-    begun, may_end, restore = threading.Event(), threading.Event(), KeyValueMachine.restore
+    begun, may_end, restore = threading.Event(), threading.Event(), RangeMachine.restore
 
-    def slowly(machine: KeyValueMachine, chunks: Iterable[bytes]) -> None:
+    def slowly(machine: RangeMachine, chunks: Iterable[bytes]) -> None:
         begun.set()
         may_end.wait()
         restore(machine, chunks)
@@ -59,7 +59,7 @@ async def test_a_host_whose_copy_lags_has_its_leader_answer(
     async with AsyncExitStack() as stack:
         (first, client), _, (last, its_client) = await three(stack, tmp_path, **SHORT_LOG)
         assert (await its_client.put("/kv/a", content="old")).status_code == 204
-        monkeypatch.setattr(KeyValueMachine, "restore", slowly)
+        monkeypatch.setattr(RangeMachine, "restore", slowly)
         stack.callback(may_end.set)
         receive = Scheduler.receive
 

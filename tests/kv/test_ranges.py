@@ -9,7 +9,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from multiraft.errors import ConfigError
-from multiraft.kv.division import givers
 from multiraft.kv.ranges import GROUPS_MAX, Ranges, decode_key, encode_key
 from multiraft.types import KeyRange
 
@@ -117,15 +116,6 @@ def test_groups_that_begin_at_the_same_key_are_no_error() -> None:
     """A host may have a new group there, and an old table with the one that was taken into others."""
     found = Ranges.of({1: KeyRange(b"", b"m"), 7: KeyRange(b"m"), 4: KeyRange(b"m")})
     assert found == Ranges([b"m"], (1, 4))
-
-
-def test_only_groups_that_give_keys_away_are_waited_for() -> None:
-    """One that takes in its neighbours, one after the other, has enough to do."""
-    whole, two, three = Ranges(), Ranges([b"m"], (1, 9)), Ranges([b"m", b"t"], (1, 9, 4))
-    assert givers(whole, two) == [1]
-    assert givers(two, three) == [9]
-    assert givers(three, two) == [4]
-    assert givers(two, whole) == [9]
 
 
 def test_groups_may_divide_into_more_than_a_store_may_begin_with() -> None:

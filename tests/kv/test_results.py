@@ -7,7 +7,6 @@ import pytest
 import trio
 
 from multiraft.kv.config import RedisPort
-from multiraft.kv.results import READ_TOO_LARGE, RESULT_BYTES_MAX, WRITE_TOO_LARGE
 from tests.kv.hosts import open_one, wait_ready
 from tests.kv.redis.servers import Client
 

@@ -6,18 +6,20 @@ import itertools
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
 import trio
 import trio.testing
 
+from multiraft.cluster.routing.batching import Waiter
 from multiraft.groups.proposals import listens
-from multiraft.kv.commands import encode_operations
 from multiraft.kv.http.single import Singles
 from multiraft.kv.serve import Served
-from multiraft.kv.store import Store, Waiter
 from tests.kv.hosts import open_one, wait_ready
+from tests.ranges.machines import (
+    encode_operations,
+)
 
 ELSEWHERE = b"Connection: keep-alive, TE\r\n"
 """With a connection option that single.py does not know, a request is the HTTP server's."""
@@ -223,12 +225,15 @@ class Recorder:
     def __init__(self) -> None:
         self.told: list[bytes] = []
 
-    def submit(self, key: bytes, _command: bytes, waiter: Waiter) -> None:
+    def pipeline(self):
+        return self
+
+    def put(self, key: bytes, _value: bytes, waiter: Waiter) -> None:
         self.told.append(key)
         waiter.resolve(None)
 
-    def read(self, key: bytes, _operations: object, waiter: Waiter) -> None:
-        self.told.append(key)
+    def batch(self, calls, waiter: Waiter) -> None:
+        self.told.append(calls[0][1])
         waiter.resolve([None])
 
 
@@ -266,7 +271,7 @@ async def test_whatever_is_not_plain_goes_on_unread(words: bytes) -> None:
     store = Recorder()
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with listener, trio.open_nursery() as nursery:
-        singles = Singles(cast("Store", store), lambda: None, 30, nursery)
+        singles = Singles(store, lambda: None, 30, nursery)
         nursery.start_soon(singles.write)
         client = Client(await trio.open_tcp_stream("127.0.0.1", listener.socket.getsockname()[1]))
         async with await listener.accept() as accepted, client.stream:
@@ -288,9 +293,9 @@ async def test_a_request_without_an_outcome_is_told_so(autojump_clock: trio.test
     del autojump_clock
     waiters: list[Waiter] = []
     store = Recorder()
-    store.submit = lambda _key, _command, waiter: waiters.append(waiter)  # type: ignore[assignment, method-assign]
+    store.put = lambda _key, _command, waiter: waiters.append(waiter)  # type: ignore[assignment, method-assign]
     async with trio.open_nursery() as nursery:
-        singles = Singles(cast("Store", store), lambda: None, 3, nursery)
+        singles = Singles(store, lambda: None, 3, nursery)
         nursery.start_soon(singles.write)
         nursery.start_soon(singles.watch)
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
@@ -314,7 +319,7 @@ async def test_a_client_that_sends_slowly_is_heard_out(autojump_clock: trio.test
     del autojump_clock
     store = Recorder()
     async with trio.open_nursery() as nursery:
-        singles = Singles(cast("Store", store), lambda: None, 3, nursery)
+        singles = Singles(store, lambda: None, 3, nursery)
         nursery.start_soon(singles.write)
         nursery.start_soon(singles.watch)
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
@@ -335,10 +340,10 @@ async def test_a_client_that_reads_nothing_is_cut_off(autojump_clock: trio.testi
     """Though it has sent more requests: those wait behind the answer that it does not take."""
     del autojump_clock
     store = Recorder()
-    store.read = lambda _key, _operations, waiter: waiter.resolve([bytes(10_000_000)])  # type: ignore[assignment, method-assign]
+    store.batch = lambda _calls, waiter: waiter.resolve([bytes(10_000_000)])  # type: ignore[assignment, method-assign]
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with listener, trio.open_nursery() as nursery:
-        singles = Singles(cast("Store", store), lambda: None, 3, nursery)
+        singles = Singles(store, lambda: None, 3, nursery)
         nursery.start_soon(singles.write)
         nursery.start_soon(singles.watch)
         client = await trio.open_tcp_stream("127.0.0.1", listener.socket.getsockname()[1])
@@ -352,10 +357,10 @@ async def test_a_client_that_reads_nothing_is_cut_off(autojump_clock: trio.testi
 async def test_nothing_is_carried_out_behind_an_answer_that_ends_the_connection(size: int) -> None:
     """Whether or not that answer leaves at once: the client sends the rest again, to another host."""
     store = Recorder()
-    store.read = lambda _key, _operations, waiter: waiter.resolve([bytes(size)])  # type: ignore[assignment, method-assign]
+    store.batch = lambda _calls, waiter: waiter.resolve([bytes(size)])  # type: ignore[assignment, method-assign]
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with listener, trio.open_nursery() as nursery:
-        singles = Singles(cast("Store", store), lambda: None, 30, nursery)
+        singles = Singles(store, lambda: None, 30, nursery)
         singles.closing = True
         nursery.start_soon(singles.write)
         client = Client(await trio.open_tcp_stream("127.0.0.1", listener.socket.getsockname()[1]))

@@ -23,11 +23,17 @@ from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.table import Table
 from multiraft.cluster.uniter import Small
 from multiraft.groups.group import Group
-from multiraft.kv.commands import KEY_BYTES_MAX, Ask, encode_multi, encode_operations, encode_put
 from multiraft.kv.ranges import Ranges
+from multiraft.ranges import KEY_BYTES_MAX
 from multiraft.types import KeyRange
 from tests.cluster.test_any_key import until
 from tests.kv.hosts import open_one, wait_ready
+from tests.ranges.machines import (
+    ask,
+    encode_multi,
+    encode_operations,
+    encode_put,
+)
 
 LIMIT = 1 << 20
 KEYS = [b"k%05d" % number for number in range(6000)]
@@ -144,7 +150,7 @@ async def test_one_hot_hash_is_reported_and_divides_nothing(tmp_path: Path, read
         with capture_logs() as logs:
             while not any(each.get("key") == b"k03000x" for each in logs):
                 if reads:
-                    await group.query(Ask(["get", b"k03000x"]))
+                    await group.query(lambda machine: ask(machine, "get", b"k03000x"))
                 else:
                     await group.propose(encode_operations(1, [["set_fields", b"k03000x", b"f", b"1"]]))
                 assert len(group.host.groups) == 1
@@ -207,7 +213,7 @@ async def test_a_group_that_is_only_read_divides_where_that_is(tmp_path: Path) -
             number += 37
             await group.read_barrier()
             if group.membership.key_range == keys:
-                group.stale_query(Ask(["get", KEYS[number % 100]]))
+                group.stale_query(lambda machine, at=number: ask(machine, "get", KEYS[at % 100]))
         assert keys is not None
         assert keys.end in KEYS[20:80]
 
@@ -221,7 +227,7 @@ async def test_one_key_that_is_polled_keeps_no_written_group_from_dividing(tmp_p
             number += 37
             await group.propose_many([encode_put(key, b"1") for key in KEYS[number % 5000 :][:20]])
             for _ in range(3):
-                await group.query(Ask(["get", b"flag"]))
+                await group.query(lambda machine: ask(machine, "get", b"flag"))
 
 
 async def test_a_host_that_led_nothing_does_not_take_its_new_groups_for_empty(tmp_path: Path) -> None:

@@ -24,15 +24,18 @@ from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.host.open import open_host
-from multiraft.kv.commands import Moved, encode_operations, encode_put
 from multiraft.kv.config import RedisPort
-from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.ranges import Ranges
-from multiraft.kv.store import LocalStore, Outcome
+from multiraft.kv.types import hashes, strings
+from multiraft.ranges import listing
 from multiraft.ranges.state.rows import DELETED, after
 from multiraft.types import KeyRange, Member
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
-from tests.kv.test_shares import until
+from tests.ranges.machines import (
+    encode_put,
+    open_machines,
+)
+from tests.ranges.test_shares import until
 
 pytestmark = pytest.mark.slow  # real sockets, files and elections
 
@@ -211,90 +214,48 @@ async def test_a_large_range_divides_by_itself_and_unites_when_it_is_small_again
         assert len(served.host.groups) == 2 < ranges, "nobody unites when that is off"
 
 
-async def test_a_write_that_was_sent_just_before_a_division_was_learned_of_finds_its_key(
-    tmp_path: Path,
-) -> None:
-    """A task looked where the key was. When it sent its write, the key was known to be elsewhere."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
-    async with open_host(config(tmp_path / "host"), machines) as host, trio.open_nursery() as nursery:
-        await host.create_groups({1: [Member(1, host.address)]}, key_ranges={1: KeyRange()})
-        store = LocalStore(host, Ranges(), machines, nursery)
-        nursery.start_soon(store.division.run)
-        right = await host.group(1).split(b"", at=b"m")
-        with trio.fail_after(5):
-            while store.place(b"x") != right.id:
-                await store.division.wait()
-            late = await store.propose_to(1, encode_put(b"x", b"1"))
-            assert late == Moved(encode_put(b"x", b"1"), 1)
-            await store.settled(late)
-            assert await store.ask(b"x", ("get", b"x")) == b"1"
-        nursery.cancel_scope.cancel()
-    machines.close()
-
-
-async def test_all_keys_are_cleared_though_a_group_has_just_divided(tmp_path: Path) -> None:
-    """Nobody here knows of the new one yet."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
-    async with open_host(config(tmp_path / "host"), machines) as host, trio.open_nursery() as nursery:
-        await host.create_groups({1: [Member(1, host.address)]}, key_ranges={1: KeyRange()})
-        store = LocalStore(host, Ranges(), machines, nursery)
-        nursery.start_soon(store.division.run)
+@pytest.mark.parametrize("first", ["write", "read", "clear"])
+async def test_the_first_request_after_a_split_finds_its_keys(tmp_path: Path, first: str) -> None:
+    async with open_one(tmp_path, ranges=Ranges()) as (served, client):
+        await wait_ready(client)
+        db, wanted = served.db, [b"A", b"X"]
         for key in (b"a", b"x"):
-            await store.propose(key, encode_put(key, b"1"))
-        await host.group(1).split(b"", at=b"m")
-        with trio.fail_after(5):
-            await store.clear()
-            assert await store.count() == 0
-        nursery.cancel_scope.cancel()
-    machines.close()
+            await db.put(key, key.upper())
+        await served.host.group(1).split(b"", at=b"m")
+        assert db.range_of(b"x") == 1
+        if first == "write":
+            await db.put(b"x", b"1")
+            wanted = [b"A", b"1"]
+        elif first == "clear":
+            await db.clear()
+            wanted = [None, None]
+        assert await db.batch([(strings.get, b"a"), (strings.get, b"x")]) == wanted
 
 
-async def test_no_key_is_left_out_of_a_list_when_a_snapshot_replaces_the_copy(tmp_path: Path) -> None:
+async def test_no_key_is_left_out_of_a_list_when_a_snapshot_replaces_the_copy(tmp_path, monkeypatch):
     """Where there are hashes each key is looked up, and by then its row is deleted."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
-    async with open_host(config(tmp_path / "host"), machines) as host, trio.open_nursery() as nursery:
-        await host.create_groups({1: [Member(1, host.address)]}, key_ranges={1: KeyRange()})
-        store = LocalStore(host, Ranges(), machines, nursery)
-        nursery.start_soon(store.division.run)
-        await store.propose(b"a", encode_put(b"a", b"1"))
-        await store.propose(b"h", encode_operations(1, [["set_fields", b"h", b"f", b"1"]]))
-        states = [[*host.group(1).machine.snapshot()]]
+    names = listing._names
 
-        def wanted(_: bytes) -> bool:
-            if states:
-                host.group(1).machine.restore(states.pop())
-                until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
-            return True
+    def replaced_first(*arguments):
+        machine.restore(state)
+        until(lambda: not machine.keys.state.database.first(DELETED, after(DELETED), 1))
+        return names(*arguments)
 
-        with trio.fail_after(20):
-            assert sorted((await store.names(0, None, wanted))[1]) == [b"a", b"h"]
-        nursery.cancel_scope.cancel()
-    machines.close()
-
-
-async def test_a_read_of_several_keys_finds_them_when_their_group_has_divided(tmp_path: Path) -> None:
-    """They lay in one group when the read began, and lie in two when it gets there."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
-    async with open_host(config(tmp_path / "host"), machines) as host, trio.open_nursery() as nursery:
-        await host.create_groups({1: [Member(1, host.address)]}, key_ranges={1: KeyRange()})
-        store = LocalStore(host, Ranges(), machines, nursery)
-        for key in (b"a", b"x"):
-            await store.propose(key, encode_put(key, key.upper()))
-        await host.group(1).split(b"", at=b"m")
-        found = Outcome()
-        store.read(b"a", [("get", b"a"), ("get", b"x")], found)
-        nursery.start_soon(store.division.run)
-        with trio.fail_after(5):
-            assert await found.wait() == [b"A", b"X"]
-        nursery.cancel_scope.cancel()
-    machines.close()
+    monkeypatch.setattr(listing, "_names", replaced_first)
+    async with open_one(tmp_path, ranges=Ranges()) as (served, client):
+        await wait_ready(client)
+        await served.db.put(b"a", b"1")
+        await served.db.call(hashes.set_fields, b"h", b"f", b"1")
+        machine = served.host.group(1).machine
+        state = [*machine.snapshot()]
+        assert sorted((await served.db.list_keys())[1]) == [b"a", b"h"]
 
 
 async def test_a_split_waits_for_no_snapshot_of_another_group(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """That of a large group takes minutes, and the keys of the new half would have no answer for so long."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     begun, may_end = threading.Event(), threading.Event()
 
     def large() -> Iterator[bytes]:

@@ -8,15 +8,20 @@ from pathlib import Path
 
 import pytest
 
-from multiraft.kv.commands import encode_delete, encode_operations, encode_put
-from multiraft.kv.machine import KeyValueMachines
-from multiraft.ranges.state.rows import DELETED, NUMBER, STANDING, after
+from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.state.rows import DELETED, NUMBER, STANDING, after, applied_row
 from multiraft.types import KeyRange
-from tests.kv.test_machine import entries, fill, order, rows
-from tests.kv.test_shares import check, divided, until
+from tests.ranges.machines import (
+    encode_delete,
+    encode_operations,
+    encode_put,
+    open_machines,
+)
+from tests.ranges.test_shares import check, divided, until
+from tests.ranges.test_state import entries, fill, order, rows
 
 
-def batches_of_two_groups(machines: KeyValueMachines, count: int) -> dict[int, dict[bytes, bytes]]:
+def batches_of_two_groups(machines: RangeMachines, count: int) -> dict[int, dict[bytes, bytes]]:
     """Write batches; what group 1 must look like by its applied index. Group 2 goes in step."""
     one, two = machines(1), machines(2)
     history: dict[int, dict[bytes, bytes]] = {0: {}}
@@ -55,11 +60,11 @@ def copy_of(folder: Path, to: Path) -> None:
 
 def test_a_power_cut_leaves_what_was_synced_and_never_half_a_batch(tmp_path: Path) -> None:
     """All that was not synced is lost: that is what a copy of the files has, whenever it is taken."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
-    machines.database.flush()
+    machines = open_machines(tmp_path / "kv")
+    machines.state.database.flush()
     history = batches_of_two_groups(machines, 14)
     copy_of(tmp_path / "kv", tmp_path / "copy")
-    after_cut = KeyValueMachines(str(tmp_path / "copy"))
+    after_cut = open_machines(tmp_path / "copy")
     one, two = after_cut(1), after_cut(2)
     assert one.applied_index == two.applied_index == 36, "where sync was called last"
     assert rows(one) == rows(two) == history[36]
@@ -69,12 +74,12 @@ def test_a_power_cut_leaves_what_was_synced_and_never_half_a_batch(tmp_path: Pat
 
 
 def test_a_sync_is_for_its_own_group_and_a_machine_made_anew_knows_of_no_write(tmp_path: Path) -> None:
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     one, two = machines(1), machines(2)
 
     def on_disk(name: str) -> tuple[int, int]:
         copy_of(tmp_path / "kv", tmp_path / name)
-        after_cut = KeyValueMachines(str(tmp_path / name))
+        after_cut = open_machines(tmp_path / name)
         found = after_cut(1).applied_index, after_cut(2).applied_index
         after_cut.close()
         return found
@@ -96,7 +101,7 @@ def test_a_sync_is_for_its_own_group_and_a_machine_made_anew_knows_of_no_write(t
 
 def test_a_host_that_is_killed_between_any_two_rows_of_a_snapshot_has_the_old_state(tmp_path: Path) -> None:
     """The received rows are there, as files; they count with the group's part, and are deleted without it."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     source, target = machines(1), machines(2)
     fill(source, 3000, 500)
     wanted = fill(target, 3)
@@ -107,7 +112,7 @@ def test_a_host_that_is_killed_between_any_two_rows_of_a_snapshot_has_the_old_st
         for number, chunk in enumerate(source.snapshot()):
             copy = tmp_path / f"copy{number}"
             copy_of(tmp_path / "kv", copy)
-            after_cut = KeyValueMachines(str(copy))
+            after_cut = open_machines(copy)
             assert (rows(after_cut(2)), after_cut(2).applied_index) == (wanted, 3)
             after_cut.close()
             seen.append(number)
@@ -116,7 +121,7 @@ def test_a_host_that_is_killed_between_any_two_rows_of_a_snapshot_has_the_old_st
     target.restore(chunks())
     assert len(seen) > 2
     copy_of(tmp_path / "kv", tmp_path / "end")
-    after_cut = KeyValueMachines(str(tmp_path / "end"))
+    after_cut = open_machines(tmp_path / "end")
     assert after_cut(2).applied_index == 3000, "durable when restore returns"
     assert rows(after_cut(2)) == rows(source)
     after_cut.close()
@@ -127,12 +132,12 @@ def test_a_host_that_is_killed_between_any_two_writes_of_a_small_snapshot_has_th
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Few rows are written like all others, and other groups may have all of that synced at any moment."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     source, target = machines(1), machines(2)
     fill(source, 1200)
     fill(target, 3)
     target.sync()
-    database, write = machines.database, machines.database.write
+    database, write = machines.state.database, machines.state.database.write
     found: list[int] = []
 
     def write_and_look(written: Mapping[bytes, bytes | None]) -> None:
@@ -140,15 +145,15 @@ def test_a_host_that_is_killed_between_any_two_writes_of_a_small_snapshot_has_th
         database.flush()
         copy = tmp_path / f"copy{len(found)}"
         copy_of(tmp_path / "kv", copy)
-        after_cut = KeyValueMachines(str(copy))
+        after_cut = open_machines(copy)
         again = after_cut(2)
         found.append(again.applied_index)
         assert len(rows(again)) == again.applied_index
         fill(after_cut(3), 1)
         spaces = {after_cut(group).keys.parts.spaces[0].number for group in (1, 2, 3)}
         assert len(spaces) == 3, "nobody gets the space of what is left"
-        until(lambda: not after_cut.database.first(DELETED, after(DELETED), 1))
-        left = after_cut.database.iterate(NUMBER.pack(1), NUMBER.pack(1 << 32))
+        until(lambda: not after_cut.state.database.first(DELETED, after(DELETED), 1))
+        left = after_cut.state.database.iterate(NUMBER.pack(1), NUMBER.pack(1 << 32))
         assert {NUMBER.unpack_from(row)[0] for row, _ in left} == spaces
         after_cut.close()
 
@@ -162,7 +167,7 @@ def test_a_host_that_is_killed_between_any_two_writes_of_a_small_snapshot_has_th
 
 def test_a_small_snapshot_and_a_deletion_are_durable_with_the_next_sync(tmp_path: Path) -> None:
     """Neither writes a table by itself: where copies move, a host would write several a second."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     source, target, leaving = machines(1), machines(2), machines(3)
     for machine, count in ((source, 50), (target, 3), (leaving, 7)):
         fill(machine, count)
@@ -170,18 +175,18 @@ def test_a_small_snapshot_and_a_deletion_are_durable_with_the_next_sync(tmp_path
 
     def on_disk(name: str) -> list[tuple[int, int]]:
         copy_of(tmp_path / "kv", tmp_path / name)
-        after_cut = KeyValueMachines(str(tmp_path / name))
+        after_cut = open_machines(tmp_path / name)
         found = [(each.applied_index, len(rows(each))) for each in (after_cut(2), after_cut(3))]
         after_cut.close()
         return found
 
     leaving.discard_unsynced()
-    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    until(lambda: not machines.state.database.first(DELETED, after(DELETED), 1))
     assert on_disk("a") == [(3, 3), (7, 7)], "with all its rows, though the cleaner has deleted them"
     leaving.sync()
     assert on_disk("b") == [(3, 3), (0, 0)]
     target.restore(source.snapshot())
-    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    until(lambda: not machines.state.database.first(DELETED, after(DELETED), 1))
     assert on_disk("c") == [(3, 3), (0, 0)]
     target.sync()
     assert on_disk("d") == [(50, 50), (0, 0)]
@@ -190,22 +195,22 @@ def test_a_small_snapshot_and_a_deletion_are_durable_with_the_next_sync(tmp_path
 
 def test_a_snapshot_over_one_half_is_restored_again_and_leaves_the_other(tmp_path: Path) -> None:
     """At the start after a power cut, when the engine has named no keys yet."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     left, _ = divided(machines)
     left.sync()
     state = [*left.snapshot()]
     left.restore(state)
     copy_of(tmp_path / "kv", tmp_path / "copy")
     machines.close()
-    machines = KeyValueMachines(str(tmp_path / "copy"))
+    machines = open_machines(tmp_path / "copy")
     left, right = machines(1), machines(2)
     (shared,) = left.keys.parts.spaces
     assert right.keys.parts.spaces == (shared,), "the snapshot was not on disk"
     left.restore(state)
-    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    until(lambda: not machines.state.database.first(DELETED, after(DELETED), 1))
     left.key_range, right.key_range = KeyRange(b"", b"m"), KeyRange(b"m")
     check(left, right)
-    assert machines.find(shared.keys + b"a001") is None
+    assert machines.state.find(shared.keys + b"a001") is None
     machines.close()
 
 
@@ -214,18 +219,18 @@ def test_a_groups_time_is_never_written_ahead_of_its_index(
 ) -> None:
     """A transaction that reads a hash has all written that was applied before it. What a power cut leaves
     then has to be what the log had led to: else keys expire too early when the rest is applied again."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     machine = machines(1)
     found: list[tuple[int, int]] = []
-    iterate = machines.database.iterate
+    iterate = machines.state.database.iterate
 
-    def look(start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        standing = machines.database.get(machine.standing_row)
+    def look(start: bytes, end: bytes, **options) -> Iterator[tuple[bytes, bytes]]:
+        standing = machines.state.database.get(applied_row(1))
         assert standing is not None
         found.append(STANDING.unpack(standing)[:2])
-        return iterate(start, end)
+        return iterate(start, end, **options)
 
-    monkeypatch.setattr(machines.database, "iterate", look)
+    monkeypatch.setattr(machines.state.database, "iterate", look)
     hashed = ["set_fields", b"hash", b"field", b"v"]
     with machines.batch():
         machine.apply(entries([encode_operations(1000, [hashed])]))

@@ -7,17 +7,27 @@ from pathlib import Path
 
 import pytest
 
-from multiraft.kv.commands import Ask, encode_clear, encode_delete, encode_operations, encode_put
-from multiraft.kv.machine import KeyValueMachine, KeyValueMachines
-from multiraft.kv.pages import Due
+from multiraft.ranges.commands import CHANGED
+from multiraft.ranges.machine import RangeMachine, RangeMachines
 from multiraft.ranges.state import parts
 from multiraft.ranges.state.parts import Parts
 from multiraft.ranges.state.rows import DELETED, Space, after
+from multiraft.ranges.values import dumps
 from multiraft.types import Entry, KeyRange
-from tests.kv.test_shares import KEYS, apply, divided, named, scanned, split, until
+from tests.ranges.machines import (
+    ask,
+    encode_clear,
+    encode_delete,
+    encode_operations,
+    encode_put,
+    expiring,
+    named,
+    open_machines,
+)
+from tests.ranges.test_shares import KEYS, apply, divided, scanned, split, until
 
 
-def merge(machines: KeyValueMachines, left: KeyValueMachine, right: KeyValueMachine) -> None:
+def merge(machines: RangeMachines, left: RangeMachine, right: RangeMachine) -> None:
     """As the engine does, which has moved the end of the left one's keys."""
     left.check_merge(right)
     assert left.key_range is not None
@@ -27,20 +37,20 @@ def merge(machines: KeyValueMachines, left: KeyValueMachine, right: KeyValueMach
         left.merge(Entry(left.seen + 1, 1, b""), right)
 
 
-def received_anew(machine: KeyValueMachine) -> None:
+def received_anew(machine: RangeMachine) -> None:
     """As a member that lagged: its group's state gets a space of its own."""
     machine.restore([*machine.snapshot()])
 
 
-def check_whole(machine: KeyValueMachine) -> None:
+def check_whole(machine: RangeMachine) -> None:
     assert scanned(machine) == KEYS
     assert named(machine) == sorted([*KEYS, b"ahash", b"mhash"])
     for key, value in ((b"ahash", b"1"), (b"mhash", b"2")):
-        assert machine.query(Ask(("get_field", key, b"f"))) == value
-    assert Due(machine.keys, 10_000_000_000_000, 100).read()[0] == [b"a000", b"m000"]
+        assert ask(machine, "get_field", key, b"f") == value
+    assert expiring(machine) == [b"a000", b"m000"]
 
 
-def test_halves_that_unite_are_one_again(machines: KeyValueMachines) -> None:
+def test_halves_that_unite_are_one_again(machines: RangeMachines) -> None:
     left, right = divided(machines)
     stood = right.applied_index
     merge(machines, left, right)
@@ -49,13 +59,13 @@ def test_halves_that_unite_are_one_again(machines: KeyValueMachines) -> None:
     assert left.applied_index == left.seen
     assert right.applied_index == stood, "who starts again has to see that it was there"
     right.discard()
-    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    until(lambda: not machines.state.database.first(DELETED, after(DELETED), 1))
     check_whole(left)
 
 
 @pytest.mark.parametrize("anew", [(0,), (1,), (0, 1)])
 def test_halves_of_different_spaces_unite(tmp_path: Path, anew: tuple[int, ...]) -> None:
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     halves = divided(machines)
     for place in anew:
         received_anew(halves[place])
@@ -66,10 +76,10 @@ def test_halves_of_different_spaces_unite(tmp_path: Path, anew: tuple[int, ...])
     assert len(left.keys.parts.spaces) == 2
     apply(left, encode_put(b"z", b"=z"), encode_put(b"b", b"=b"), encode_delete(b"z"), encode_delete(b"b"))
     at = left.applied_index
-    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    until(lambda: not machines.state.database.first(DELETED, after(DELETED), 1))
     machines.close()
 
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     left, right = machines(1), machines(2)
     left.key_range = KeyRange()
     assert (left.applied_index, right.applied_index) == (at, 0)
@@ -82,23 +92,23 @@ def test_halves_of_different_spaces_unite(tmp_path: Path, anew: tuple[int, ...])
 
 def test_one_that_was_taken_in_is_empty_after_a_restart(tmp_path: Path) -> None:
     """It may be there for a moment: until its group's log is gone, too."""
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     left, right = divided(machines)
     merge(machines, left, right)
     stood = right.applied_index
     machines.close()
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     left, right = machines(1), machines(2)
     left.key_range, right.key_range = KeyRange(), KeyRange(b"m")
     assert right.applied_index == stood
     assert scanned(right) == []
     right.discard()
-    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    until(lambda: not machines.state.database.first(DELETED, after(DELETED), 1))
     check_whole(left)
     machines.close()
 
 
-def test_only_neighbours_unite(machines: KeyValueMachines) -> None:
+def test_only_neighbours_unite(machines: RangeMachines) -> None:
     left, right = divided(machines)
     with pytest.raises(ValueError, match="come next"):
         right.check_merge(left)
@@ -107,48 +117,48 @@ def test_only_neighbours_unite(machines: KeyValueMachines) -> None:
         left.check_merge(right)
 
 
-def test_no_version_of_a_key_comes_twice(machines: KeyValueMachines) -> None:
+def test_no_version_of_a_key_comes_twice(machines: RangeMachines) -> None:
     """Else a transaction would take what was written since for what it watched."""
     left, right = divided(machines)
     apply(right, *[encode_put(b"x", b"%d" % number) for number in range(10)])
-    watched = right.query(Ask(("version", b"x")))
+    watched = ask(right, "version", b"x")
     assert watched == right.seen
     merge(machines, left, right)
     seen: set[object] = {watched}
     for _ in range(12):
         apply(left, encode_put(b"x", b"again"))
-        version = left.query(Ask(("version", b"x")))
+        version = ask(left, "version", b"x")
         assert version not in seen
         seen.add(version)
-    assert apply(left, encode_operations(1, [["delete", b"x"]], [b"x", watched])) == [None]
+    assert apply(left, encode_operations(1, [["delete", b"x"]], [b"x", watched])) == [[[CHANGED, b"x"]]]
     copy = [*left.snapshot()]
     left.restore(copy)
     apply(left, encode_put(b"x", b"again"))
-    assert left.query(Ask(("version", b"x"))) not in seen
+    assert ask(left, "version", b"x") not in seen
 
 
-def test_a_hash_made_anew_keeps_its_fields(machines: KeyValueMachines) -> None:
+def test_a_hash_made_anew_keeps_its_fields(machines: RangeMachines) -> None:
     """Those of an earlier one of the same key are still to be deleted when the groups unite."""
     left, right = divided(machines)
     apply(right, *[encode_put(b"x", b"") for _ in range(5)])
     apply(
         right,
-        encode_operations(1, [["set_fields", b"hash", b"f", b"old"]]),
-        encode_operations(1, [["delete", b"hash"]]),
+        encode_operations(1, [["set_fields", b"xhash", b"f", b"old"]]),
+        encode_operations(1, [["delete", b"xhash"]]),
     )
     merge(machines, left, right)
     for _ in range(10):
-        (result,) = apply(left, encode_operations(1, [["set_fields", b"hash", b"f", b"new"]]))
+        (result,) = apply(left, encode_operations(1, [["set_fields", b"xhash", b"f", b"new"]]))
         until(
             lambda: (
-                not machines.database.first(
+                not machines.state.database.first(
                     left.keys.parts.spaces[0].gone, left.keys.parts.spaces[0].order, 1
                 )
             )
         )
-        assert left.query(Ask(("get_field", b"hash", b"f"))) == b"new"
-        apply(left, encode_operations(1, [["delete", b"hash"]]))
-        assert result == [1]
+        assert ask(left, "get_field", b"xhash", b"f") == b"new"
+        apply(left, encode_operations(1, [["delete", b"xhash"]]))
+        assert result == [dumps([1])]
 
 
 def test_parts_are_read_back() -> None:
@@ -170,7 +180,7 @@ def test_any_number_of_splits_and_unions_keeps_every_key(
     """Among writes, restarts, and members that get their group's state anew."""
     monkeypatch.setattr(parts, "SORTED_MAX", 3 * seed)
     choose = random.Random(seed)
-    machines = KeyValueMachines(str(tmp_path / "kv"))
+    machines = open_machines(tmp_path / "kv")
     first = machines(1)
     first.key_range = KeyRange()
     groups = [first]
@@ -198,7 +208,7 @@ def test_any_number_of_splits_and_unions_keeps_every_key(
         elif what < 0.53:
             ranges, state = [each.key_range for each in groups], [*group.snapshot()]
             machines.close()
-            machines = KeyValueMachines(str(tmp_path / "kv"))
+            machines = open_machines(tmp_path / "kv")
             groups = [machines(each.group) for each in groups]
             if choose.random() < 0.5:  # a snapshot comes before the log is replayed
                 groups[place].key_range = choose.choice([None, KeyRange(), KeyRange(keys.start, b"\xff")])
@@ -206,7 +216,7 @@ def test_any_number_of_splits_and_unions_keeps_every_key(
             for each, its in zip(groups, ranges, strict=True):
                 each.key_range = its
         elif what < 0.56:
-            assert apply(group, encode_clear(keys.start or b"a")) == [keys.end]
+            assert apply(group, encode_clear(keys.start or b"a")) == [[dumps([keys.end])]]
             model = {key: value for key, value in model.items() if key not in keys}
         else:
             mine = [letter for letter in letters if letter in keys]
@@ -223,14 +233,14 @@ def test_any_number_of_splits_and_unions_keeps_every_key(
         for each, names in found:
             assert named(each) == names
             assert each.measure()()[1] in {None, *names}
-    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    until(lambda: not machines.state.database.first(DELETED, after(DELETED), 1))
     assert [key for each in groups for key in scanned(each)] == sorted(model)
     spaces = {space.number for each in groups for space in each.keys.parts.spaces}
     until(
         lambda: (
             {
                 int.from_bytes(row[:8], "big")
-                for row, _ in machines.database.iterate(bytes(7) + b"\1", b"\xff")
+                for row, _ in machines.state.database.iterate(bytes(7) + b"\1", b"\xff")
             }
             <= spaces
         )

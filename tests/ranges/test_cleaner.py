@@ -10,26 +10,27 @@ from pathlib import Path
 
 import pytest
 
-from multiraft.kv.commands import (
+from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.state.rows import DELETED, after
+from tests.ranges.machines import (
     encode_delete,
     encode_operations,
     encode_put,
+    open_machines,
 )
-from multiraft.kv.machine import KeyValueMachines
-from multiraft.ranges.state.rows import DELETED, after
-from tests.kv.test_machine import entries, fill, rows
-from tests.kv.test_shares import until
+from tests.ranges.test_shares import until
+from tests.ranges.test_state import entries, fill, rows
 
 
-def files_of(machines: KeyValueMachines) -> int:
+def files_of(machines: RangeMachines) -> int:
     size = 0
-    for file in Path(machines.database.path).glob("*.sst"):
+    for file in Path(machines.state.database.path).glob("*.sst"):
         with suppress(FileNotFoundError):  # it was merged just now
             size += file.stat().st_size
     return size
 
 
-def test_a_discarded_group_leaves_nothing(machines: KeyValueMachines) -> None:
+def test_a_discarded_group_leaves_nothing(machines: RangeMachines) -> None:
     """A later group of that id must start from nothing."""
     machine, other = machines(1), machines(2)
     fill(machine, 5)
@@ -42,34 +43,34 @@ def test_a_discarded_group_leaves_nothing(machines: KeyValueMachines) -> None:
 
 def test_what_a_discarded_group_had_is_deleted_at_the_next_start(tmp_path: Path) -> None:
     """The host ended before the cleaner was through."""
-    first = KeyValueMachines(str(tmp_path / "kv"))
+    first = open_machines(tmp_path / "kv")
     machine = first(1)
     fill(machine, 100)
     space = machine.keys.parts.spaces[0]
-    first.cleaner.close()
+    first.state.cleaner.close()
     machine.discard()
-    assert list(first.database.iterate(space.start, space.end))
+    assert list(first.state.database.iterate(space.start, space.end))
     first.close()
-    second = KeyValueMachines(str(tmp_path / "kv"))
+    second = open_machines(tmp_path / "kv")
     assert second(1).applied_index == 0
-    until(lambda: not list(second.database.iterate(space.start, space.end)))
-    until(lambda: second.database.get(DELETED + space.start) is None)
+    until(lambda: not list(second.state.database.iterate(space.start, space.end)))
+    until(lambda: second.state.database.get(DELETED + space.start) is None)
     second.close()
 
 
 def test_what_is_left_of_a_snapshot_that_was_cut_short_is_deleted_at_the_next_start(tmp_path: Path) -> None:
-    first = KeyValueMachines(str(tmp_path / "kv"))
+    first = open_machines(tmp_path / "kv")
     fill(first(1), 5)
     first.close()
     left = tmp_path / "kv" / "received-7-0"
     left.write_bytes(b"rows")
-    second = KeyValueMachines(str(tmp_path / "kv"))
+    second = open_machines(tmp_path / "kv")
     assert len(rows(second(1))) == 5
     assert not left.exists()
     second.close()
 
 
-def test_the_room_of_deleted_keys_comes_back(machines: KeyValueMachines) -> None:
+def test_the_room_of_deleted_keys_comes_back(machines: RangeMachines) -> None:
     machine = machines(1)
     names = [b"key%d" % i for i in range(60)]
     for name in names:
@@ -81,13 +82,13 @@ def test_the_room_of_deleted_keys_comes_back(machines: KeyValueMachines) -> None
 
 
 def test_the_room_of_small_groups_comes_back_together(
-    machines: KeyValueMachines, monkeypatch: pytest.MonkeyPatch
+    machines: RangeMachines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """To merge a file for each would write the rows of all others again."""
     done: list[str] = []
 
     def noted(name: str) -> Callable[..., None]:
-        call = getattr(machines.database, name)
+        call = getattr(machines.state.database, name)
 
         def noting(*given: object) -> None:
             done.append(name)
@@ -96,14 +97,14 @@ def test_the_room_of_small_groups_comes_back_together(
         return noting
 
     for name in ("replace", "compact"):
-        monkeypatch.setattr(machines.database, name, noted(name))
+        monkeypatch.setattr(machines.state.database, name, noted(name))
     groups = [machines(number) for number in range(1, 25)]
     for machine in groups:
         machine.apply(entries([encode_put(b"key", os.urandom(1 << 20))]))
     groups[0].sync()
     for machine in groups[:8]:
         machine.discard()
-    until(lambda: not machines.database.first(DELETED, after(DELETED), 1))
+    until(lambda: not machines.state.database.first(DELETED, after(DELETED), 1))
     assert ("compact" in done, files_of(machines) > 20 << 20) == (False, True)
     for machine in groups[8:]:
         machine.discard()
@@ -112,31 +113,31 @@ def test_the_room_of_small_groups_comes_back_together(
     assert times < 4, "all files that are worth it are merged one after the other"
 
 
-def test_fields_of_deleted_hashes_are_deleted(machines: KeyValueMachines) -> None:
+def test_fields_of_deleted_hashes_are_deleted(machines: RangeMachines) -> None:
     """Few one by one, many as a range."""
     machine = machines(1)
     for name, count in ((b"few", 10), (b"many", 3000)):
         pairs = [each for i in range(count) for each in (b"f%d" % i, b"v")]
         machine.apply(entries([encode_operations(1, [["set_fields", name, *pairs]])], machine.seen + 1))
     space = machine.keys.parts.spaces[0]
-    assert len(list(machines.database.iterate(space.fields, after(space.fields)))) == 3010
+    assert len(list(machines.state.database.iterate(space.fields, after(space.fields)))) == 3010
     machine.apply(entries([encode_put(b"few", b"a string"), encode_delete(b"many")], machine.seen + 1))
-    until(lambda: not list(machines.database.iterate(space.fields, after(space.fields))))
-    until(lambda: not list(machines.database.iterate(space.gone, after(space.gone))))
+    until(lambda: not list(machines.state.database.iterate(space.fields, after(space.fields))))
+    until(lambda: not list(machines.state.database.iterate(space.gone, after(space.gone))))
     assert rows(machine) == {b"few": b"a string"}
 
 
 def test_fields_of_deleted_hashes_are_deleted_at_the_next_start(tmp_path: Path) -> None:
     """The host ended before the cleaner was through."""
-    first = KeyValueMachines(str(tmp_path / "kv"))
+    first = open_machines(tmp_path / "kv")
     machine = first(1)
     machine.apply(entries([encode_operations(1, [["set_fields", b"hash", b"field", b"v"]])]))
-    first.cleaner.close()
+    first.state.cleaner.close()
     machine.apply(entries([encode_delete(b"hash")], 2))
     space = machine.keys.parts.spaces[0]
-    assert list(first.database.iterate(space.fields, after(space.fields)))
+    assert list(first.state.database.iterate(space.fields, after(space.fields)))
     first.close()
-    second = KeyValueMachines(str(tmp_path / "kv"))
+    second = open_machines(tmp_path / "kv")
     assert second(1).applied_index == 2
-    until(lambda: not list(second.database.iterate(space.fields, after(space.fields))))
+    until(lambda: not list(second.state.database.iterate(space.fields, after(space.fields))))
     second.close()

@@ -1,0 +1,133 @@
+"""Pipelined requests keep their order while ranges split and merge, whatever the host learns when.
+
+The batcher and the range map are real. Batches wait in a list that the test serves in any order.
+"""
+
+from collections import defaultdict
+from itertools import count
+from random import Random
+
+import pytest
+
+from multiraft.cluster.routing import batching
+from multiraft.cluster.routing.batching import Batcher, Order, Request
+from multiraft.cluster.routing.range_map import Range, RangeMap
+from multiraft.errors import ProposalDropped
+
+LETTERS = [bytes([letter]) for letter in b"abcdefgh"]
+
+
+class Write(Request):
+    def __init__(self, keys, value):
+        self.keys, self.value, self.outcomes = keys, value, []
+        self.key, self.size, self.write, self.alone, self.stream = min(keys), 1, True, False, None
+        self.span = (min(keys), max(keys) + b"\0") if len(keys) > 1 else None
+        self.waiter, self.resolve, self.fail = self, self.outcomes.append, self.outcomes.append
+
+
+class World:
+    def __init__(self):
+        self.groups, self.ids = {b"": 1}, count(2)
+        self.map = RangeMap(self)
+        self.batcher = Batcher(self.map, self)
+        self.batches, self.written = [], defaultdict(list)
+        self.send = self.batches.append
+
+    def schedule_flush(self):
+        pass
+
+    def look_up(self, key):
+        start = max(each for each in self.groups if each <= key)
+        return Range(
+            self.groups[start], start, min((each for each in self.groups if each > key), default=None)
+        )
+
+    def split_or_merge(self, at):
+        if self.groups.pop(at, None) is None:
+            self.groups[at] = next(self.ids)
+
+    def write(self, order, value, *keys):
+        self.batcher.submit(request := Write(keys, value), order)
+        return request
+
+    def serve(self, at=0):
+        """As a range does. A request that was sent for several ranges is a transaction."""
+        self.batcher.flush()
+        batch, stopped = self.batches.pop(at), set()
+        for request in batch.requests:
+            is_wide = request.span and not batch.range.covers(*request.span)
+            moved = [each for each in map(self.look_up, request.keys) if each.group != batch.range.group]
+            if request.stream in stopped or (moved and not is_wide):
+                stopped.add(request.stream)
+                for each in moved[:1]:
+                    self.map.update(each)
+                self.batcher.retry(request)
+            else:
+                for key in request.keys:
+                    self.written[key].append(request.value)
+                self.batcher.finish(request, None)
+
+
+def is_ordered(seed):
+    random, world, wanted, requests = Random(seed), World(), defaultdict(list), []
+    orders = [Order() for _ in range(3)]
+    for _ in range(10_000):
+        what = random.random()
+        if what < 0.4 and len(requests) < 75:
+            client, letters = random.randrange(3), random.sample(LETTERS, random.choice([1, 1, 1, 2]))
+            keys = [b"%b%d" % (letter, client) for letter in letters]
+            for key in keys:
+                wanted[key].append(len(requests))
+            requests.append(world.write(orders[client], len(requests), *keys))
+        elif 0.4 < what < 0.5:
+            world.split_or_merge(random.choice(LETTERS))
+        elif 0.5 < what < 0.6:
+            world.map.update(world.look_up(random.choice(LETTERS)))
+        elif what < 0.8:
+            world.batcher.flush()
+        elif world.batches:
+            world.serve(random.randrange(len(world.batches)))
+        elif len(requests) == 75 and not world.batcher.pending_bytes:
+            break
+    return world.written == wanted and all(each.outcomes == [None] for each in requests)
+
+
+@pytest.mark.slow
+def test_writes_of_a_client_take_effect_once_and_in_order():
+    assert [seed for seed in range(500) if not is_ordered(seed)] == []
+
+
+def test_order_is_lost_if_pipelines_ignore_changes_of_the_range_map(monkeypatch):
+    monkeypatch.setattr(RangeMap, "epoch", property(lambda _: 0, lambda *_: None), raising=False)
+    assert not all(map(is_ordered, range(100)))
+
+
+def test_a_slow_range_holds_up_only_what_was_sent_to_it():
+    world, order = World(), Order()
+    world.split_or_merge(b"m")
+    for number in range(2):
+        world.write(order, number, b"a")
+        world.write(order, number, b"x")
+        world.serve(1)
+    assert (world.written, len(world.batches)) == ({b"x": [0, 1]}, 1)
+
+
+def test_a_returned_write_stays_ahead_when_its_range_takes_the_key_back():
+    world, order = World(), Order()
+    world.write(order, 1, b"x")
+    world.split_or_merge(b"m")
+    world.serve()
+    world.split_or_merge(b"m")
+    world.map.update(world.look_up(b"x"))
+    world.write(order, 2, b"a", b"x")
+    while order.active:
+        world.serve(-1)
+    assert world.written[b"x"] == [1, 2]
+
+
+def test_pending_requests_are_bounded(monkeypatch):
+    monkeypatch.setattr(batching, "PENDING_BYTES_MAX", 1)
+    world = World()
+    first, second = (world.write(None, number, b"a") for number in range(2))
+    world.serve()
+    assert (first.outcomes, [*map(type, second.outcomes)]) == ([None], [ProposalDropped])
