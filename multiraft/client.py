@@ -4,18 +4,19 @@
         await store.put(b"greeting", b"hello")
         print(await store.get(b"greeting"))
 
-Any host answers for any key, so one that does not answer is left for the next. What was certainly not applied
-is tried again until `patience_s` is over. What may have been applied is never repeated in silence: the caller
-is told, and knows whether a second time does harm.
+Any host answers for any key, so one that does not answer is left for the next. A request is retried until
+`patience_s` is over. A write that may have been applied is retried only with an idempotency key, with which
+the store applies it once.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Final
 from urllib.parse import quote_from_bytes
+from uuid import UUID, uuid4
 
 import anyio
 import attrs
@@ -31,6 +32,7 @@ PAUSE_S_MIN: Final = 0.02
 PAUSE_S_MAX: Final = 1.0
 """Between tries; twice as long each time."""
 CBOR: Final = "application/cbor"
+BATCH: Final = "/batch"
 VALUE: Final = "application/octet-stream"
 DONE: Final = {(200, VALUE), (200, CBOR), (207, CBOR)}
 """What hosts answer to what they have done, beside 204. Whatever else has that port says something else."""
@@ -39,6 +41,14 @@ DONE: Final = {(200, VALUE), (200, CBOR), (207, CBOR)}
 class StoreRefused(MultiraftError):
     """The store refuses the request for good, as the key holds another type, for example. Nothing was
     applied."""
+
+
+class ConditionFailed(StoreRefused):
+    """A key did not have the value that `Client.batch` expected. Nothing was applied."""
+
+
+class _KeyRefused(StoreRefused):
+    """The write may succeed without an idempotency key: a host is older, or the entry has no room for one."""
 
 
 @attrs.frozen
@@ -58,6 +68,8 @@ class Client:
         http_token_file: A file that contains the token, instead of `http_token`. Default: none.
         patience_s: How long a call goes on trying. Default: 10 s.
         attempt_s: How long one host may take for one request. Default: 5 s.
+        retry_writes: Give each `put`, `delete` and `batch` a random idempotency key, and retry it after an
+            unknown outcome. The store keeps each key for `idempotency_s`. Default: yes.
 
     Raises:
         ConfigError: An address is none, or a file cannot be used.
@@ -72,6 +84,7 @@ class Client:
         http_token_file: str | os.PathLike[str] | None = None,
         patience_s: float = 10.0,
         attempt_s: float = 5.0,
+        retry_writes: bool = True,
     ) -> None:
         if isinstance(hosts, str) or not hosts:
             raise ConfigError("hosts", f"{hosts!r} is not a list of http addresses")
@@ -85,6 +98,9 @@ class Client:
         scheme = "http" if tls is None else "https"
         self._hosts = [f"{scheme}://{normalize_address(host, 'hosts')}" for host in hosts]
         self._patience_s = patience_s
+        self._retry_writes = retry_writes
+        self._deduplicates = False
+        """The cluster has accepted an idempotency key, so none of its hosts ignores one."""
         self._http = httpx.AsyncClient(
             headers=None if http_token is None else {"Authorization": f"Bearer {http_token}"},
             timeout=attempt_s,
@@ -114,8 +130,10 @@ class Client:
         answer = await self._ask("GET", path, repeatable=True)
         return None if answer.status_code == 404 else answer.content
 
-    async def put(self, key: bytes, value: bytes) -> None:
+    async def put(self, key: bytes, value: bytes, *, idempotency_key: str | UUID | None = None) -> None:
         """Write one key, durably on a majority when this returns.
+
+        With an `idempotency_key`, any client can repeat the call and it is applied once.
 
         Raises:
             OutcomeUnknown: It may have been applied, or may yet be.
@@ -124,11 +142,59 @@ class Client:
         """
         if value is None:  # which deletes the key in `write_many`
             raise TypeError("a value is bytes, not None; `delete` deletes a key")
-        await self._ask("PUT", f"/kv/{_quoted(key)}", content=value)
+        await self._write(key, value.encode() if isinstance(value, str) else value, idempotency_key)
 
-    async def delete(self, key: bytes) -> None:
+    async def delete(self, key: bytes, *, idempotency_key: str | UUID | None = None) -> None:
         """Delete one key, whether or not it is there. Raises: as `put`."""
-        await self._ask("DELETE", f"/kv/{_quoted(key)}")
+        await self._write(key, None, idempotency_key)
+
+    async def _write(self, key: bytes, value: bytes | None, given: str | UUID | None) -> None:
+        method, path = "DELETE" if value is None else "PUT", f"/kv/{_quoted(key)}"
+        try:
+            if given is not None or self._retry_writes:
+                if self._deduplicates:
+                    await self._ask(method, path, once=self._key(given), repeatable=True, content=value)
+                else:  # an older host would ignore the key of a PUT, but it refuses a batch
+                    await self.batch([(key, value)], idempotency_key=given)
+                return
+        except _KeyRefused:
+            if given is not None:
+                raise
+        await self._ask(method, path, content=value)
+
+    async def batch(
+        self,
+        writes: Iterable[tuple[bytes, bytes | None]],
+        *,
+        expect: Mapping[bytes, bytes | None] | None = None,
+        idempotency_key: str | UUID | None = None,
+    ) -> None:
+        """Put, or with None delete, up to 10,000 keys of any ranges, atomically.
+
+        Args:
+            expect: Values that keys must have before the writes; None for a missing key.
+
+        Raises:
+            ConditionFailed: A key in `expect` has another value.
+            OutcomeUnknown, NoLeader, StoreRefused: As for `put`.
+        """
+        conditions = [{"key": key, "value": value} for key, value in (expect or {}).items()]
+        body, once = {"if": conditions, "writes": _operations(writes)}, self._key(idempotency_key)
+        await self._ask("POST", BATCH, once=once, repeatable=once is not None, content=cbor2.dumps(body))
+        self._deduplicates |= bool(once and body["writes"])
+
+    async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
+        """Return the values that up to 10,000 keys of any ranges had at one moment. Raises: as `get`."""
+        answer = await self._ask("POST", BATCH, repeatable=True, content=cbor2.dumps({"reads": [*keys]}))
+        return [*cbor2.loads(answer.content)["values"]]
+
+    def _key(self, given: str | UUID | None) -> str | None:
+        if given is None:
+            return uuid4().hex if self._retry_writes else None
+        text = str(given)
+        if not (text and text.isascii() and text.isprintable()):
+            raise ValueError(f"an idempotency key must be printable ASCII, not {given!r:.80}")
+        return text
 
     async def scan(
         self, start: bytes = b"", end: bytes | None = None, *, stale: bool = False
@@ -148,70 +214,94 @@ class Client:
                 yield row["key"], row["value"]
             following = page["next"]
 
-    async def write_many(self, writes: Iterable[tuple[bytes, bytes | None]]) -> None:
+    async def write_many(
+        self, writes: Iterable[tuple[bytes, bytes | None]], *, idempotency_key: str | UUID | None = None
+    ) -> None:
         """Put, or with None delete, many keys in one request. Writes of one group take effect together.
+
+        This is for bulk loads, and has no idempotency key unless one is given. `batch` is atomic.
 
         Raises:
             OutcomeUnknown: Some may have been applied, and not all of them were acknowledged.
             As `put`, for a request of which certainly nothing was applied.
         """
-        body = [
-            {"op": "delete", "key": key} if value is None else {"op": "put", "key": key, "value": value}
-            for key, value in writes
-        ]
-        answer = await self._ask("POST", "/kv", content=cbor2.dumps(body))
+        body, once = _operations(writes), None if idempotency_key is None else self._key(idempotency_key)
+        repeatable = once is not None and self._deduplicates
+        answer = await self._ask("POST", "/kv", once=once, repeatable=repeatable, content=cbor2.dumps(body))
         if answer.status_code == 207:
             failed = [each for each in cbor2.loads(answer.content)["results"] if not each["ok"]]
             reason = failed[0]["reason"]
             raise OutcomeUnknown(f"{len(failed)} of {count(len(body), 'write')} not acknowledged: {reason}")
 
     async def _ask(
-        self, method: str, path: str, *, repeatable: bool = False, **request: Any
+        self, method: str, path: str, *, repeatable: bool = False, once: str | None = None, **request: Any
     ) -> httpx.Response:
         """Ask hosts in turn, the one that answered last first, until one did it."""
         pause, reason, asked = PAUSE_S_MIN, "no host answered", False
+        writes, unknown = once is not None or not repeatable, False
         with anyio.move_on_after(self._patience_s):
             while True:
                 for host in [*self._hosts]:
                     asked = True
                     try:
-                        answer = await self._try(host, method, path, repeatable, request)
+                        answer = await self._try(host, method, path, once, request)
                     except _NotApplied as error:
                         reason, asked = error.reason, False
+                    except OutcomeUnknown as error:
+                        if not repeatable:
+                            raise
+                        reason, unknown = str(error), writes
+                    except StoreRefused as error:
+                        if unknown:  # the earlier attempt may still be applied
+                            raise OutcomeUnknown(f"{reason}; the retry was refused: {error}") from None
+                        raise
                     else:
                         self._hosts.sort(key=host.__ne__)
                         return answer
                 await anyio.sleep(pause)
                 pause = min(2 * pause, PAUSE_S_MAX)
-        if asked and not repeatable:
+        if unknown or (asked and writes):
             raise OutcomeUnknown(f"no outcome within {self._patience_s:g} s")
         raise NoLeader(f"not done within {self._patience_s:g} s: {reason}")
 
     async def _try(
-        self, host: str, method: str, path: str, repeatable: bool, request: dict[str, Any]
+        self, host: str, method: str, path: str, once: str | None, request: dict[str, Any]
     ) -> httpx.Response:
         """Ask one host, once. Raises: _NotApplied, and what the caller is to be told."""
         headers = {"Accept": CBOR, "Content-Type": CBOR}
+        if once is not None:
+            headers["Idempotency-Key"] = f'"{once}"'
         try:
             answer = await self._http.request(method, host + path, headers=headers, **request)
         except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as error:
             raise _NotApplied(f"{host}: {error or type(error).__name__}") from None
         except httpx.TransportError as error:
             reason = f"{host} broke off: {error or type(error).__name__}"
-            raise (_NotApplied(reason) if repeatable else OutcomeUnknown(reason)) from None
+            raise OutcomeUnknown(reason) from None
         if answer.status_code == 204 or (answer.status_code, answer.headers.get("content-type")) in DONE:
             return answer
         told = _told(answer)
         if told.get("error") == "no_such_key":
             return answer
+        if path == BATCH and answer.status_code == 404:
+            raise _KeyRefused(f"{host} does not serve {BATCH}; upgrade it")
         if answer.status_code < 500 and "error" not in told:
             raise _NotApplied(f"what answers at {host} is no host of the store (HTTP {answer.status_code})")
         reason = f"{host}: {told.get('reason', f'HTTP {answer.status_code}')}"
+        if once is not None and told.get("error") in ("upgrading", "too_large"):
+            raise _KeyRefused(reason)
         if answer.status_code < 500:
-            raise StoreRefused(reason)
-        if repeatable or told.get("applied") == "no":
+            raise (ConditionFailed if answer.status_code == 412 else StoreRefused)(reason)
+        if told.get("applied") == "no":
             raise _NotApplied(reason)
         raise OutcomeUnknown(reason)
+
+
+def _operations(writes: Iterable[tuple[bytes, bytes | None]]) -> list[dict[str, Any]]:
+    return [
+        {"op": "delete", "key": key} if value is None else {"op": "put", "key": key, "value": value}
+        for key, value in writes
+    ]
 
 
 def _told(answer: httpx.Response) -> dict[str, Any]:

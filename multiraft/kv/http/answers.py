@@ -26,7 +26,14 @@ from multiraft.errors import (
     StorageFailed,
     StorageFull,
 )
-from multiraft.ranges import Conflict, FunctionFailed, IdempotencyError, TransactionTooLarge, UnknownFunction
+from multiraft.ranges import (
+    Conflict,
+    FunctionFailed,
+    IdempotencyError,
+    TransactionTooLarge,
+    UnknownFunction,
+    UpgradeInProgress,
+)
 
 Applied = Literal["no", "maybe"]
 
@@ -57,6 +64,7 @@ CODES: Final[tuple[tuple[type[Exception], int, str, Applied], ...]] = (
     (ProposalTooLarge, 413, "too_large", "no"),
     (TransactionTooLarge, 413, "too_large", "no"),
     (IdempotencyError, 422, "idempotency_key_reused", "no"),
+    (UpgradeInProgress, 503, "upgrading", "no"),
     (Conflict, 503, "conflict", "no"),
     (UnknownFunction, 503, "dropped", "no"),
     (FunctionFailed, 500, "function_failed", "no"),

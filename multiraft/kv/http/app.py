@@ -280,7 +280,10 @@ class _Store:
             if batch.reads:
                 return await self.bounded(app, partial(self._read_batch, batch, form))
             with self._time_limit():
-                await self.db.batch(batch.calls(), idempotency_key=once if batch.writes else None)
+                if batch.writes and not batch.conditions:
+                    await self._put(batch.writes, once)  # so a PUT and its batch repeat each other
+                else:
+                    await self.db.batch(batch.calls(), idempotency_key=once if batch.writes else None)
         except Abort as abort:
             reason = (
                 f"if[{abort.value}]: key {encode_key(batch.conditions[abort.value][0])} has another value"
