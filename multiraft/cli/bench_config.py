@@ -8,6 +8,9 @@ from typing import Any
 from multiraft.config import HostConfig, config_from
 from multiraft.types import ReadMode
 
+TRANSACTION_MODES = ("put", "transfer", "hot-key")
+"""Modes that run on the key-value store, as the YCSB workloads do."""
+
 
 def host_config(data_dir: str, mode: str, settings: Mapping[str, Any]) -> HostConfig:
     """The configuration of a benchmark's host. Raises: ConfigError."""

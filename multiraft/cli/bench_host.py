@@ -169,6 +169,9 @@ class Worker:
         self._ticks: list[tuple[float, int, int]] = []
         """Moments of the window, and the operations and samples there were by then."""
 
+    async def start(self) -> None:
+        """Called before the first command."""
+
     def led(self) -> list[Group]:
         return [g for g in self._host.groups.values() if (m := g.leader) and m.id == g.member_id]
 
@@ -371,6 +374,7 @@ async def serve(
             nursery.cancel_scope.cancel()
 
         nursery.start_soon(listen)
+        await worker.start()
         reply({"address": host.address})
         async for request in heard:
             command: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]] = getattr(worker, request["do"])

@@ -112,7 +112,7 @@ def _compare(found: Mapping[bytes, bytes], chunk: _Chunk, ledger: Ledger, name: 
         else:
             what = "is different" if key in found else "is missing"
             ledger.complaints.append(f"{name}: the acknowledged write of {key!r} {what}")
-    for key in found.keys() - ledger.acknowledged.keys():
+    for key in found.keys() - ledger.acknowledged.keys() - ledger.accounts:
         if ledger.unknown.get(key) != found[key]:
             ledger.complaints.append(f"{name}: {key!r} has a value that nobody wrote")
     return good

@@ -58,6 +58,8 @@ class Ledger:
         self.unknown: dict[bytes, bytes] = {}
         self.keys: list[bytes] = []
         """Those of `acknowledged`, to choose from."""
+        self.accounts: set[bytes] = set()
+        """Keys that the bank audits instead."""
         self.reads = 0
         self.complaints: list[str] = []
 

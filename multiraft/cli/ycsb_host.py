@@ -1,4 +1,4 @@
-"""One host of a YCSB benchmark: `python -m multiraft.cli.ycsb_host`, started by `multiraft bench --ycsb`.
+"""One host of a store benchmark: `python -m multiraft.cli.ycsb_host`, started by `multiraft bench`.
 
 As bench_host.py, but with the key-value store in its groups. Clients within the process use the store as the
 ports for HTTP and Redis do. They know nothing of groups: other hosts lead two thirds of their keys.
@@ -9,23 +9,31 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import count
 from time import perf_counter
 from typing import Any, Final
 
 import trio
 
+from multiraft.cli.bench_config import TRANSACTION_MODES
 from multiraft.cli.bench_host import Load, Worker, main
+from multiraft.cli.transaction_load import TransactionLoad
 from multiraft.cli.ycsb import MODE, SCAN_MAX, WORKLOADS, Chooser, key_of
+from multiraft.cluster import Node, PeersConfig
 from multiraft.errors import NoLeader, OutcomeUnknown, ProposalDropped
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.interfaces import MachineFactory
-from multiraft.kv.commands import Scan, encode_put
-from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.ranges import Ranges
-from multiraft.kv.store import LocalStore
-from multiraft.ranges.state.rocks import FOLDER
+from multiraft.kv.types import FUNCTIONS, strings
+from multiraft.ranges import Database, StoreState
+from multiraft.ranges.functions import by_name
+from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.open import CACHE_BYTES, FOLDER, KIND, running
+from multiraft.ranges.state.rocks import TABLE_BYTES
+from multiraft.ranges.state.shared import open_directory
+from multiraft.ranges.tasks import gather
 
 AT_ONCE: Final = 256
 """Records that are loaded, or looked for, at a time."""
@@ -34,12 +42,13 @@ POOL_BYTES: Final = 1 << 20
 """Values are pieces of so many random bytes. RocksDB would compress a single repeated value to nothing."""
 
 
-MACHINES: Final[list[KeyValueMachines]] = []
+MACHINES: Final[list[RangeMachines]] = []
 """The machines of this process. The host makes them before there is a worker."""
 
 
 def machines_in(data_dir: str) -> MachineFactory:
-    MACHINES.append(KeyValueMachines(os.path.join(data_dir, FOLDER)))
+    state = partial(open_directory, os.path.join(data_dir, FOLDER), CACHE_BYTES, TABLE_BYTES)
+    MACHINES.append(RangeMachines(state, by_name(FUNCTIONS)))
     return MACHINES[0]
 
 
@@ -56,7 +65,7 @@ class Records:
 class YcsbLoad(Load):
     """Operations of one workload."""
 
-    def __init__(self, store: LocalStore, workload: str, records: Records, payload: int) -> None:
+    def __init__(self, store: Database, workload: str, records: Records, payload: int) -> None:
         super().__init__([], 0, 0)
         self.taken: dict[str, list[int]] = {}
         """By operation: how long each took, in µs."""
@@ -87,14 +96,14 @@ class YcsbLoad(Load):
 
     async def read(self) -> None:
         key = self._chosen()
-        await self._store.ask(key, ["get", key])
+        await self._store.query(strings.get, key)
 
     async def update(self) -> None:
         await self.put(self._chosen())
 
     async def modify(self) -> None:
         key = self._chosen()
-        await self._store.ask(key, ["get", key])
+        await self._store.query(strings.get, key)
         await self.put(key)
 
     async def insert(self) -> None:
@@ -106,11 +115,11 @@ class YcsbLoad(Load):
     async def scan(self) -> None:
         """Group after group, until there are enough."""
         left, start = random.randint(1, SCAN_MAX), self._chosen()
-        for part in self._store.ranges.parts(start):
-            page = await self._store.scan(Scan(part.start, part.end, left), part.group)
-            left -= len(page.items)
-            if left <= 0:
+        while left > 0:
+            page = await self._store.scan_page(start, None, limit=left)
+            if page.end is None:
                 return
+            left, start = left - len(page.items), page.end
 
     async def check(self, keys: Sequence[bytes]) -> dict[str, Any]:
         """How many of these are there."""
@@ -119,7 +128,7 @@ class YcsbLoad(Load):
         async def look() -> None:
             nonlocal found
             for key in left:
-                there = await self._store.ask(key, ["get", key]) is not None
+                there = await self._store.query(strings.get, key) is not None
                 found += there  # not before the await: others count meanwhile
 
         async with trio.open_nursery() as nursery:
@@ -129,7 +138,7 @@ class YcsbLoad(Load):
 
     async def put(self, key: bytes) -> None:
         at = random.randrange(POOL_BYTES)
-        await self._store.propose(key, encode_put(key, self._pool[at : at + self._payload]))
+        await self._store.put(key, self._pool[at : at + self._payload])
 
 
 class YcsbWorker(Worker):
@@ -138,17 +147,30 @@ class YcsbWorker(Worker):
     def __init__(self, host: Host, mode: str, payload: int, nursery: trio.Nursery) -> None:
         super().__init__(host, mode, payload, nursery)
         self._workload = mode.removeprefix(MODE)
-        self._clients: YcsbLoad | None = None
+        self._clients: YcsbLoad | TransactionLoad | None = None
         self._written: Sequence[bytes] = ()
         """Keys of the records that this host loaded."""
+
+    async def start(self) -> None:
+        self._db: Database = await self._nursery.start(self._run_database)
+
+    async def _run_database(self, task_status: trio.TaskStatus[Database]) -> None:
+        # The node is not started: the parent creates the groups, and their number must not change.
+        node = Node(self._host, PeersConfig(host=self._host.config, state=StoreState()), KIND)
+        async with running(node, MACHINES[0]) as db:
+            task_status.started(db)
+            await trio.sleep_forever()
 
     async def fill(self, request: dict[str, Any]) -> dict[str, Any]:
         """Write this host's share of the records, and know all of them."""
         records = Records(request["records"], request["part"], request["hosts"])
         self._written = records.keys[request["part"] :: request["hosts"]]
-        ranges = Ranges.sampled(records.keys, request["groups"])
-        store = LocalStore(self._host, ranges, MACHINES[0], self._nursery)
-        self._clients = load = YcsbLoad(store, self._workload, records, self._payload)
+        spans = Ranges.sampled(records.keys, request["groups"]).spans()
+        await gather(lambda group: group.set_key_range(spans[group.id]), [*self._host.groups.values()])
+        if self._mode in TRANSACTION_MODES:
+            self._clients = TransactionLoad(self._db, self._mode, records.keys, self._payload)
+            return {}
+        self._clients = load = YcsbLoad(self._db, self._workload, records, self._payload)
         left = iter(self._written)
 
         async def write() -> None:
@@ -165,18 +187,23 @@ class YcsbWorker(Worker):
         return self._clients
 
     async def mark(self, request: dict[str, Any]) -> dict[str, Any]:
-        if self._clients is not None:
+        if isinstance(self._clients, YcsbLoad):
             self._clients.taken.clear()
         return await super().mark(request)
 
     async def stop(self, request: dict[str, Any]) -> dict[str, Any]:
+        if isinstance(self._clients, TransactionLoad):
+            await self._clients.finish()
+            return await super().stop(request)
         found = await super().stop(request)
         return found if self._clients is None else {**found, "taken": self._clients.taken}
 
-    async def applied(self, _: dict[str, Any]) -> dict[str, Any]:
+    async def applied(self, request: dict[str, Any]) -> dict[str, Any]:
         """How many records were acknowledged here, and how many of them are there; some thousands at most."""
         if self._clients is None:
             return {"applied": 0, "acknowledged": 0}
+        if isinstance(self._clients, TransactionLoad):
+            return await self._clients.check(is_first=request["part"] == 0)
         return await self._clients.check([*self._written, *self._clients.inserted][-CHECKED_MAX:])
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import trio
 
+from multiraft.cli.bench_config import TRANSACTION_MODES
 from multiraft.cli.children import Child, ask_all, start_child
 from multiraft.cli.output import Progress
 from multiraft.cli.ycsb import MODE
@@ -49,7 +50,8 @@ async def start_again(
 
 async def _spawn(number: int, folder: str, first: Mapping[str, Any]) -> Child:
     log = os.path.join(folder, f"host{number}.log")
-    module = "multiraft.cli.ycsb_host" if first["mode"].startswith(MODE) else "multiraft.cli.bench_host"
+    on_store = first["mode"].startswith(MODE) or first["mode"] in TRANSACTION_MODES
+    module = "multiraft.cli.ycsb_host" if on_store else "multiraft.cli.bench_host"
     child = await start_child(f"host {number}", module, [], log)
     try:
         await child.send({"data_dir": os.path.join(folder, f"host{number}"), **first})

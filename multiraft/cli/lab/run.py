@@ -14,6 +14,7 @@ from typing import Any
 import attrs
 import trio
 
+from multiraft.cli.bench_config import TRANSACTION_MODES
 from multiraft.cli.children import Child, ChildFailed, ask_all, stop_all
 from multiraft.cli.deadline import deadline
 from multiraft.cli.lab.faults import Faults, inflict
@@ -21,7 +22,6 @@ from multiraft.cli.lab.hosts import make_groups, spread_leaders, start_again, st
 from multiraft.cli.lab.watch import Processors, histogram, load_curves, quantile_ms, step_s
 from multiraft.cli.output import Progress
 from multiraft.cli.scratch import scratch_folder
-from multiraft.cli.ycsb import MODE
 from multiraft.counts import count
 
 START_TIMEOUT_S = 60.0
@@ -82,7 +82,7 @@ async def _conduct(plan: Plan, folder: str, children: list[Child], shown: Progre
     with deadline(patience, "the leaders to be spread"):
         shown.say("spreading the leaders")
         led = await spread_leaders(children)
-    if plan.mode.startswith(MODE):
+    if plan.records:
         with deadline(START_TIMEOUT_S + plan.records / RECORDS_PER_TIMEOUT_S, "the records to be loaded"):
             shown.say(f"loading {count(plan.records, 'record')}")
             await _fill(plan, children)
@@ -167,7 +167,8 @@ def _loaded(plan: Plan, children: Sequence[Child]) -> Sequence[Child]:
 
 async def _load(plan: Plan, children: Sequence[Child], led: Sequence[Sequence[int]]) -> None:
     """Give every host a share of the load that fits the groups it works on."""
-    loaded = _loaded(plan, children)
+    # A lost host must have coordinated transactions, or it would leave no locks behind.
+    loaded = children if plan.mode in TRANSACTION_MODES else _loaded(plan, children)
     # Groups of a host that is to be lost are worked on from the others, and forwarded to whoever leads them.
     orphans = [] if plan.forwarded else [group for own in led[len(loaded) :] for group in own]
     extra = [orphans[place :: len(loaded)] for place in range(len(loaded))]

@@ -12,6 +12,9 @@ OPERATIONS = {
     "write": "writes",
     "read": "reads",
     "lease-read": "lease reads",
+    "put": "puts",
+    "transfer": "transfers",
+    "hot-key": "transactions on one key",
     "mixed": "operations",
     **{f"{MODE}{name}": f"operations of YCSB {name}" for name in WORKLOADS},
 }
