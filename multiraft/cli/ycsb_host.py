@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from time import perf_counter
@@ -21,7 +22,7 @@ from multiraft.cli.bench_host import Load, Worker, main
 from multiraft.cli.transaction_load import TransactionLoad
 from multiraft.cli.ycsb import MODE, SCAN_MAX, WORKLOADS, Chooser, key_of
 from multiraft.cluster import Node, PeersConfig
-from multiraft.errors import NoLeader, OutcomeUnknown, ProposalDropped
+from multiraft.errors import MembershipRejected, NoLeader, OutcomeUnknown, ProposalDropped
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.interfaces import MachineFactory
@@ -166,7 +167,11 @@ class YcsbWorker(Worker):
         records = Records(request["records"], request["part"], request["hosts"])
         self._written = records.keys[request["part"] :: request["hosts"]]
         spans = Ranges.sampled(records.keys, request["groups"]).spans()
-        await gather(lambda group: group.set_key_range(spans[group.id]), [*self._host.groups.values()])
+        while any(group.machine.key_range is None for group in self._host.groups.values()):
+            led = [group for group in self.led() if group.machine.key_range is None]
+            with suppress(MembershipRejected):  # an earlier leader was first
+                await gather(lambda group: group.set_key_range(spans[group.id]), led)
+            await trio.sleep(0.02)
         if self._mode in TRANSACTION_MODES:
             self._clients = TransactionLoad(self._db, self._mode, records.keys, self._payload)
             return {}

@@ -6,15 +6,14 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from multiraft.ranges.legacy.commands import (
-    encode_found,
-)
-
 from multiraft.cluster.bootstrap.directory import DirectoryFounding
 from multiraft.cluster.bootstrap.join import DirectoryRequest
 from multiraft.cluster.site import Site
 from multiraft.kv.ranges import Ranges
 from multiraft.ranges import StoreState
+from multiraft.ranges.legacy.commands import (
+    encode_found,
+)
 from tests.kv.hosts import open_one, wait_ready
 
 

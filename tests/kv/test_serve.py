@@ -21,11 +21,11 @@ import trio
 from multiraft.cli.status import verdict_line
 from multiraft.config import HostConfig
 from multiraft.errors import AddressInUse, ConfigError, NotMember, StateMachineFailed
-from multiraft.kv import commands
 from multiraft.kv.config import RedisPort, members_of
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
 from multiraft.messages import Envelope, Hello, Lane
+from multiraft.ranges import apply
 from multiraft.types import Member
 from tests.host.helpers import until
 from tests.kv.hosts import config, free_addresses, open_one, three_hosts, wait_ready
@@ -188,23 +188,23 @@ async def test_a_command_of_a_later_version_stops_its_group_until_that_runs_here
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By name, and no other group. Passed over, it would be missing here for good."""
-    later = cbor2.dumps([2, b"a", b"\0later"])
+    later = cbor2.dumps([2, 99, b"a", b"later"])
     async with open_one(tmp_path) as (served, client):
         await wait_ready(client)
         assert (await client.put("/kv/a", content=b"1")).status_code == 204
         with (
             trio.fail_after(30),
-            pytest.raises(StateMachineFailed, match=r"group 1.*later version.*format 2"),
+            pytest.raises(StateMachineFailed, match=r"group 1.*later version.*kind 99"),
         ):
             await served.host.group(1).propose(later)
         answer = await client.put("/kv/a", content=b"2")
         assert (answer.status_code, answer.json()["error"]) == (503, "state_machine_failed")
-        assert "start this host with the version that the others run" in answer.json()["reason"]
+        assert "restart this host with the version" in answer.json()["reason"]
         assert (await client.put("/kv/h", content=b"1")).status_code == 204, "another group"
     async with open_one(tmp_path) as (served, _):
         with trio.fail_after(30), pytest.raises(StateMachineFailed, match="later version"):
             await served.host.group(1).propose(later)  # nothing behind the first one is applied
-    monkeypatch.setattr(commands, "FORMAT", 2)
+    monkeypatch.setitem(apply.KINDS, 99, lambda machine, _, *write: machine.keys.put(*write))
     async with open_one(tmp_path) as (_, client):
         await wait_ready(client)
         assert (await client.get("/kv/a")).content == b"later"

@@ -10,6 +10,9 @@ import cbor2
 import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
+
+from multiraft.ranges import KEY_BYTES_MAX, Refused
+from multiraft.ranges.commands import Rejected, UnknownCommand
 from multiraft.ranges.legacy.claims import _record
 from multiraft.ranges.legacy.commands import (
     OPERATIONS,
@@ -23,9 +26,6 @@ from multiraft.ranges.legacy.commands import (
     encode_operations,
     encode_put,
 )
-
-from multiraft.ranges import KEY_BYTES_MAX, Refused
-from multiraft.ranges.commands import Rejected, UnknownCommand
 from multiraft.ranges.machine import RangeMachines
 from multiraft.types import KeyRange
 from tests.ranges.machines import ask, scan

@@ -10,15 +10,15 @@ import cbor2
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from multiraft.ranges.legacy.claims import _record
-from multiraft.ranges.legacy.commands import (
-    encode_claim,
-)
 
 from multiraft.cluster.machines import NOT_MINE
 from multiraft.errors import SnapshotInvalid, StorageFailed
 from multiraft.interfaces import Machines
 from multiraft.ranges.commands import UnknownCommand
+from multiraft.ranges.legacy.claims import _record
+from multiraft.ranges.legacy.commands import (
+    encode_claim,
+)
 from multiraft.ranges.machine import RangeMachine, RangeMachines
 from multiraft.ranges.state.rows import DELETED, FORMAT_ROW, SUM_BYTES, after, part_row
 from multiraft.ranges.state.shared import STAGED_ROWS_MAX
