@@ -92,7 +92,7 @@ def dialable(text: str, field: str) -> str:
     address = normalize_address(text, field)
     name, _, port = address.rpartition(":")
     if port == "0":
-        raise ConfigError(field, f"{text!r}: nobody can dial port 0; host.address has the real one")
+        raise ConfigError(field, f"{text!r}: cannot dial port 0; host.address has the real port")
     _check_name(text, name, field)
     return address
 
@@ -111,13 +111,11 @@ def _check_ip(text: str, name: str, field: str) -> None:
     try:
         ip = ipaddress.ip_address(name)
     except ValueError:
-        raise ConfigError(field, f"{text!r}: {name} is no IP address") from None
+        raise ConfigError(field, f"{text!r}: {name} is not an IP address") from None
     if ip.is_unspecified:
-        raise ConfigError(
-            field, f"{text!r}: {name} stands for all addresses of a machine, and nobody can dial it"
-        )
+        raise ConfigError(field, f"{text!r}: {name} is a wildcard address, which other hosts cannot dial")
     if ip.is_multicast or name == "255.255.255.255":
-        raise ConfigError(field, f"{text!r}: {name} is no host's own address")
+        raise ConfigError(field, f"{text!r}: {name} is not a unicast address")
 
 
 def _is_port(text: str) -> bool:
@@ -190,7 +188,7 @@ def _path(value: str | os.PathLike[str]) -> str:
     except UnicodeEncodeError:
         usable = False
     if not usable:
-        raise ConfigError("data_dir", f"{path!r} is no path: the system cannot take its characters")
+        raise ConfigError("data_dir", f"{path!r} contains characters that are not valid in a path")
     return path
 
 

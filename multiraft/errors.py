@@ -98,7 +98,7 @@ class GroupMerged(GroupNotFound):
 
     def __init__(self, group: int, into: int) -> None:
         super().__init__(group)
-        self.args = (f"group {group} was taken into group {into}",)
+        self.args = (f"group {group} was merged into group {into}",)
         self.into = into
 
 
@@ -260,7 +260,7 @@ class CorruptRecord(MultiraftError):
         advice = (
             "start this host with the version of multiraft that ran here last"
             if later
-            else "run 'multiraft wal verify' on the data folder, and restore this host from its peers"
+            else "run 'multiraft wal verify' on the data directory, and restore this host from its peers"
         )
         super().__init__(f"{segment}: bad record at byte {offset} ({reason}); {advice}")
         self.segment = segment

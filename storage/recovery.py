@@ -179,9 +179,9 @@ def _lost_end(folder: str, found: tuple[int, int], reached: tuple[int, int]) -> 
     and entries."""
     return (
         f"the log in {folder} has lost its end: it had reached byte {reached[1]} of "
-        f"{segment_name(reached[0])}, and ends at byte {found[1]} of {segment_name(found[0])}. Was the "
-        "folder copied in part, or an older copy put back? Bring the newest files back; or take this host's "
-        "members out of their groups, and begin with an empty folder"
+        f"{segment_name(reached[0])}, and ends at byte {found[1]} of {segment_name(found[0])}. Was the data "
+        "directory copied in part, or replaced by an older copy? Restore the newest files, or remove this "
+        "host from its groups and start with an empty directory"
     )
 
 

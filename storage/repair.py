@@ -95,7 +95,9 @@ def repair_log(files: Files, folder: str, random: Random) -> Repair:
             return _report(found, None)
         sequence = found.sequences[-1] + 1
         if sequence >= 1 << 63:
-            raise StorageFailed(f"{segment_name(found.sequences[-1])} is no segment's name: move it away")
+            raise StorageFailed(
+                f"{segment_name(found.sequences[-1])} is not a valid segment name: move it away"
+            )
         backup = _back_up(files, folder, found.sequences)
         making = f"{folder}/{segment_name(sequence, NEW_SUFFIX)}"
         with closing(files.open(making, create=True)) as file:

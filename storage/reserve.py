@@ -80,7 +80,7 @@ class Reserve:
         try:
             return self._files.room(self._folder)[0]
         except OSError as error:
-            raise storage_error(error, f"asking for the free room of {self._folder}") from error
+            raise storage_error(error, f"checking the free space of {self._folder}") from error
 
     def release(self) -> None:
         """Give the room to whoever needs it. Raises: StorageFailed."""

@@ -42,14 +42,14 @@ def test_what_is_no_address_is_named(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("127.0.0.256:7001", "no IP address"),
-        ("127.0.0.01:7001", "no IP address"),
-        ("10.1:7001", "no IP address"),
-        ("0x7f000001:7001", "no IP address"),
-        ("[1:2]:7001", "no IP address"),
-        ("0.0.0.0:7001", "nobody can dial it"),
-        ("[::]:7001", "nobody can dial it"),
-        ("224.0.0.1:7001", "no host's own"),
+        ("127.0.0.256:7001", "not an IP address"),
+        ("127.0.0.01:7001", "not an IP address"),
+        ("10.1:7001", "not an IP address"),
+        ("0x7f000001:7001", "not an IP address"),
+        ("[1:2]:7001", "not an IP address"),
+        ("0.0.0.0:7001", "is a wildcard address"),
+        ("[::]:7001", "is a wildcard address"),
+        ("224.0.0.1:7001", "not a unicast"),
         ("b\u00fccher.invalid:7001", "ASCII"),
         ("-.invalid:7001", "hyphen"),
         ("host:0", "port 0"),
@@ -69,11 +69,11 @@ def test_a_name_is_only_read_as_it_may_resolve_later(text: str) -> None:
 
 @pytest.mark.parametrize("listen", ["0.0.0.0:7001", "0.0.0.0:0", "[::]:7001"])
 def test_a_host_that_listens_everywhere_has_to_say_what_others_dial(listen: str) -> None:
-    with pytest.raises(ConfigError, match="nobody can dial") as caught:
+    with pytest.raises(ConfigError, match="cannot dial") as caught:
         HostConfig(data_dir="a", listen=listen)
     assert caught.value.field == "advertise"
     assert repr(listen) in caught.value.reason
-    with pytest.raises(ConfigError, match="nobody can dial") as caught:
+    with pytest.raises(ConfigError, match="cannot dial") as caught:
         HostConfig(data_dir="a", listen="127.0.0.1:7001", advertise=listen)
     assert caught.value.field == "advertise"
     HostConfig(data_dir="a", listen=listen, advertise="10.0.0.1:0", http="0.0.0.0:80")

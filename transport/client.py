@@ -351,7 +351,7 @@ class ClientSession:
         cluster = self._dialer.hello.cluster_id
         reason = f"{self._address} answers, but is not a multiraft host of cluster {cluster!r} ({detail})"
         if detail.endswith(", application/json"):  # as a host answers on its other port
-            reason += ". If a host has that port for clients, give the one of its `listen`"
+            reason += ". If that is a client port, use the host's `listen` address"
         return reason
 
     # --- the stream ---------------------------------------------------------------------------

@@ -127,8 +127,8 @@ class HttpTransport:
         if self._server.session_for(("lane", link.host_id, Lane.LIVENESS)) is not None:
             return ""
         return (
-            f"{address} runs, and does not reach this host at {self.address}: look after `advertise` here, "
-            "and after what is between the two"
+            f"{address} is running but cannot reach this host at {self.address}: check `advertise` here, "
+            "and the network between them"
         )
 
     @property

@@ -266,8 +266,8 @@ class Link:
         early = session.stalled and trio.current_time() < self._opened_at + short_s
         if early and self._stalled_early:
             logger.warning(
-                "a lane opens again and again, and then nothing gets through: the network may lose large "
-                "packets. Compare the MTU of both hosts and of what is between them",
+                "connections keep opening and then stalling: the network may drop large packets. Check the "
+                "MTU of both hosts and of the path between them",
                 peer=self.address,
                 lane=self.lane.name,
             )

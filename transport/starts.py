@@ -106,7 +106,7 @@ class KnownStarts:
                     self._doubled.clear()
                 doubled = self._doubled[hello.host_id] = _Doubled(start, now, now)
             doubled.last = now
-            reason = f"{original} still runs on the data folder of {hello.address}, or on a copy of it"
+            reason = f"{original} still runs on the data directory of {hello.address}, or on a copy of it"
             return Refusal(reason, final=now - doubled.since > BESIDE_S)
         if doubled is not None and doubled.start == start:
             if now - doubled.last < AWAY_S:
@@ -125,7 +125,8 @@ class KnownStarts:
                 return f"{_folder(hello)} is older than the one that {known.address} runs on or ran on last"
             if later < len(hello.starts) and hello.starts[later] != known.starts[0]:
                 return (
-                    f"{_folder(hello)} and that of {known.address} are copies of one folder that went apart"
+                    f"{_folder(hello)} and that of {known.address} are copies of one directory that have "
+                    "diverged"
                 )
         self._newest[hello.host_id] = hello
         self._newest.move_to_end(hello.host_id)
@@ -135,4 +136,4 @@ class KnownStarts:
 
 
 def _folder(hello: Hello) -> str:
-    return f"the data folder of {hello.address} (start {hello.epoch})"
+    return f"the data directory of {hello.address} (start {hello.epoch})"

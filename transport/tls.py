@@ -268,7 +268,7 @@ def own_fault(tls: Tls, host: str) -> str | None:
 
 # --- in plain words --------------------------------------------------------------------------------
 
-NOT_TLS: Final = "it does not speak TLS, and this host nothing else; set tls on both, or on neither"
+NOT_TLS: Final = "it does not speak TLS, and this host requires it; set tls on both, or on neither"
 ONLY_TLS: Final = "it speaks TLS, and this host does not; set tls on both, or on neither"
 
 _FOREIGN: Final = "no authority in tls.ca has issued it"

@@ -84,7 +84,7 @@ async def http_error(error: HTTPException) -> Response:
     status = error.code or 500
     name, reason = type(error).__name__, error.description or error.name
     if status == 404:
-        reason = f"there is nothing at {request.path}; {PREFIX}/openapi.json says what there is"
+        reason = f"no such path: {request.path}; see {PREFIX}/openapi.json"
     elif status == 405:
         reason = f"{request.path} does not take {request.method}"
     elif status == 413:
@@ -140,7 +140,7 @@ def _read_query(route: Route) -> Mapping[str, object]:
             where = "the arguments of a POST go into its body" if route.body is not None else "none"
             raise BadRequest(name, f"no such argument; there are: {', '.join(known) or where}")
         if len(texts) > 1:
-            raise BadRequest(name, "is there twice")
+            raise BadRequest(name, "is given twice")
         kind = known[name].kind
         assert isinstance(kind, Integer)
         values[name] = kind.read_text(texts[0], name)

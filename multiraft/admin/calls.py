@@ -90,7 +90,7 @@ async def create_groups(call: Call) -> object:
     wanted: dict[GroupId, list[Member]] = {}
     for place, each in enumerate(call.values["groups"]):
         if each["id"] in wanted:
-            raise BadRequest(f"groups[{place}].id", f"group {each['id']} is there twice")
+            raise BadRequest(f"groups[{place}].id", f"group {each['id']} is listed twice")
         wanted[each["id"]] = [new_member(member) for member in each["members"]]
     return {"groups": sorted(await call.host.create_groups(wanted, key_ranges={}, **_limits(call.values)))}
 
@@ -133,7 +133,7 @@ def _bytes_of(text: str, where: str) -> bytes:
     try:
         return text.encode(errors="surrogateescape")
     except UnicodeEncodeError:
-        raise BadRequest(where, "is no valid Unicode") from None
+        raise BadRequest(where, "is not valid Unicode") from None
 
 
 async def merge_group(call: Call) -> object:

@@ -35,8 +35,10 @@ LISTENING, KEEP_ALIVE, CLOSED = "Listening", "KeepAlive", "Closed"
 EVENT: Final = Record(
     "Event",
     (
-        Field("event", Text(), f"Its name; also {LISTENING} (first), {KEEP_ALIVE} and {CLOSED} (last)."),
-        Field("about", Open(), "What it says of itself, by the names of the API."),
+        Field(
+            "event", Text(), f"Event name, or {LISTENING} (first line), {KEEP_ALIVE} or {CLOSED} (last line)."
+        ),
+        Field("about", Open(), "The event's fields, named as in the Python API."),
     ),
 )
 
@@ -53,7 +55,9 @@ class Streams:
     def start(self, host: Host) -> Response:
         """Raises: Refused when too many listen already."""
         if self._closing or len(self._open) >= STREAMS_MAX:
-            raise Refused(Failure(503, "TooManyStreams", f"{STREAMS_MAX} clients listen already"))
+            raise Refused(
+                Failure(503, "TooManyStreams", f"the limit of {STREAMS_MAX} event streams is reached")
+            )
         stream = EventStream(host.events(), self._open.discard)
         self._open.add(stream)
         response = Response(content_type=NDJSON, headers={"Cache-Control": "no-store"})

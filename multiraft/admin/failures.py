@@ -59,12 +59,12 @@ class Failure:
 ERROR: Final = Record(
     "Error",
     (
-        Field("error", Text(), "The error's name, for programs."),
-        Field("reason", Text(empty=True), "A sentence for people."),
-        Field("applied", Choice(("no", "maybe")), "Whether it may have been done all the same."),
-        Field("field", Maybe(Text()), "400: which part of the request is wrong.", default=None),
-        Field("group", Maybe(Integer()), "Which group is not here, or is here already.", default=None),
-        Field("leader", Maybe(Text()), "Where the leader is, if another host has to be asked.", default=None),
+        Field("error", Text(), "Machine-readable error name."),
+        Field("reason", Text(empty=True), "Human-readable explanation."),
+        Field("applied", Choice(("no", "maybe")), "Whether the change may have been applied."),
+        Field("field", Maybe(Text()), "With status 400, the invalid field.", default=None),
+        Field("group", Maybe(Integer()), "The group that is missing or already exists.", default=None),
+        Field("leader", Maybe(Text()), "The leader's address, if the request must go there.", default=None),
     ),
 )
 

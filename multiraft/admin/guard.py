@@ -110,7 +110,7 @@ def _check_direct(header: Header) -> Failure | None:
 
 def check_token(token: str, authorization: str | None) -> Failure | None:
     if authorization is None:
-        return Failure(401, "Unauthorized", "this host asks for a token: send Authorization: Bearer <token>")
+        return Failure(401, "Unauthorized", "this host requires a token: send Authorization: Bearer <token>")
     scheme, _, given = authorization.partition(" ")
     if scheme.lower() != SCHEME:
         return Failure(401, "Unauthorized", "the Authorization header is not of the form: Bearer <token>")
@@ -132,9 +132,7 @@ def _check_type(content_type: str | None) -> Failure | None:
     if named == "application/json":
         return None
     given = f"not {named!r}" if named else "but there is none"
-    return Failure(
-        415, "UnsupportedMediaType", f"what changes something needs Content-Type: application/json, {given}"
-    )
+    return Failure(415, "UnsupportedMediaType", f"this request needs Content-Type: application/json, {given}")
 
 
 def host_of(address: str) -> str:

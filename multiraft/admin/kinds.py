@@ -132,7 +132,7 @@ class Address:
         except ConfigError as error:
             raise BadRequest(where, error.reason) from None
         if address.endswith(":0"):
-            raise BadRequest(where, f"{_shown(value)}: nobody can dial port 0")
+            raise BadRequest(where, f"{_shown(value)}: cannot dial port 0")
         return address
 
     def parts(self) -> Sequence[Kind]:

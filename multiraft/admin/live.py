@@ -194,7 +194,9 @@ class Viewers:
     def start(self, host: Host) -> Response:
         """Raises: Refused when too many are open already."""
         if self._closing or len(self._open) >= STREAMS_MAX:
-            raise Refused(Failure(503, "TooManyStreams", f"{STREAMS_MAX} pages are open already"))
+            raise Refused(
+                Failure(503, "TooManyStreams", f"the limit of {STREAMS_MAX} web UI sessions is reached")
+            )
         response = Response(content_type="text/event-stream", headers={"Cache-Control": "no-store"})
         response.response = _View(host, self._recorder, self._open)
         response.timeout = None

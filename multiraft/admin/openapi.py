@@ -16,22 +16,22 @@ VERSION: Final = "1"
 """Of this API. Raised when something that worked works differently."""
 
 ABOUT: Final = (
-    "Everything that a program can do with a host. GET looks, POST changes; arguments of a POST are one "
-    "JSON object. Ids are integers of up to 63 bits. Clients send a token (`admin_token`, "
-    "`admin_token_file`), or come over mutual TLS (`http_tls`), or from the host's own machine."
+    "Inspect a host with GET and change it with POST, whose arguments are one JSON object. Ids are integers "
+    "of up to 63 bits. Clients need a token (`admin_token`, `admin_token_file`), mutual TLS (`http_tls`), "
+    "or a connection from the host's own machine."
 )
 
 FAILURES: Final = {
-    400: "The request is wrong; `field` says where.",
+    400: "Invalid request; see `field`.",
     401: "The token is missing or wrong.",
-    403: "Not from here: see `reason`.",
+    403: "Forbidden; see `reason`.",
     404: "The group is not on this host.",
     409: "Refused; nothing was changed.",
     413: "The body is too long.",
     415: "The body is not declared as JSON.",
     500: "The group, its state machine or the host's storage has failed.",
-    503: "Not now: no leader, or the host is closing.",
-    504: "No outcome in time; `applied` says whether it may have been done all the same.",
+    503: "Unavailable: no leader, or the host is closing.",
+    504: "Timed out; `applied` says whether the change may have taken effect.",
     507: "The disk is full.",
 }
 _LOOKING: Final = (400, 401, 403)

@@ -89,11 +89,11 @@ TIMEOUT: Final = Field(
 EXPECTED: Final = Field(
     "expected",
     Maybe(COUNT),
-    "Refuse the change unless the members are at this `version`. Null: whatever it is.",
+    "Apply only if the membership is at this `version`. Null skips the check.",
     default=None,
 )
 _ROLES: Final = Choice(tuple(role.value for role in Role if role is not Role.REMOVED))
-_ROLE: Final = Field("role", _ROLES, "What the member may do.", default=Role.VOTER.value)
+_ROLE: Final = Field("role", _ROLES, "The member's role.", default=Role.VOTER.value)
 _ADDRESS: Final = Field("address", Address(), "host:port where other hosts reach the member's host.")
 _MEMBER_ID: Final = Field("member", ID, "The member's id.")
 
@@ -101,7 +101,7 @@ PREDEFINED: Final = Record("PredefinedMember", (Field("id", ID, "The member's id
 NEW_MEMBER: Final = Record(
     "NewMember",
     (
-        Field("id", Maybe(ID), "Never used in the group before. Null: a random one.", default=None),
+        Field("id", Maybe(ID), "An id never used in the group. Null picks one.", default=None),
         _ADDRESS,
         _ROLE,
     ),
@@ -109,11 +109,11 @@ NEW_MEMBER: Final = Record(
 GROUP_LIMITS: Final = Record(
     "Limits",
     tuple(
-        Field(name, Maybe(COUNT), "In place of the host's. Null: the host's.", default=None)
+        Field(name, Maybe(COUNT), "Overrides the host's limit unless null.", default=None)
         for name in OWN_LIMITS
     ),
 )
-_LIMITS: Final = Field("limits", Maybe(GROUP_LIMITS), "Limits of the group's own.", default=None)
+_LIMITS: Final = Field("limits", Maybe(GROUP_LIMITS), "Per-group limits.", default=None)
 _MEMBERS: Final = Field(
     "members",
     Many(PREDEFINED, CHANGES_MAX),
@@ -126,17 +126,17 @@ CHANGED: Final = Record(
 LEADERSHIP: Final = Record(
     "Leadership",
     (
-        Field("leader", Maybe(LEADER), "Who leads now. Null: nobody is known."),
-        Field("term", COUNT, "The present term."),
+        Field("leader", Maybe(LEADER), "The leader, or null if unknown."),
+        Field("term", COUNT, "The current term."),
     ),
 )
 SNAPSHOT: Final = Record(
     "Snapshot",
     (
-        Field("path", Text(1 << 16), "The file, on the host."),
-        Field("index", COUNT, "Of the last entry in it."),
-        Field("term", COUNT, "Of that entry."),
-        Field("bytes", COUNT, "Of the file."),
+        Field("path", Text(1 << 16), "Path on the host."),
+        Field("index", COUNT, "Index of the last included entry."),
+        Field("term", COUNT, "Term of the last included entry."),
+        Field("bytes", COUNT, "File size."),
     ),
 )
 
@@ -164,17 +164,17 @@ HOST_ROUTES: Final = (
     Route(
         name="getHealth",
         path=f"{PREFIX}/health",
-        summary="Which groups here lack a leader, a member or more, and which hosts are not heard.",
+        summary="Unhealthy groups and unreachable hosts.",
         answer=HEALTH,
         run=calls.get_health,
     ),
     Route(
         name="getBusiest",
         path=f"{PREFIX}/busiest",
-        summary="The groups here with most writes, most bytes or the largest lag, watched for a while.",
+        summary="The groups with the most writes, bytes or lag during a sampling interval.",
         query=(
-            Field("interval_ms", Integer(100, 60_000), "For how long they are watched.", default=1000),
-            Field("limit", Integer(1, 1000), "Groups at most, of each kind.", default=20),
+            Field("interval_ms", Integer(100, 60_000), "Sampling interval.", default=1000),
+            Field("limit", Integer(1, 1000), "Maximum groups per ranking.", default=20),
         ),
         answer=BUSIEST,
         run=calls.get_busiest,
@@ -182,7 +182,7 @@ HOST_ROUTES: Final = (
     Route(
         name="listen",
         path=f"{PREFIX}/events",
-        summary="What happens on the host, in all of its groups, from now on: a line of JSON for each event.",
+        summary="Stream the host's events, one JSON object per line.",
         answer=EVENT,
         run=None,
     ),
@@ -204,7 +204,7 @@ HOST_ROUTES: Final = (
     Route(
         name="createGroup",
         path=f"{PREFIX}/groups",
-        summary="Make a group on this host: one of a predefined cluster, or one with this host alone.",
+        summary="Create a group with the given members, or with this host alone.",
         body=_body(
             "CreateGroup",
             Field("id", ID, "The group's id."),
@@ -223,7 +223,7 @@ HOST_ROUTES: Final = (
     Route(
         name="createGroups",
         path=f"{PREFIX}/groups/batch",
-        summary="Make many predefined groups on this host, with few syncs.",
+        summary="Create many groups in one batch.",
         body=_body(
             "CreateGroups",
             Field(
@@ -244,10 +244,10 @@ HOST_ROUTES: Final = (
     Route(
         name="joinGroup",
         path=f"{GROUP_PATH}/join",
-        summary="Make this host a member of a group that other hosts carry. Joining twice is harmless.",
+        summary="Add this host to an existing group. Safe to repeat.",
         body=_body(
             "JoinGroup",
-            Field("via", Address(), "host:port of any host with a member of it, where other hosts reach it."),
+            Field("via", Address(), "Listen address of any existing member."),
             _ROLE,
         ),
         answer=GROUP,
@@ -256,7 +256,7 @@ HOST_ROUTES: Final = (
     Route(
         name="splitGroup",
         path=f"{GROUP_PATH}/split",
-        summary="Make a part of the group a group of its own, with the same members. Answers with that one.",
+        summary="Split the group and return the new one, which has the same members.",
         body=_body(
             "SplitGroup",
             Field(
@@ -268,10 +268,10 @@ HOST_ROUTES: Final = (
             Field(
                 "request",
                 Text(1 << 16, empty=True),
-                "For the group's state machine, which says what it means. Empty: it gets the key `at`.",
+                "Split request for the state machine. Defaults to the key `at`.",
                 default="",
             ),
-            Field("id", Maybe(ID), "The new group's, never used before. Null: a random one.", default=None),
+            Field("id", Maybe(ID), "An unused id for the new group. Null picks one.", default=None),
             EXPECTED,
         ),
         answer=GROUP,
@@ -281,8 +281,8 @@ HOST_ROUTES: Final = (
     Route(
         name="mergeGroup",
         path=f"{GROUP_PATH}/merge",
-        summary="Take another group into this one, with all that it has. Both have to be on the same hosts.",
-        body=_body("MergeGroup", Field("right", ID, "The other one, whose keys come next."), EXPECTED),
+        summary="Merge another group into this one. Both must be on the same hosts.",
+        body=_body("MergeGroup", Field("right", ID, "The group that starts where this one ends."), EXPECTED),
         answer=GROUP,
         run=calls.merge_group,
     ),
@@ -300,7 +300,7 @@ RECOVERY_ROUTES: Final = (
     Route(
         name="restoreGroup",
         path=f"{GROUP_PATH}/restore",
-        summary="Make a new group from a snapshot file, with this host as its only member.",
+        summary="Create a group from a snapshot file, with this host as its only member.",
         body=_body("RestoreGroup", Field("snapshot", Text(), "Path of the file, on the host."), _LIMITS),
         answer=GROUP,
         status=201,
@@ -309,7 +309,7 @@ RECOVERY_ROUTES: Final = (
     Route(
         name="forceNewGroup",
         path=f"{GROUP_PATH}/force-new",
-        summary="Have a group that lost its majority for good go on alone, from what this host has of it.",
+        summary="Restart a group that permanently lost its quorum from this host's replica. May lose writes.",
         body=_NOTHING,
         answer=GROUP,
         run=calls.force_new_group,
@@ -327,7 +327,7 @@ MEMBER_ROUTES: Final = (
     Route(
         name="addMember",
         path=f"{GROUP_PATH}/members/add",
-        summary="Add a member. Its host then joins the group, which would have added it as well.",
+        summary="Add a member. Its host must then join the group.",
         body=_body("AddMember", *NEW_MEMBER.fields, EXPECTED),
         answer=CHANGED,
         run=calls.add_member,
@@ -343,7 +343,7 @@ MEMBER_ROUTES: Final = (
     Route(
         name="updateMember",
         path=f"{GROUP_PATH}/members/update",
-        summary="Say that a member's host is at another address now.",
+        summary="Change a member's address.",
         body=_body("UpdateMember", _MEMBER_ID, _ADDRESS, EXPECTED),
         answer=CHANGED,
         run=calls.update_member,
@@ -367,7 +367,7 @@ MEMBER_ROUTES: Final = (
     Route(
         name="changeMembers",
         path=f"{GROUP_PATH}/members/change",
-        summary="Several changes as one: at no moment is only a part of them in force.",
+        summary="Apply several membership changes atomically.",
         body=_body(
             "ChangeMembers",
             Field("add", Many(NEW_MEMBER, CHANGES_MAX), "Members to add.", default=()),
@@ -393,7 +393,7 @@ LEADER_ROUTES: Final = (
     Route(
         name="transferLeadership",
         path=f"{GROUP_PATH}/transfer",
-        summary="Hand leadership to a voter, and answer once it leads.",
+        summary="Transfer leadership to a voter and wait until it leads.",
         body=_body("Transfer", Field("to", ID, "The voter's id.")),
         answer=LEADERSHIP,
         run=calls.transfer_leadership,
@@ -401,7 +401,7 @@ LEADER_ROUTES: Final = (
     Route(
         name="stepDown",
         path=f"{GROUP_PATH}/step-down",
-        summary="If this host leads the group, hand leadership to the voter that is furthest ahead.",
+        summary="If this host leads the group, transfer leadership to the most up-to-date voter.",
         body=_NOTHING,
         answer=LEADERSHIP,
         run=calls.step_down,
@@ -412,7 +412,7 @@ LEADER_ROUTES: Final = (
         summary="Take a snapshot of the group here, without stopping it.",
         body=_body(
             "TakeSnapshot",
-            Field("latest", Flag(), "Wait first for all that was acknowledged before.", default=False),
+            Field("latest", Flag(), "Include every write acknowledged before the call.", default=False),
         ),
         answer=SNAPSHOT,
         run=calls.take_snapshot,

@@ -42,78 +42,80 @@ ROWS_AT_ONCE: Final = 200
 # --- kinds ---------------------------------------------------------------------------------------
 
 LEADER: Final = Record(
-    "Leader", (Field("id", ID, "Of the member."), Field("address", Address(), "Of its host."))
+    "Leader", (Field("id", ID, "Member id."), Field("address", Address(), "Host address."))
 )
 MEMBER: Final = Record(
     "Member",
     (
-        Field("id", ID, "Never used twice in its group."),
-        Field("address", Address(), "Of the host that carries it."),
-        Field("role", Choice(tuple(r.value for r in Role if r is not Role.REMOVED)), "What it may do."),
+        Field("id", ID, "Member id, never reused in its group."),
+        Field("address", Address(), "Host address."),
+        Field("role", Choice(tuple(r.value for r in Role if r is not Role.REMOVED)), "The member's role."),
     ),
 )
 _MEMBERS: Final = (
-    Field("members", Many(MEMBER, MEMBERS_MAX), "In the order of their ids, as of what is applied here."),
+    Field("members", Many(MEMBER, MEMBERS_MAX), "The locally applied membership, ordered by id."),
     Field("removed", Many(ID, MEMBERS_MAX), "Ids that were removed, and are never used again."),
-    Field("version", COUNT, "Of the members: what `expected` is compared with."),
+    Field("version", COUNT, "Membership version, for use as `expected`."),
 )
 MEMBERS: Final = Record("Members", _MEMBERS)
 _LOG: Final = (
     Field("commit", COUNT, "The last index known to be committed."),
     Field("applied", COUNT, "The last index applied here."),
     Field("first_index", COUNT, "The first index in the log here."),
-    Field("last_index", COUNT, "The last one."),
+    Field("last_index", COUNT, "The last index in the log here."),
 )
 _HEAD: Final = (
-    Field("id", ID, "Of the group."),
-    Field("member_id", ID, "Of this host's member."),
-    Field("leader", Maybe(LEADER), "Null: none is known here."),
-    Field("role", Choice(("follower", "pre_candidate", "candidate", "leader")), "This member's part."),
-    Field("term", COUNT, "The present term."),
+    Field("id", ID, "Group id."),
+    Field("member_id", ID, "Id of the local member."),
+    Field("leader", Maybe(LEADER), "The leader, or null if unknown."),
+    Field(
+        "role", Choice(("follower", "pre_candidate", "candidate", "leader")), "Raft role of the local member."
+    ),
+    Field("term", COUNT, "The current term."),
     *_LOG,
 )
 _STATE: Final = (
-    Field("at_rest", Flag(), "It has no business, and costs nothing."),
-    Field("failed", Maybe(Text(1 << 16, empty=True)), "Why it is stopped here. Null: it runs."),
+    Field("at_rest", Flag(), "Whether the group is idle (quiesced)."),
+    Field("failed", Maybe(Text(1 << 16, empty=True)), "Why the local replica stopped, or null."),
 )
 GROUP_ROW: Final = Record(
-    "GroupRow", (*_HEAD, Field("members", COUNT, "How many; removed ones left out."), *_STATE)
+    "GroupRow", (*_HEAD, Field("members", COUNT, "Number of current members."), *_STATE)
 )
 PROGRESS: Final = Record(
     "Progress",
     (
         Field("match", COUNT, "The last index the member is known to have on disk."),
-        Field("next", COUNT, "What it is sent next."),
-        Field("state", Choice(("probe", "replicate", "snapshot")), "How it is sent entries."),
-        Field("active", Flag(), "It was heard from lately."),
+        Field("next", COUNT, "The next index to send."),
+        Field("state", Choice(("probe", "replicate", "snapshot")), "Replication state."),
+        Field("active", Flag(), "Whether the member responded recently."),
     ),
 )
 STAGING: Final = Record(
     "Staging",
     (
         Field("match", COUNT, "The last index the member is known to have on disk."),
-        Field("needed", COUNT, "What it needs to have now to count as caught up."),
-        Field("caught_up_for_s", Number(math.inf, zero=True), "For how long it has been, without a break."),
-        Field("reason", Text(1 << 16, empty=True), "What it, or the leader, is waiting for."),
+        Field("needed", COUNT, "The index required to count as caught up."),
+        Field("caught_up_for_s", Number(math.inf, zero=True), "Seconds continuously caught up."),
+        Field("reason", Text(1 << 16, empty=True), "What the promotion is waiting for."),
     ),
 )
 GROUP: Final = Record(
     "Group",
     (
         *_HEAD,
-        Field("snapshot_index", COUNT, "Where the newest snapshot stands."),
+        Field("snapshot_index", COUNT, "Index of the newest snapshot."),
         *_MEMBERS,
         Field("progress", Table(PROGRESS), "By member id. Empty where this host does not lead."),
-        Field("staging", Table(STAGING), "Why members are staging still, by id. Empty as `progress`."),
+        Field("staging", Table(STAGING), "Progress of staging members by id. Empty on followers."),
         *_STATE,
         Field("generation", COUNT, "0, or a random number since the group was recovered by force."),
-        Field("warnings", Many(Text(1 << 16), 1000), "What somebody should look after, newest last."),
+        Field("warnings", Many(Text(1 << 16), 1000), "Warnings for the operator, newest last."),
     ),
 )
 _PAGE: Final = (
-    Field("groups_total", COUNT, "Of this host."),
-    Field("groups", Many(GROUP_ROW, PAGE_GROUPS_MAX), "In the order of their ids."),
-    Field("next", Maybe(ID), "`after` for the next page. Null: there is none."),
+    Field("groups_total", COUNT, "Number of groups on this host."),
+    Field("groups", Many(GROUP_ROW, PAGE_GROUPS_MAX), "Groups ordered by id."),
+    Field("next", Maybe(ID), "`after` for the next page, or null on the last."),
 )
 GROUP_PAGE: Final = Record("GroupPage", _PAGE)
 STATISTICS: Final = Record(  # more counters come with every version, so none is promised by name
@@ -122,8 +124,8 @@ STATISTICS: Final = Record(  # more counters come with every version, so none is
         Field("scheduler", Open(), "Groups here, led and stopped; passes; entries applied."),
         Field("log", Open(), "Segments, bytes, syncs, cache."),
         Field("transport", Many(Open(), 1 << 20), "Each lane to each other host."),
-        Field("collections", COUNT, "Looks of Python's collector of garbage at young objects."),
-        Field("collection_ms_max", Number(math.inf, zero=True), "The longest of them, in ms."),
+        Field("collections", COUNT, "Young-generation garbage collections."),
+        Field("collection_ms_max", Number(math.inf, zero=True), "Longest collection in ms."),
         Field("timings", Open(), "How long writes, reads, passes, syncs and applying took."),
         Field("store", Open(), "Metrics of the state store. Empty on a host without one."),
     ),
@@ -131,15 +133,15 @@ STATISTICS: Final = Record(  # more counters come with every version, so none is
 STATUS: Final = Record(
     "Status",
     (
-        Field("address", Address(), "What other hosts dial."),
-        Field("cluster_id", Text(), "Hosts with another one are refused."),
+        Field("address", Address(), "The host's advertised address."),
+        Field("cluster_id", Text(), "Cluster name."),
         Field("statistics", STATISTICS, "Counters since the host was opened."),
         *_PAGE,
     ),
 )
 PAGE_ARGUMENTS: Final = (
-    Field("after", Integer(), "Groups with ids above it.", default=0),
-    Field("limit", Integer(0, PAGE_GROUPS_MAX), "Groups at most.", default=PAGE_GROUPS),
+    Field("after", Integer(), "Return groups with larger ids.", default=0),
+    Field("limit", Integer(0, PAGE_GROUPS_MAX), "Maximum number of groups.", default=PAGE_GROUPS),
 )
 
 # --- values --------------------------------------------------------------------------------------

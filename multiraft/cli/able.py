@@ -45,13 +45,13 @@ def check_limits(data_dir: str) -> None:
     memory = memory_bytes()
     if memory < MEMORY_MIN:
         log.warning(
-            f"a host needs {MEMORY_MIN >> 20} MiB of memory, and the system may end it, as it has less",
+            f"less than {MEMORY_MIN >> 20} MiB of memory is available; the system may kill this host",
             mib=memory >> 20,
         )
     kind = file_system_type(data_dir)
     if kind in MEMORY_FILE_SYSTEMS:
         log.warning(
-            "the data folder is in memory, and gone when this machine restarts",
+            "the data directory is in memory and will be lost when this machine restarts",
             data_dir=data_dir,
             file_system=kind,
         )

@@ -41,7 +41,7 @@ class Seconds(click.FloatRange):
         return seconds
 
 
-json_option = click.option("--json", "as_json", is_flag=True, help="Print one JSON object instead.")
+json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 group_argument = click.argument("group_id", metavar="GROUP", type=click.IntRange(1))
 timeout_option = click.option(
     "--timeout",
@@ -109,19 +109,17 @@ def asks_host(command: F) -> F:
                 envvar="MULTIRAFT_HOST",
                 metavar="HOST:PORT",
                 show_envvar=True,
-                help="The http address of a host.",
+                help="HTTP address of the host to contact.",
             ),
             click.option(
                 "--token-file",
                 envvar="MULTIRAFT_TOKEN_FILE",
                 metavar="FILE",
-                help="A file with the host's admin token.",
+                help="File that contains the admin token.",
             ),
-            click.option(
-                "--cert", metavar="FILE", help="Our certificate, where the host asks for one (PEM)."
-            ),
-            click.option("--key", metavar="FILE", help="Its private key."),
-            click.option("--ca", metavar="FILE", help="The authority of the host's certificate."),
+            click.option("--cert", metavar="FILE", help="Client certificate for mutual TLS (PEM)."),
+            click.option("--key", metavar="FILE", help="Private key of the client certificate (PEM)."),
+            click.option("--ca", metavar="FILE", help="CA that issued the host's certificate (PEM)."),
             json_option,
         )
     ):
@@ -233,9 +231,9 @@ class Api:
         except _NotConnected as error:
             raise self._broken(error) from None
         except TimeoutError:
-            raise HostUnreachable(f"{self.place} says nothing any more") from None
+            raise HostUnreachable(f"{self.place} stopped responding") from None
         except IncompleteRead:
-            raise HostUnreachable(f"{self.place} broke off: the host was lost, or the way to it") from None
+            raise HostUnreachable(f"lost the connection to {self.place}") from None
         except (OSError, HTTPException) as error:
             raise self._broken(error) from None
 
@@ -260,7 +258,7 @@ class Api:
         except TimeoutError:
             raise HostUnreachable(
                 f"{self.place} did not answer within {limit_s:g} s"
-                + ("; it may have been done all the same" if method == "POST" else "")
+                + ("; the change may still have been applied" if method == "POST" else "")
             ) from None
         except (OSError, HTTPException) as error:
             raise self._broken(error) from None
@@ -313,20 +311,21 @@ class Api:
             return HostUnreachable(f"{self.place} did not answer within {TIMEOUT_S:g} s")
         if isinstance(error.__cause__, socket.gaierror):
             name = self.place.rpartition(":")[0]
-            return HostUnreachable(f"there is no address for the name {name}: {error.__cause__.strerror}")
+            return HostUnreachable(f"cannot resolve {name}: {error.__cause__.strerror}")
         if isinstance(error, _NotConnected):
-            return HostUnreachable(f"nobody answers at {self.place}; is this the http address of a host?")
+            return HostUnreachable(
+                f"cannot connect to {self.place}; check that a host is running with this http address"
+            )
         return HostUnreachable(
-            f"what answers at {self.place} is no multiraft host, or it broke off: "
+            f"{self.place} is not a multiraft host, or closed the connection: "
             f"{str(error) or type(error).__name__}; {_WHICH_ADDRESS}"
         )
 
     def _stranger(self, answer: Answer) -> MultiraftError:
         if answer.status == 400 and b"HTTPS only" in answer.body:
-            return HostUnreachable(f"{self.place} speaks HTTPS only: give --cert, --key and --ca")
+            return HostUnreachable(f"{self.place} requires HTTPS: pass --cert, --key and --ca")
         return HostUnreachable(
-            f"what answers at {self.place} is no multiraft host (HTTP {answer.status}, {answer.kind}); "
-            f"{_WHICH_ADDRESS}"
+            f"{self.place} is not a multiraft host (HTTP {answer.status}, {answer.kind}); {_WHICH_ADDRESS}"
         )
 
     def _refused(self, body: dict[str, Any]) -> MultiraftError:
@@ -336,9 +335,8 @@ class Api:
             return NotHere(f"group {body.get('group')} is not on the host at {self.place}{separator}{where}")
         if name == "NoDirectory" or (name == "NotFound" and "/admin/cluster" in reason):
             return NoCluster(
-                f"{self.place}: no host has joined this one with --join yet, so there is no directory of a "
-                "cluster. `multiraft cluster init` makes one for a store; `multiraft status` shows what "
-                "there is"
+                f"{self.place}: there is no directory group, because no host has joined with --join yet. "
+                "Run `multiraft cluster init` to create one for a store, or use `multiraft status`"
             )
         if name in {"BadRequest", "ConfigError"}:
             field, _, rest = reason.partition(": ")
@@ -346,13 +344,13 @@ class Api:
         if name == "Unauthorized":
             reason += " (--token-file)"
         if name == "MemberRemoved":
-            reason += "; `multiraft remove` deletes what is left of it on this host"
+            reason += "; `multiraft remove` deletes its remaining data on this host"
         if body.get("applied") == "maybe":
-            reason += "; it may have been done all the same"
+            reason += "; the change may still have been applied"
         return HostRefused(f"{self.place}: {reason}")
 
 
-_WHICH_ADDRESS: Final = "give the host's http address, not the one that it listens on for other hosts"
+_WHICH_ADDRESS: Final = "use the host's http address, not its listen address"
 
 
 def _context(cert: str | None, key: str | None, ca: str | None) -> ssl.SSLContext:
@@ -381,7 +379,7 @@ def _tls_refusal(error: BaseException) -> str | None:
     if seen is None:
         return None
     if getattr(seen, "reason", None) in {"WRONG_VERSION_NUMBER", "HTTP_REQUEST"}:
-        return "it does not speak TLS: leave away https://, --cert, --key and --ca"
+        return "it does not speak TLS: omit https://, --cert, --key and --ca"
     from multiraft.transport.tls import why_refused
 
     told = why_refused(seen) or f"TLS failed: {seen}"

@@ -34,65 +34,82 @@ OTHERS_MATTER = 0.2
 
 
 @click.command("bench")
-@click.option("--hosts", type=click.IntRange(1, 99), default=3, show_default=True, help="Host processes.")
-@click.option("--groups", type=Numbers(1), default="48", show_default=True, help="Groups, each on all hosts.")
-@click.option("--payload", type=Numbers(0), default="16", show_default=True, help="Bytes of a proposal.")
+@click.option(
+    "--hosts", type=click.IntRange(1, 99), default=3, show_default=True, help="Number of host processes."
+)
+@click.option(
+    "--groups", type=Numbers(1), default="48", show_default=True, help="Number of groups, each on all hosts."
+)
+@click.option("--payload", type=Numbers(0), default="16", show_default=True, help="Proposal size in bytes.")
 @click.option(
     "--inflight",
     type=Numbers(1),
     default="1024",
     show_default=True,
-    help="Operations outstanding, in all; with --rate at most.",
+    help="Total operations in flight; an upper limit with --rate.",
 )
 @click.option(
     "--rate",
     type=click.FloatRange(0, min_open=True),
-    help="Start so many operations a second, at random moments. Default: one after the other.",
+    help="Open-loop load: operations per second, at random intervals. Default: closed loop.",
 )
 @click.option("--forwarded", is_flag=True, help="Start operations on hosts that do not lead the group.")
 @click.option(
-    "--seconds", type=click.FloatRange(0, min_open=True), default=10.0, show_default=True, help="To measure."
+    "--seconds",
+    type=click.FloatRange(0, min_open=True),
+    default=10.0,
+    show_default=True,
+    help="Duration of the measurement.",
 )
 @click.option(
-    "--warmup", type=click.FloatRange(0), default=3.0, show_default=True, help="Seconds of load before."
+    "--warmup",
+    type=click.FloatRange(0),
+    default=3.0,
+    show_default=True,
+    help="Seconds of load before measuring.",
 )
 @click.option("--mode", type=click.Choice(MODES), default="write", show_default=True)
 @click.option(
     "--ycsb",
     type=Workloads(),
-    help="Workloads of YCSB on the key-value store, as in --ycsb A or --ycsb ABCDEF, in place of --mode.",
+    help="Run YCSB workloads on the key-value store, such as A or ABCDEF. Replaces --mode.",
 )
 @click.option(
     "--records",
     type=click.IntRange(1, 100_000_000),
     default=10_000,
     show_default=True,
-    help="That the store has when --ycsb begins.",
+    help="Records to load before a YCSB workload.",
 )
 @click.option(
     "--runs",
     type=click.IntRange(1, 99),
     default=1,
     show_default=True,
-    help="Repeat, and take the median run.",
+    help="Number of runs; the median is reported.",
 )
 @click.option("--kill-at", type=click.FloatRange(0), help="Kill the last host at this second.")
-@click.option("--pause-at", type=click.FloatRange(0), help="Have the last host stand still at this second.")
+@click.option("--pause-at", type=click.FloatRange(0), help="Pause the last host at this second.")
 @click.option(
     "--away",
     type=click.FloatRange(0, min_open=True),
     default=3.0,
     show_default=True,
-    help="Seconds until a host that was killed or paused is back.",
-)
-@click.option("--fit", is_flag=True, help="Say how many groups fit this machine; --groups: sizes to try.")
-@click.option(
-    "--report", metavar="FILE.html", help="Write a page with charts, in one file that can be mailed."
+    help="Seconds until the killed or paused host returns.",
 )
 @click.option(
-    "--compare", multiple=True, metavar="OLD.html", help="Show an earlier report beside it. May be repeated."
+    "--fit", is_flag=True, help="Estimate how many groups fit this machine; --groups lists the counts to try."
 )
-@click.option("--data-dir", help="Where the hosts' folders go. Default: a temporary folder, on a disk.")
+@click.option("--report", metavar="FILE.html", help="Write a self-contained HTML report with charts.")
+@click.option(
+    "--compare",
+    multiple=True,
+    metavar="OLD.html",
+    help="Include an earlier report for comparison. Repeatable.",
+)
+@click.option(
+    "--data-dir", help="Parent of the hosts' data directories. Default: a temporary directory on disk."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object as the last line.")
 @settings_option
 @click.option("--detail", is_flag=True, hidden=True, help="Add each host's counters to the JSON.")
@@ -106,16 +123,16 @@ def command(
     fit: bool,
     **asked: Any,
 ) -> None:
-    """Measure throughput, latency, CPU and memory of hosts on this machine.
+    """Measure throughput, latency, CPU and memory on this machine.
 
-    Each host is a process with real sockets, real files and fdatasync. Operations are started on
-    the host that leads the group, from inside it; --inflight of them are outstanding in all.
-    With --rate they come one by one, whatever became of those before, and latency counts from the moment
-    at which one was due. CPU per cent are of one core.
+    Each host is a process with real sockets, files and fdatasync. Operations start inside the host that leads
+    the group. With --rate they start on schedule even if earlier ones are pending, and latency counts from
+    the scheduled time. CPU is given in percent of one core.
 
-    With --ycsb clients in each host use the key-value store; a record has 1,000 bytes, or --payload.
+    With --ycsb, clients inside each host use the key-value store. Records have 1,000 bytes unless --payload
+    is set.
 
-    --groups, --payload and --inflight take several values, as in --groups 10,100,1000: each is measured.
+    --groups, --payload and --inflight accept lists, such as --groups 10,100,1000.
 
     \b
       multiraft bench --groups 1000 --seconds 10
@@ -126,7 +143,7 @@ def command(
         asked["mode"] = "idle"
     plans = _plans(asked)
     if compare and not report:
-        raise click.UsageError("--compare needs --report, which shows it")
+        raise click.UsageError("--compare needs --report")
     earlier = [read_report(path) for path in compare]
     if report:
         check_place(report)
@@ -180,11 +197,11 @@ def _modes(asked: dict[str, Any]) -> list[str]:
         asked["records"] = 0
         return [mode]
     if _is_given("mode") or asked["forwarded"]:
-        raise click.UsageError("--ycsb says which operations there are: leave out --mode and --forwarded")
+        raise click.UsageError("--ycsb cannot be combined with --mode or --forwarded")
     if not _is_given("payload"):
         asked["payload"] = (RECORD_BYTES,)
     if asked["records"] < max(asked["groups"]):
-        raise click.UsageError("--records: there have to be as many as groups, at least")
+        raise click.UsageError("--records must be at least the number of groups")
     return [f"{MODE}{each}" for each in workloads]
 
 
@@ -197,7 +214,7 @@ def _check_fits_fit() -> None:
     context = click.get_current_context()
     for name in context.params:
         if name not in FIT_TAKES and _is_given(name):
-            raise click.UsageError(f"--fit does not go with --{name.replace('_', '-')}")
+            raise click.UsageError(f"--fit cannot be combined with --{name.replace('_', '-')}")
 
 
 def _fit(
@@ -241,7 +258,7 @@ def _print(result: dict[str, Any], others: float) -> None:
     }
     if result["mode"] != "idle":
         if "rate" in result:
-            facts["started"] = f"{result['rate']:,g} a second, at random moments"
+            facts["started"] = f"{result['rate']:,g} per second, at random intervals"
         facts |= {
             "payload, in flight": f"{result['payload']} B, {result['inflight']}",
             "operations": f"{result['operations']:,}",

@@ -88,7 +88,7 @@ class Changes:
         await self.cluster.kill(victim)
         with self._within(f"other hosts to lead the groups of {victim.name}"):
             gaps = await measure_failover(self.cluster, led, killed_at)
-        with self._within(f"the groups of {victim.name} to have all their copies again"):
+        with self._within(f"the groups of {victim.name} to be fully replicated"):
             # Until the cluster misses it, nothing waits and all seems well.
             await self.wait(lambda found: _row(found, victim)["state"] == "gone")
             await self.wait(self._is_shared)
@@ -97,7 +97,7 @@ class Changes:
 
     async def drain(self, leaving: ClusterHost) -> None:
         """Have others take over what a host has, and stop it."""
-        with self._within(f"{leaving.name} to have nothing left"):
+        with self._within(f"{leaving.name} to be drained"):
             await self.tell("drain", {"host": leaving.listen})
             await self.wait(lambda found: _row(found, leaving)["left"] == 0)
             await self.cluster.stop(leaving)
@@ -191,7 +191,7 @@ def _progress(found: Found | None) -> object:
 def _described(found: Found | None) -> str:
     """How a cluster is, for who waited in vain."""
     if found is None:
-        return "the cluster says nothing of itself"
+        return "the cluster status is unavailable"
     copies = ", ".join(f"{each['address']} has {each['copies']}" for each in found["hosts"])
     text = f"there {'is' if found['total'] == 1 else 'are'} {count(found['total'], 'group')}, and {copies}"
     waiting = next((each for each in found["groups"] if each["waits"] is not None), None)

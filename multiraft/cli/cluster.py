@@ -114,7 +114,7 @@ async def divide(client: httpx.AsyncClient, keys: Iterable[bytes], groups: int) 
             body = {"at": encode_key(at[middle])}
             answer = await client.post(f"/admin/groups/{group}/split", json=body)
             if answer.status_code != 201:
-                raise MultiraftError(f"group {group} was not divided: {answer.text}")
+                raise MultiraftError(f"group {group} was not split: {answer.text}")
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(cut, group, at[:middle])
                 nursery.start_soon(cut, answer.json()["id"], at[middle + 1 :])

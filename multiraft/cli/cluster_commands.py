@@ -36,17 +36,18 @@ wait_option = click.option(
     "timeout_s",
     type=Seconds(0),
     metavar="SECONDS",
-    help="How long to wait; the cluster goes on all the same. 0: not at all.  [default: until it is done]",
+    help="How long to wait; 0 returns immediately. The operation continues either way.  [default: until "
+    "done]",
 )
 
 
 @click.group("cluster", invoke_without_command=True)
 @click.pass_context
 def command(ctx: click.Context) -> int:
-    """Look at a cluster that hosts have joined, and tell it what to do.
+    """Inspect and manage a cluster with automatic replica placement.
 
-    HOST is a host's number or its address, as `multiraft cluster status` shows them; --host is the http
-    address of any host.
+    HOST is a host number or listen address from `multiraft cluster status`. --host is the HTTP address of any
+    host.
 
     \b
       multiraft cluster status --host 10.0.0.1:8001
@@ -59,10 +60,12 @@ def command(ctx: click.Context) -> int:
 
 
 @command.command("status")
-@click.option("--groups", "all_groups", is_flag=True, help="List all groups, not only those that wait.")
+@click.option(
+    "--groups", "all_groups", is_flag=True, help="List all ranges, not only those with pending work."
+)
 @asks_host
 def status(all_groups: bool, api: Api, as_json: bool) -> None:
-    """Show hosts, settings, what is wrong, and what each group waits for that is not as it should be.
+    """Show hosts, settings, warnings, and ranges with pending moves or repairs.
 
     \b
       multiraft cluster status --host 10.0.0.1:8001
@@ -73,12 +76,13 @@ def status(all_groups: bool, api: Api, as_json: bool) -> None:
 @command.command("init")
 @asks_host
 def init(api: Api, as_json: bool) -> None:
-    """Have a host begin a cluster, where all hosts of a program are told to join others.
+    """Bootstrap a new cluster.
 
-    Give it once, to one of them. So no host begins a second cluster because its disk is not mounted.
+    Run this once, against one host, when all hosts are configured to join each other. The explicit step
+    prevents a host with an unmounted disk from creating a second cluster.
 
-    Hosts of the store that began with --peers, or alone, get the directory of a cluster by it, and so its
-    settings, status and planner. Else they get that when the first other host joins them.
+    On a store started alone or with --peers, this creates the directory group, which enables cluster settings
+    and rebalancing. The first host that joins has the same effect.
 
     \b
       multiraft cluster init --host 10.0.0.1:8001
@@ -89,20 +93,21 @@ def init(api: Api, as_json: bool) -> None:
     elif begun.get("begun"):
         print(f"the host at {begun['host']} is in a cluster now: `multiraft cluster status` shows it")
     else:
-        print(f"the host at {begun['host']} begins a cluster, unless one of those that it is to join has one")
+        print(
+            f"the host at {begun['host']} will bootstrap a cluster, unless a host in its join list already "
+            "has one"
+        )
 
 
 @command.command("move")
 @group_argument
-@click.option(
-    "--to", required=True, metavar="HOST,...", help="The hosts that are to have it, by number or address."
-)
+@click.option("--to", required=True, metavar="HOST,...", help="Target hosts, by number or address.")
 @asks_host
 def move(group_id: int, to: str, api: Api, as_json: bool) -> None:
-    """Say which hosts are to have a group. Returns at once; `multiraft cluster status` shows how far it is.
+    """Move a group's replicas to the given hosts.
 
-    New copies are made first, and old ones go once the others can do without them. The cluster may move the
-    group again when hosts come and go; while it is paused, it does not.
+    Returns immediately; follow the progress with `multiraft cluster status`. New replicas are added before
+    old ones are removed. Unless the cluster is paused, rebalancing may move the group again.
 
     \b
       multiraft cluster move 7 --to 2,3,4 --host 10.0.0.1:8001
@@ -115,7 +120,7 @@ def move(group_id: int, to: str, api: Api, as_json: bool) -> None:
 @click.argument("changes", nargs=-1, required=True, metavar="NAME=VALUE...")
 @asks_host
 def configure(changes: tuple[str, ...], api: Api, as_json: bool) -> None:
-    """Change settings of the whole cluster, as copies=5. `multiraft cluster status` shows all of them.
+    """Change cluster settings. `multiraft cluster status` lists them.
 
     \b
       multiraft cluster set copies=5 --host 10.0.0.1:8001
@@ -136,10 +141,10 @@ def configure(changes: tuple[str, ...], api: Api, as_json: bool) -> None:
 
 
 @command.command("pause")
-@click.option("--off", is_flag=True, help="Go on.")
+@click.option("--off", is_flag=True, help="Resume repair and rebalancing.")
 @asks_host
 def pause(off: bool, api: Api, as_json: bool) -> None:
-    """Move and repair nothing until `multiraft cluster pause --off`. What is on its way arrives.
+    """Pause repair, rebalancing, splits and merges. Moves in progress finish.
 
     \b
       multiraft cluster pause --host 10.0.0.1:8001
@@ -152,9 +157,9 @@ def pause(off: bool, api: Api, as_json: bool) -> None:
 @wait_option
 @asks_host
 def drain(which: int | str, timeout_s: float | None, api: Api, as_json: bool) -> int:
-    """Have others take over all that a host carries; then it can be switched off for good.
+    """Move all leaders and replicas off a host, so that it can be removed.
 
-    It leads nothing after a moment. Ctrl-C ends only the waiting: `multiraft cluster resume` takes it back.
+    Ctrl-C only stops waiting. Use `multiraft cluster resume` to cancel the drain.
 
     \b
       multiraft cluster drain 3 --host 10.0.0.1:8001
@@ -166,7 +171,7 @@ def drain(which: int | str, timeout_s: float | None, api: Api, as_json: bool) ->
 @host_argument
 @asks_host
 def resume(which: int | str, api: Api, as_json: bool) -> None:
-    """Have a host that is drained stay after all: it keeps what it has, and gets more.
+    """Cancel a drain, so that the host receives replicas again.
 
     \b
       multiraft cluster resume 3 --host 10.0.0.1:8001
@@ -179,9 +184,9 @@ def resume(which: int | str, api: Api, as_json: bool) -> None:
 @wait_option
 @asks_host
 def remove(which: int | str, timeout_s: float | None, api: Api, as_json: bool) -> int:
-    """Forget a host that was drained, or that is dead for good.
+    """Remove a drained or permanently lost host from the cluster.
 
-    The copies that a dead one had are made anew at once, without the time that it has to come back.
+    A lost host's replicas are rebuilt immediately, without waiting for gone_after_s.
 
     \b
       multiraft cluster remove 3 --host 10.0.0.1:8001
@@ -219,11 +224,11 @@ def drained(
     if as_json:
         print_json({"host": number, "left": left})
     elif row is not None and row["state"] == "up":
-        print(f"host {number} was told to stay")
+        print(f"the drain of host {number} was cancelled")
     elif left == 0:
-        print(f"host {number} has nothing left: stop it, and `multiraft cluster remove {number}`")
+        print(f"host {number} is drained: stop it, then run `multiraft cluster remove {number}`")
     else:
-        print(f"host {number} still has {left} of its copies and votes; the cluster goes on")
+        print(f"host {number} still has {left} of its replicas and votes; the drain continues")
         _print_waiting(found, number)
     return DONE if left == 0 else FAILED
 
@@ -243,10 +248,11 @@ def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) 
     if as_json:
         print_json({"host": number, "removed": gone})
     elif gone:
-        print(f"host {number} is forgotten")
+        print(f"host {number} was removed")
     else:
         print(
-            f"copies of host {number} are not all made anew yet; give the command again to have it forgotten"
+            f"the replicas of host {number} are still being rebuilt; run the command again to finish "
+            "removing it"
         )
         _print_waiting(found, number)
     return DONE if gone else FAILED
@@ -279,13 +285,13 @@ def _wait(
         while not done(found) and (until is None or time.monotonic() < until):
             row = _row(found, number)
             left = 0 if row is None else row["left"]
-            shown.say(f"host {number}: {left} of its copies and votes left")
+            shown.say(f"host {number}: {left} of its replicas and votes left")
             if left != last:
                 last, since = left, time.monotonic()
             waiting = _waiting(found, number)
             if waiting and (why := waiting[0]["waits"]) not in said and time.monotonic() - since >= STUCK_S:
                 said.add(why)
-                click.echo(f"host {number} still has {left} of its copies and votes: {why}", err=True)
+                click.echo(f"host {number} still has {left} of its replicas and votes: {why}", err=True)
             time.sleep(POLL_S)
             found = look()
     return found
@@ -327,7 +333,7 @@ def _print(found: Found, as_json: bool, *, all_groups: bool = False) -> None:
         )
         for each in found["hosts"]
     ]
-    columns = ("number", "address", "state", "copies", "leading", "ops/s", "zone", "gets no more because")
+    columns = ("number", "address", "state", "copies", "leading", "ops/s", "zone", "not a target because")
     print_table("Hosts (* this one)", columns, hosts, reasons=True)
     print(
         "Settings: " + ", ".join(f"{name}={json.dumps(value)}" for name, value in found["settings"].items())
@@ -335,15 +341,11 @@ def _print(found: Found, as_json: bool, *, all_groups: bool = False) -> None:
     for warning in found["warnings"]:
         print(f"! {warning}")
     if found["waiting"]:
-        is_not = "is not as it should be" if found["waiting"] == 1 else "are not as they should be"
+        is_not = "needs a move or repair" if found["waiting"] == 1 else "need a move or repair"
         print(f"{found['waiting']:,} of {count(found['total'], 'group')} {is_not}")
     elif any(each["leading"] is not None for each in found["hosts"]):  # else nobody knows
         only = found["total"] == 1
-        print(
-            "the group is where it should be"
-            if only
-            else f"all {found['total']:,} groups are where they should be"
-        )
+        print("the group is in place" if only else f"all {found['total']:,} groups are in place")
     if all_groups:
         _print_groups(found["groups"])
     else:

@@ -10,7 +10,7 @@ from click.shell_completion import get_completion_class
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def command(ctx: click.Context, shell: str) -> None:
-    """Print what lets SHELL complete commands and options.
+    """Print the completion script for SHELL.
 
     \b
       multiraft completion bash > ~/.local/share/bash-completion/completions/multiraft

@@ -40,7 +40,7 @@ file_argument = click.argument("path", metavar="FILE", type=click.Path(dir_okay=
 @click.group("config", invoke_without_command=True)
 @click.pass_context
 def command(ctx: click.Context) -> int:
-    """The TOML file of `multiraft serve --config`.
+    """Create and check configuration files for `multiraft serve --config`.
 
     \b
       multiraft config default > host.toml
@@ -55,7 +55,7 @@ def command(ctx: click.Context) -> int:
 
 @command.command("default")
 def default() -> None:
-    """Print a file with every field, its meaning and its default.
+    """Print a configuration file that documents every field and its default.
 
     \b
       multiraft config default > host.toml
@@ -66,9 +66,10 @@ def default() -> None:
 @command.command("check")
 @file_argument
 def check(path: str) -> None:
-    """Say whether a host of the store would start with FILE. Exit status 2: it would not.
+    """Validate FILE. The exit status is 2 if a host would refuse it.
 
-    What this machine lacks is only noted, as an address or a certificate: the file may be for another one.
+    Addresses and certificates that are missing on this machine only produce notes, because the file may be
+    meant for another machine.
 
     \b
       multiraft config check host.toml
@@ -106,7 +107,7 @@ def _notes(found: ServeConfig) -> Iterator[str]:
             yield f"{field}: this machine has no address {name}, so a host would not start here"
     own = normalize_address(found.host.advertise or found.host.listen)
     if found.peers and not own.endswith(":0") and own not in map(normalize_address, found.peers):
-        yield f"kv.peers: this host, {own}, is not among them, so a new one would not start"
+        yield f"kv.peers does not include this host, {own}, so a new host would not start"
     for trouble in _lacking(found.host):
         yield f"{trouble}, so a host would not start here"
     if found.host.tls is not None:
@@ -117,11 +118,11 @@ def _notes(found: ServeConfig) -> Iterator[str]:
 
 @command.command("show")
 @file_argument
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object instead.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def show(path: str, as_json: bool) -> None:
-    """Print what a host would be told by FILE and the environment, defaults included.
+    """Print the effective configuration from FILE, the environment and the defaults.
 
-    A variable MULTIRAFT_<FIELD> stands above the file, as in MULTIRAFT_DATA_DIR or MULTIRAFT_KV_GROUPS.
+    MULTIRAFT_<FIELD> variables override the file, for example MULTIRAFT_DATA_DIR or MULTIRAFT_KV_GROUPS.
 
     \b
       MULTIRAFT_LISTEN=10.0.0.2:7001 multiraft config show host.toml
@@ -149,9 +150,9 @@ def _lacking(host: HostConfig) -> Iterator[str]:
     while not os.path.lexists(folder):
         folder = os.path.dirname(folder)
     if not os.path.isdir(folder):
-        yield f"data_dir: {folder} is no folder"
+        yield f"data_dir: {folder} is not a directory"
     elif not os.access(folder, os.W_OK | os.X_OK):
-        yield f"data_dir: you may not write into {folder}"
+        yield f"data_dir: {folder} is not writable"
 
 
 def _refused(read: Callable[..., object], *arguments: object) -> Iterator[str]:
@@ -194,10 +195,10 @@ def field_docs(kind: type) -> Mapping[str, str]:
 
 
 def _lines() -> Iterator[str]:
-    yield "# A host of the store. Fields that are commented out have the value that is shown."
+    yield "# Configuration for `multiraft serve`. Commented-out fields show their defaults."
     tables = [field.name for field in attrs.fields(HostConfig) if field.name in {"tls", "http_tls"}]
     yield from _fields(HostConfig, leave_out=tables)
-    yield "\n# How keys are divided.\n[kv]"
+    yield "\n# The key-value store.\n[kv]"
     yield from _fields(KvTable)
     docs = field_docs(HostConfig)
     for table in tables:

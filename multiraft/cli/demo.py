@@ -75,9 +75,9 @@ class Report:
     type=click.IntRange(1, 10_000),
     default=30,
     show_default=True,
-    help="Ranges that the first one becomes, at least.",
+    help="Minimum number of ranges to split into.",
 )
-@click.option("--payload", type=click.IntRange(1), default=16, show_default=True, help="Bytes of a value.")
+@click.option("--payload", type=click.IntRange(1), default=16, show_default=True, help="Value size in bytes.")
 @click.option("--hosts", type=click.IntRange(1, 9), help="Failover scenario: host processes. Default: 3.")
 @click.option(
     "--seconds",
@@ -89,7 +89,9 @@ class Report:
     default=None,
     help="Failover scenario: kill and restart the busiest leader. Default: yes, with 3 or more hosts.",
 )
-@click.option("--data-dir", help="Where the hosts' folders go. Default: a temporary folder, on a disk.")
+@click.option(
+    "--data-dir", help="Parent of the hosts' data directories. Default: a temporary directory on disk."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object as the last line.")
 def command(
     groups: int,
@@ -100,18 +102,16 @@ def command(
     data_dir: str | None,
     as_json: bool,
 ) -> int:
-    """Watch a cluster run itself, and check every write.
+    """Run a local cluster through failures, and verify every write.
 
-    Three hosts of the key-value store begin with one range of keys, are loaded with the names of Unicode's
-    characters, and go on under reads and writes. Two more join. The range divides, again and again, and all
-    hosts take their share. The one that leads most gets a SIGKILL and never comes back: others lead, and its
-    copies are made anew. One is drained, and leaves.
-    Then every acknowledged write is read back over HTTP, linearizably, through all hosts.
+    Three hosts load the Unicode character names into one range and serve reads and writes. Two more hosts
+    join, and the range splits and rebalances. The busiest leader is then killed and its replicas are rebuilt,
+    and another host is drained. Finally, every acknowledged write is read back through all hosts.
 
-    A terminal shows all that live, and the address of a page with a heat map of the ranges.
+    On a terminal the demo shows live progress and the address of the web UI.
 
-    --hosts, --seconds or --[no-]kill-leader select a shorter failover scenario instead: hosts and groups
-    are fixed, and the busiest leader is killed halfway through the load and restarted.
+    --hosts, --seconds or --[no-]kill-leader select a shorter failover scenario instead: hosts and groups are
+    fixed, and the busiest leader is killed halfway through the load and restarted.
 
     \b
       multiraft demo --groups 500
@@ -129,7 +129,7 @@ def command(
     if as_json:
         print_json({"hosts": hosts or BEGIN + JOIN, "groups": groups, "payload": payload} | _object(report))
     else:
-        replicas = count(failover.hosts, "host") if failover else "three copies of each"
+        replicas = count(failover.hosts, "host") if failover else "three replicas each"
         facts = _failover_facts(report) if failover else _facts(report)
         print_facts(f"multiraft demo, {count(groups, 'group')}, {replicas}", facts)
         print(f"verified {report.verified} of {report.acknowledged} acknowledged writes")
@@ -204,12 +204,12 @@ class _Run:
         joining = cluster.hosts[BEGIN:]
         view.step(f"{len(joining)} more hosts join")
         report.joined_s = await timed(lambda: changes.join(joining))
-        view.step(f"the range divides under load until there are {groups}, and all hosts take their share")
+        view.step(f"the range splits under load into {groups}, which spread over all hosts")
         report.divided_s = await timed(lambda: changes.divide(groups, size))
 
         victim, led = await busiest_leader(cluster, besides=changes.steady)
         report.killed, report.led_by_killed = victim.name, len(led)
-        view.step(f"{victim.name}, which leads {count(len(led), 'group')}, is killed for good")
+        view.step(f"{victim.name}, which leads {count(len(led), 'group')}, is killed permanently")
         killed_at = trio.current_time()
         report.gaps = await changes.lose(victim, led)
         report.repaired_s = trio.current_time() - killed_at
@@ -300,11 +300,11 @@ def _failover_facts(report: Report) -> dict[str, object]:
 
 def _facts(report: Report) -> dict[str, object]:
     facts: dict[str, object] = {
-        "start": f"{BEGIN} hosts, and a leader for the one range of keys after {report.started_s:.1f} s",
-        "load": f"{report.loaded:,} names of characters through the port for Redis' clients, "
-        f"{report.loaded / report.load_s:,.0f} writes/s",
+        "start": f"{BEGIN} hosts elected a leader for the first range in {report.started_s:.1f} s",
+        "load": f"{report.loaded:,} names through the Redis port, {report.loaded / report.load_s:,.0f} "
+        "writes/s",
         "join": f"{JOIN} more hosts were in the cluster after {report.joined_s:.0f} s",
-        "divide": f"the range had become many, and each host had its share, after {report.divided_s:.0f} s",
+        "divide": f"ranges were split and rebalanced after {report.divided_s:.0f} s",
         "kill": f"{report.killed}, which led {count(report.led_by_killed, 'group')}, by SIGKILL",
     }
     if report.gaps:
@@ -312,11 +312,11 @@ def _facts(report: Report) -> dict[str, object]:
             f"median {statistics.median(report.gaps):.2f} s, at most {max(report.gaps):.2f} s"
         )
     facts["repair"] = (
-        f"three copies of everything again {report.repaired_s:.0f} s after the kill, "
-        f"{SETTINGS['gone_after_s']} of which the host had to come back"
+        f"fully replicated {report.repaired_s:.0f} s after the kill, including {SETTINGS['gone_after_s']} s "
+        "of waiting for the host"
     )
-    facts["drain"] = f"{report.drained} had nothing left, and was gone, after {report.drained_s:.0f} s"
+    facts["drain"] = f"{report.drained} was drained and removed in {report.drained_s:.0f} s"
     facts["meanwhile"] = f"{report.written:,} writes and {report.reads:,} reads in {report.run_s:.0f} s"
     if report.unknown:
-        facts["outcome unknown"] = f"{count(report.unknown, 'write')}: there or not, both are right"
+        facts["outcome unknown"] = f"{count(report.unknown, 'write')}, which may or may not have been applied"
     return facts

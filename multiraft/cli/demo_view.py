@@ -81,7 +81,7 @@ class _OnTerminal:
 
         lines = [f"[dim]{at:5.0f} s[/]  {text}" for at, text in self._steps]
         lines[-1] = lines[-1].replace("[/]  ", "[/]  [bold]", 1) + "[/]"
-        page = [f"[dim]in a browser, with a heat map of the ranges:[/] {self.page}"] if self.page else []
+        page = [f"[dim]web UI:[/] {self.page}"] if self.page else []
         self._live.update(Group(*lines, *self._table(), self._traffic, *page))
 
     def _name(self, host: Mapping[str, Any]) -> str:
@@ -100,7 +100,7 @@ class _OnTerminal:
         for each in hosts:
             state, colour = each["state"], {"up": "green", "draining": "yellow"}.get(each["state"], "red")
             if each["silent_s"] is not None:
-                state, colour = f"{state}, silent for {each['silent_s']:.0f} s", "red"
+                state, colour = f"{state}, unreachable for {each['silent_s']:.0f} s", "red"
             bar = "█" * round(BAR * each["copies"] / most)
             table.add_row(
                 self._name(each),
@@ -113,7 +113,7 @@ class _OnTerminal:
         return [
             "",
             table,
-            f"{waiting} of {count(self._found['total'], 'group')} on the way" if waiting else "",
+            f"{waiting} of {count(self._found['total'], 'group')} moving" if waiting else "",
         ]
 
 

@@ -17,9 +17,9 @@ SILENT = {"Listening", "KeepAlive"}
 @click.command("events")
 @asks_host
 def command(api: Api, as_json: bool) -> int:
-    """Show what happens on a host, in all of its groups, until Ctrl-C.
+    """Stream a host's events until Ctrl-C.
 
-    With --json one object a line, as they come. Exit status 1: the host closed.
+    --json prints one object per line. The exit status is 1 if the host shuts down.
 
     \b
       multiraft events --host 10.0.0.1:8001

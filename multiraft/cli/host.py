@@ -48,10 +48,10 @@ address_argument = click.argument("leaving", metavar="ADDRESS", callback=_as_add
 @click.group("host", invoke_without_command=True)
 @click.pass_context
 def command(ctx: click.Context) -> int:
-    """Look at the hosts of a cluster, and change all groups of one with one command.
+    """List hosts, or change one host's membership in all groups.
 
-    ADDRESS is where other hosts dial it, as `multiraft host list` shows it; --host is the http address of
-    any host that carries the groups.
+    ADDRESS is a listen address from `multiraft host list`. --host is the HTTP address of any host that has
+    replicas of the groups.
 
     \b
       multiraft host list --host 10.0.0.1:8001
@@ -66,7 +66,7 @@ def command(ctx: click.Context) -> int:
 @command.command("list")
 @asks_host
 def list_hosts(api: Api, as_json: bool) -> None:
-    """Show who carries and leads how many of a host's groups, and who is not heard.
+    """List hosts with their reachability, replica count and leader count.
 
     \b
       multiraft host list --host 10.0.0.1:8001
@@ -84,10 +84,10 @@ def list_hosts(api: Api, as_json: bool) -> None:
 @timeout_option
 @asks_host
 def drain(leaving: str, timeout_s: float, api: Api, as_json: bool) -> int:
-    """Hand over every group that the host at ADDRESS leads, as before its maintenance.
+    """Transfer leadership away from the host at ADDRESS, for example before maintenance.
 
-    It keeps its copies. Each group goes to the voter that is heard and leads least. In a cluster that hosts
-    join, it is `multiraft cluster drain`: others take over the copies, too.
+    The host keeps its replicas, and each group goes to the reachable voter that leads the fewest. With
+    automatic placement this runs `multiraft cluster drain`, which also moves the replicas.
 
     \b
       multiraft host drain 10.0.0.2:7001 --host 10.0.0.1:8001
@@ -108,11 +108,11 @@ def drain(leaving: str, timeout_s: float, api: Api, as_json: bool) -> int:
         heard = leading.keys() - {leaving}
         others = [m for m in group["members"] if m["role"] == "voter" and m["address"] in heard]
         if not others:
-            raise HostRefused("no other voter is heard")
+            raise HostRefused("no other voter is reachable")
         to = min(others, key=lambda member: leading[member["address"]])
         leading[to["address"]] += 1
         api.post(f"groups/{group['id']}/transfer", {"to": to["id"]}, timeout_s)
-        return "handed over"
+        return "transferred"
 
     return for_all(api, hand_over, as_json)
 
@@ -122,10 +122,10 @@ def drain(leaving: str, timeout_s: float, api: Api, as_json: bool) -> int:
 @timeout_option
 @asks_host
 def leave(leaving: str, timeout_s: float, api: Api, as_json: bool) -> int:
-    """Remove the host at ADDRESS, dead or alive, from all groups, with nobody in its place.
+    """Remove the host at ADDRESS from all groups without a replacement.
 
-    A group that would be left without a majority that is heard keeps it. In a cluster that hosts join, others
-    take over its copies first; then it is forgotten.
+    The host may be down. Groups that would lose their quorum are skipped. With automatic placement, its
+    replicas first move to other hosts.
 
     \b
       multiraft host leave 10.0.0.2:7001 --host 10.0.0.1:8001
@@ -149,20 +149,16 @@ def leave(leaving: str, timeout_s: float, api: Api, as_json: bool) -> int:
 
 @command.command("replace")
 @address_argument
-@click.option(
-    "--with", "successor", required=True, metavar="HOST:PORT", help="The http address of the new host."
-)
+@click.option("--with", "successor", required=True, metavar="HOST:PORT", help="HTTP address of the new host.")
 @timeout_option
 @asks_host
 def replace(leaving: str, successor: str, timeout_s: float, api: Api, as_json: bool) -> int:
-    """Give all groups of the host at ADDRESS, dead or alive, to another host.
+    """Replace the host at ADDRESS, which may be down, with a new host.
 
-    In each group the new host catches up first, as a learner; then one change makes it a voter and removes
-    the old member. A new host at the very same address, as after its disk was lost, is added once the old
-    member is out.
+    In each group the new host catches up as a learner, then one membership change promotes it and removes the
+    old member. If the new host reuses the address, the old member is removed first.
 
-    In a cluster that hosts join, all its hosts take over what the old one had, the new one most of it; then
-    the old one is forgotten.
+    With automatic placement, the old host's replicas are spread over all hosts and it is then removed.
 
     \b
       multiraft serve --join 10.0.0.1:7001 --listen 10.0.0.4:7001 --http 10.0.0.4:8001 --data-dir data
@@ -195,8 +191,8 @@ def replace(leaving: str, successor: str, timeout_s: float, api: Api, as_json: b
             return None
         if fresh is not None and fresh["role"] == "voter":
             raise HostRefused(
-                f"{joining} has a copy already, so there would be one less. `multiraft host leave {leaving}` "
-                "takes the old one away without another in its place"
+                f"{joining} already has a replica, so the group would lose one. Use `multiraft host leave "
+                f"{leaving}` to remove the old host without a replacement"
             )
         if fresh is None:
             via = _heard(group, leaving, silent)
@@ -205,9 +201,7 @@ def replace(leaving: str, successor: str, timeout_s: float, api: Api, as_json: b
             until = time.monotonic() + timeout_s
             while (fresh := _member_at(group := api.group(group_id), joining)) is None:
                 if time.monotonic() > until:
-                    raise HostRefused(
-                        f"{api.place} has not heard in {timeout_s:g} s that the new host joined"
-                    )
+                    raise HostRefused(f"{api.place} did not see the new host join within {timeout_s:g} s")
                 time.sleep(HEARD_POLL_S)
         change: dict[str, Any] = {"expected": group["version"]}
         if old is None or old["role"] == "voter":
@@ -256,15 +250,15 @@ def _check_joined(found: dict[str, Any], address: str) -> None:
 @timeout_option
 @asks_host
 def update_address(before: str, after: str, timeout_s: float, api: Api, as_json: bool) -> int:
-    """Say in all groups that the host at OLD is at NEW now.
+    """Change a host's address from OLD to NEW in all groups.
 
     \b
       multiraft host update-address 10.0.0.2:7001 10.0.0.9:7001 --host 10.0.0.1:8001
     """
     if cluster_of(api) is not None:
         raise HostRefused(
-            "this cluster learns by itself where its hosts are: "
-            f"start the one at {before} with `--listen {after}`"
+            f"this cluster updates addresses automatically: restart the host at {before} with `--listen "
+            f"{after}`"
         )
 
     def update(group: Group) -> str | None:
@@ -356,7 +350,7 @@ def _tell(
     for group, reason in sorted(failed)[:FAILURES_SHOWN]:
         print(f"  group {group}: {reason}")
     if failed:
-        print(f"{count(len(failed), 'group')} left: once that is mended, give the command again")
+        print(f"{count(len(failed), 'group')} left: fix the cause and run the command again")
     return FAILED if failed else DONE
 
 
@@ -374,7 +368,7 @@ def _heard(group: Group, leaving: str, silent: set[str]) -> str:
     for address in (*leader, *(member["address"] for member in group["members"])):
         if address != leaving and address not in silent:
             return str(address)
-    raise HostRefused("no other member of it is heard")
+    raise HostRefused("no other member is reachable")
 
 
 def _check_majority(group: Group, leaving: dict[str, Any], silent: set[str]) -> None:
@@ -383,5 +377,6 @@ def _check_majority(group: Group, leaving: dict[str, Any], silent: set[str]) -> 
     heard = sum(address not in silent for address in stay)
     if leaving["role"] == "voter" and heard <= len(stay) // 2:
         raise HostRefused(
-            f"without it only {heard} of {count(len(stay), 'voter')} would be heard: the group would stop"
+            f"only {heard} of {count(len(stay), 'voter')} would remain reachable, so the group would lose "
+            "its quorum"
         )

@@ -146,7 +146,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         what = error.strerror or str(error) or type(error).__name__
         return _tell(what if error.filename is None else f"{error.filename}: {what}", FAILED)
     except MemoryError:
-        return _tell("there is no memory left for this process", FAILED)
+        return _tell("out of memory", FAILED)
     return status if isinstance(status, int) else DONE
 
 

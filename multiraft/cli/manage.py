@@ -42,14 +42,14 @@ def _members(_: click.Context, __: click.Parameter, pairs: tuple[str, ...]) -> l
     multiple=True,
     callback=_members,
     metavar="ID=HOST:PORT",
-    help="A member of a predefined group; all of them, on every host.  [default: this host alone]",
+    help="An initial member. Repeat it, with the same list on every host.  [default: this host alone]",
 )
 @timeout_option
 @asks_host
 def create(
     group_id: int, members: list[dict[str, Any]] | None, timeout_s: float, api: Api, as_json: bool
 ) -> None:
-    """Make a group on a host.
+    """Create a group on a host.
 
     \b
       multiraft create 7 --host 10.0.0.1:8001
@@ -59,18 +59,18 @@ def create(
 
 @click.command("join")
 @group_argument
-@click.option("--via", required=True, metavar="HOST:PORT", help="Where hosts reach one that has the group.")
+@click.option("--via", required=True, metavar="HOST:PORT", help="Listen address of an existing member.")
 @click.option(
     "--role",
     type=click.Choice(["voter", "learner", "staging"]),
     default="voter",
     show_default=True,
-    help="What the new member may do.",
+    help="Role of the new member.",
 )
 @timeout_option
 @asks_host
 def join(group_id: int, via: str, role: str, timeout_s: float, api: Api, as_json: bool) -> None:
-    """Make a host a member of a group that other hosts carry. Joining twice is harmless.
+    """Add a host to an existing group. Safe to repeat.
 
     \b
       multiraft join 7 --via 10.0.0.1:7001 --host 10.0.0.4:8001
@@ -98,42 +98,42 @@ def leave(group_id: int, timeout_s: float, api: Api, as_json: bool) -> None:
 
 @click.command("remove")
 @group_argument
-@click.option("--yes", is_flag=True, help="Really do it.")
+@click.option("--yes", is_flag=True, help="Confirm the deletion.")
 @timeout_option
 @asks_host
 def remove(group_id: int, yes: bool, timeout_s: float, api: Api, as_json: bool) -> None:
-    """Stop a group on a host and DELETE its data there. Its other members are not told.
+    """Stop a group on a host and DELETE its local data.
 
-    A member leaves with `multiraft leave` or `members remove` first.
+    The other members are not notified, so run `multiraft leave` or `multiraft members remove` first.
 
     \b
       multiraft remove 7 --yes --host 10.0.0.1:8001
     """
     if not yes:
         raise click.UsageError(
-            f"this deletes what {api.place} has of group {group_id}. If other members still count on that, "
-            "`multiraft leave` comes first: say --yes"
+            f"this deletes the data of group {group_id} on {api.place}. If the host is still a member, run "
+            "`multiraft leave` first. Pass --yes to confirm"
         )
     done = api.post(f"groups/{group_id}/remove", {}, timeout_s)
     if as_json:
         print_json(done)
     else:
-        print(f"group {group_id} is gone from {api.place}")
+        print(f"deleted group {group_id} from {api.place}")
 
 
 @click.command("split")
 @group_argument
-@click.option("--at", metavar="KEY", help="The first key of the new group, as in the store's URLs.")
-@click.option("--request", default="", help="For state machines that want to be told more.  [default: KEY]")
+@click.option("--at", metavar="KEY", help="First key of the new range, percent-encoded.")
+@click.option("--request", default="", help="Split request for the state machine.  [default: KEY]")
 @click.option("--id", "new", type=click.IntRange(1), help="The new group's id.  [default: a random one]")
 @timeout_option
 @asks_host
 def split(
     group_id: int, at: str | None, request: str, new: int | None, timeout_s: float, api: Api, as_json: bool
 ) -> None:
-    """Make a part of a group a group of its own, with the same members. Nobody who uses it notices.
+    """Split a group in two while it keeps serving. The new group has the same members.
 
-    In a cluster any host will do; with --request or --id, one that has the group.
+    In a cluster, contact any host. With --request or --id, contact one that has a replica.
 
     \b
       multiraft split 7 --at orders/m --host 10.0.0.1:8001
@@ -159,10 +159,10 @@ def split(
 @timeout_option
 @asks_host
 def merge(group_id: int, right: int, timeout_s: float, api: Api, as_json: bool) -> None:
-    """Take group RIGHT into group LEFT, with all that it has. Nobody who uses them notices.
+    """Merge group RIGHT into group LEFT while both keep serving.
 
-    The keys of RIGHT have to be the ones that come next. In a cluster any host will do, and RIGHT is brought
-    to the hosts of LEFT first. Elsewhere both have to be on the same hosts.
+    RIGHT must start where LEFT ends. A cluster first moves RIGHT to the hosts of LEFT; manually placed groups
+    must already be on the same hosts.
 
     \b
       multiraft merge 7 9 --host 10.0.0.1:8001
@@ -175,7 +175,7 @@ def merge(group_id: int, right: int, timeout_s: float, api: Api, as_json: bool) 
     if as_json:
         print_json(found)
     else:
-        print(f"group {right} is in group {group_id} now")
+        print(f"merged group {right} into group {group_id}")
 
 
 def _are_together(api: Api, *groups: int) -> bool:
@@ -193,7 +193,9 @@ def _merge_in_cluster(api: Api, left: int, right: int, timeout_s: float, as_json
     with progress(not as_json) as shown:
         while (found := api.post("cluster/merge", {"left": left, "right": right}, TIMEOUT_S))["waits"]:
             if time.monotonic() >= until:
-                raise HostRefused(f"not merged yet: {found['waits']}. They go on; give the command again")
+                raise HostRefused(
+                    f"not merged yet: {found['waits']}. The move continues; run the command again"
+                )
             shown.say(found["waits"])
             time.sleep(POLL_S)
     return found
@@ -205,7 +207,7 @@ def _merge_in_cluster(api: Api, left: int, right: int, timeout_s: float, as_json
 @timeout_option
 @asks_host
 def transfer(group_id: int, member: str, timeout_s: float, api: Api, as_json: bool) -> None:
-    """Hand the leadership of a group to a voter, through any host that carries the group.
+    """Transfer a group's leadership to MEMBER, a voter's id or listen address.
 
     \b
       multiraft transfer 7 10.0.0.2:7001 --host 10.0.0.1:8001
@@ -219,7 +221,7 @@ def transfer(group_id: int, member: str, timeout_s: float, api: Api, as_json: bo
 @timeout_option
 @asks_host
 def step_down(group_id: int, timeout_s: float, api: Api, as_json: bool) -> None:
-    """Have a host give up the leadership of a group, if it has it, to the voter furthest ahead.
+    """If this host leads the group, transfer leadership to the most up-to-date voter.
 
     \b
       multiraft step-down 7 --host 10.0.0.1:8001

@@ -59,8 +59,8 @@ def count_for(asked: int | Literal["auto"], data_dir: str) -> int:
         return max(cores(), 1 + max(before, default=0))
     if left := [folder_of(data_dir, place) for place in before if place >= asked]:
         log.warning(
-            "hosts that ran here before are not started: unless they were drained, groups may lack a quorum. "
-            "Raise --hosts, or delete the folders of those that were removed",
+            "some existing hosts are not started, so groups may lack a quorum. Raise --hosts, or delete the "
+            "data directories of removed hosts",
             folders=" ".join(left),
         )
     return asked
@@ -74,8 +74,8 @@ def check_folders(count: int, data_dir: str) -> None:
             if os.stat(above).st_dev != os.stat(data_dir).st_dev:
                 raise ConfigError(
                     "data_dir",
-                    f"{folder} would be made outside of the volume {data_dir}: for a new host name a folder "
-                    f"in it, as {os.path.join(data_dir, 'host')}; else make or mount {folder} yourself",
+                    f"{folder} would be created outside the volume {data_dir}: use a subdirectory such as "
+                    f"{os.path.join(data_dir, 'host')}, or create or mount {folder} yourself",
                 )
 
 
@@ -164,8 +164,8 @@ async def serve_many(count: int, options: Mapping[str, Any], same: list[str]) ->
         await keep(commands[place], partial(ends_all, place), running)
         failed.add(place)
         log.warning(
-            "a host was removed from its cluster, and stays stopped: for a new one in its place, delete its "
-            "folder and start again with --join",
+            "a host was removed from its cluster and stays stopped; to replace it, delete its data "
+            "directory and restart with --join",
             folder=folders[place],
         )
 
@@ -228,5 +228,5 @@ async def keep(command: list[str], ends_all: Callable[[], bool], running: set[tr
             pause_s = min(max(2 * pause_s, AGAIN_S), AGAIN_S_MAX)
         else:
             raise MultiraftError(f"the host at {command[0].partition('=')[2]} ended with status {status}")
-        log.warning("a host has ended, and is started again", host=command[0], status=status, after_s=pause_s)
+        log.warning("a host exited; restarting it", host=command[0], status=status, after_s=pause_s)
         await trio.sleep(pause_s)

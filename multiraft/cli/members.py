@@ -17,14 +17,17 @@ expected_option = click.option(
     "--expected",
     type=click.IntRange(0),
     metavar="VERSION",
-    help="Refuse the change if the members were changed since they had this version.",
+    help="Apply the change only if the membership is still at this version.",
 )
 
 
 @click.group("members", invoke_without_command=True)
 @click.pass_context
 def command(ctx: click.Context) -> int:
-    """Show and change the members of a group, through any host that carries it."""
+    """Show and change a group's members, through any host that has a replica.
+
+    MEMBER is a member id or a listen address.
+    """
     if ctx.invoked_subcommand is not None:
         return 0
     click.echo(ctx.get_help(), err=True)
@@ -35,7 +38,7 @@ def command(ctx: click.Context) -> int:
 @group_argument
 @asks_host
 def list_members(group_id: int, api: Api, as_json: bool) -> None:
-    """Show the members. On the leader's host also how far each of them is.
+    """List a group's members. The leader also reports their replication progress.
 
     \b
       multiraft members list 7 --host 10.0.0.1:8001
@@ -50,7 +53,7 @@ def list_members(group_id: int, api: Api, as_json: bool) -> None:
 @group_argument
 @address_argument
 @click.option("--id", "member", type=click.IntRange(1), help="The new member's id.  [default: a random one]")
-@click.option("--role", type=ROLES, default="voter", show_default=True, help="What it may do.")
+@click.option("--role", type=ROLES, default="voter", show_default=True, help="Role of the new member.")
 @expected_option
 @timeout_option
 @asks_host
@@ -64,9 +67,9 @@ def add(
     api: Api,
     as_json: bool,
 ) -> None:
-    """Add a member at ADDRESS, where other hosts reach its host.
+    """Add a member at the listen address ADDRESS.
 
-    `multiraft join` on that host does both, and is what you want as a rule.
+    Usually `multiraft join` is the better choice: it adds the member and creates its replica.
 
     \b
       multiraft members add 7 10.0.0.4:7001 --role learner --host 10.0.0.1:8001
@@ -84,7 +87,7 @@ def add(
 def remove(
     group_id: int, member: str, expected: int | None, timeout_s: float, api: Api, as_json: bool
 ) -> None:
-    """Remove a member, dead or alive. Its id is never used again.
+    """Remove a member, which may be down. Its id is never reused.
 
     \b
       multiraft members remove 7 10.0.0.2:7001 --host 10.0.0.1:8001
@@ -115,7 +118,7 @@ def update(
     api: Api,
     as_json: bool,
 ) -> None:
-    """Say that a member's host is at ADDRESS now.
+    """Change a member's address.
 
     \b
       multiraft members update 7 2 10.0.0.9:7001 --host 10.0.0.1:8001
@@ -133,7 +136,7 @@ def update(
 def promote(
     group_id: int, member: str, expected: int | None, timeout_s: float, api: Api, as_json: bool
 ) -> None:
-    """Make a learner a voter.
+    """Promote a learner to voter.
 
     \b
       multiraft members promote 7 10.0.0.4:7001 --host 10.0.0.1:8001
@@ -157,7 +160,7 @@ def promote(
 def demote(
     group_id: int, member: str, expected: int | None, timeout_s: float, api: Api, as_json: bool
 ) -> None:
-    """Make a voter a learner.
+    """Demote a voter to learner.
 
     \b
       multiraft members demote 7 10.0.0.2:7001 --host 10.0.0.1:8001
@@ -174,11 +177,15 @@ def demote(
 
 @command.command("change")
 @group_argument
-@click.option("--add", "voters", multiple=True, metavar="ADDRESS", help="Add a voter there.")
-@click.option("--add-learner", "learners", multiple=True, metavar="ADDRESS", help="Add a learner there.")
-@click.option("--remove", multiple=True, type=MemberName(), metavar="MEMBER", help="Remove it.")
-@click.option("--promote", multiple=True, type=MemberName(), metavar="MEMBER", help="Make it a voter.")
-@click.option("--demote", multiple=True, type=MemberName(), metavar="MEMBER", help="Make it a learner.")
+@click.option("--add", "voters", multiple=True, metavar="ADDRESS", help="Add a voter at ADDRESS.")
+@click.option("--add-learner", "learners", multiple=True, metavar="ADDRESS", help="Add a learner at ADDRESS.")
+@click.option("--remove", multiple=True, type=MemberName(), metavar="MEMBER", help="Remove MEMBER.")
+@click.option(
+    "--promote", multiple=True, type=MemberName(), metavar="MEMBER", help="Promote MEMBER to voter."
+)
+@click.option(
+    "--demote", multiple=True, type=MemberName(), metavar="MEMBER", help="Demote MEMBER to learner."
+)
 @expected_option
 @timeout_option
 @asks_host
@@ -194,9 +201,7 @@ def change(
     api: Api,
     as_json: bool,
 ) -> None:
-    """Several changes as one. Each option may be given several times.
-
-    At no moment is only a part of them in force.
+    """Apply several membership changes atomically. Each option can be repeated.
 
     \b
       multiraft members change 7 --promote 10.0.0.4:7001 --remove 10.0.0.2:7001 --host 10.0.0.1:8001

@@ -21,9 +21,9 @@ heard the others yet, and their groups go on."""
 @click.group("recover", invoke_without_command=True)
 @click.pass_context
 def command(ctx: click.Context) -> int:
-    """Bring back a group that has lost its members, or a majority of them, for good.
+    """Recover a group that has permanently lost its quorum or all of its members.
 
-    docs/recovery.md says which of the two fits, and what has to be sure before.
+    Both commands can lose acknowledged writes. Read docs/recovery.md first.
     """
     if ctx.invoked_subcommand is not None:
         return 0
@@ -33,28 +33,33 @@ def command(ctx: click.Context) -> int:
 
 @command.command("force-new")
 @click.argument("group_id", metavar="[GROUP]", type=click.IntRange(1), required=False)
-@click.option("--all", "every", is_flag=True, help="All groups of the host that have lost their majority.")
-@click.option("--yes", is_flag=True, help="Really do it.")
+@click.option(
+    "--all", "every", is_flag=True, help="Recover every group on the host that has lost its quorum."
+)
+@click.option("--yes", is_flag=True, help="Confirm the possible data loss.")
 @timeout_option
 @asks_host
 def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, api: Api, as_json: bool) -> int:
-    """Have a group go on alone, from what ONE host has of it.
+    """Restart a group with ONE host as its only member.
 
-    What that host lacks is lost, and all other members are removed. Never while a majority of them may
-    still be running somewhere: it would go on as well, as another group.
+    Writes that this host lacks are lost. Never do this while a majority of the old members may be running:
+    they would continue as a separate group.
 
-    Where several hosts are left, ask each with `multiraft group`, and take the one whose log ends with the
-    highest term, or reaches furthest. Others join it afterwards.
+    If several hosts survive, compare `multiraft group` on each and choose the log with the highest last term,
+    then the highest last index. Add other hosts afterwards.
 
     \b
       multiraft recover force-new 7 --yes --host 10.0.0.1:8001
       multiraft recover force-new --all --yes --host 10.0.0.1:8001
     """
     if every == (group_id is not None):
-        raise click.UsageError("name a GROUP, or say --all")
+        raise click.UsageError("name a GROUP or pass --all")
     if not yes:
         what = "each group without a majority" if every else f"group {group_id}"
-        raise click.UsageError(f"{what} goes on alone on {api.place}, and what it lacks is lost: say --yes")
+        raise click.UsageError(
+            f"{what} will continue alone on {api.place}, and writes missing there will be lost: pass --yes "
+            "to confirm"
+        )
     if not every:
         _print(api, api.post(f"groups/{group_id}/force-new", {}, timeout_s), as_json)
         return DONE
@@ -62,8 +67,8 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
     for each in shares:
         if each["silent_s"] is not None and each["silent_s"] < LOST_S:
             raise HostRefused(
-                f"{api.place} has not heard {each['address']} for {each['silent_s']:.0f} s only, as after a "
-                f"start: give the command again after {LOST_S} s"
+                f"{api.place} has been unable to reach {each['address']} for only {each['silent_s']:.0f} s: "
+                f"run the command again after {LOST_S} s"
             )
     running = {each["address"] for each in shares if each["silent_s"] is None or each["refused"]}
 
@@ -72,18 +77,18 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
         if group["leader"] is not None or 2 * sum(voters) > len(voters):
             return None
         api.post(f"groups/{group['id']}/force-new", {}, timeout_s)
-        return "go on alone"
+        return "recovered"
 
     return for_all(api, force, as_json, nothing="has lost its majority")
 
 
 @command.command("restore")
 @group_argument
-@click.option("--snapshot", required=True, metavar="PATH", help="The file, on the host that is asked.")
+@click.option("--snapshot", required=True, metavar="PATH", help="Path of the snapshot file on the host.")
 @timeout_option
 @asks_host
 def restore(group_id: int, snapshot: str, timeout_s: float, api: Api, as_json: bool) -> None:
-    """Make a new group from a snapshot file of any group, on one host; others join it then.
+    """Create a single-member group from a snapshot file. Other hosts can then join it.
 
     \b
       multiraft recover restore 7 --snapshot /backup/7.snap --host 10.0.0.1:8001

@@ -20,13 +20,13 @@ from multiraft.storage.store import repair_store, wal_folder
 
 @click.command("repair")
 @click.argument("data_dir", metavar="DATA_DIR")
-@click.option("--yes", is_flag=True, help="Do it. Without this, only say what would be done.")
+@click.option("--yes", is_flag=True, help="Perform the repair. The default is a dry run.")
 @json_option
 def repair(data_dir: str, yes: bool, as_json: bool) -> int:
-    """Make a damaged log open again; groups that may have lost something stay stopped.
+    """Repair the log of a stopped host. Groups that may have lost data stay stopped.
 
-    For a host that is not running. Everything is copied to wal/backup-<n> before anything is
-    changed, which needs as much room again. Exit status 1 if the log is damaged and was not repaired.
+    The log is first copied to wal/backup-<n>, which needs as much free space as the log. The exit status is 1
+    if the log is damaged and was not repaired.
 
     \b
       multiraft wal repair /var/lib/multiraft
@@ -34,7 +34,7 @@ def repair(data_dir: str, yes: bool, as_json: bool) -> int:
     """
     folder = os.path.abspath(data_dir)
     if not os.path.isdir(wal_folder(folder)):
-        raise ConfigError("DATA_DIR", f"{data_dir} is no data folder of a host: it has no log")
+        raise ConfigError("DATA_DIR", f"{data_dir} is not a data directory: it has no log")
     done = repair_store(OsFiles(), folder, random.SystemRandom().randrange, dry_run=not yes)
     if as_json:
         print_json({"ok": not done.damages, "repaired": done.backup is not None} | attrs.asdict(done))
@@ -45,20 +45,20 @@ def repair(data_dir: str, yes: bool, as_json: bool) -> int:
 
 def _print(data_dir: str, done: Repair) -> None:
     if not done.damages:
-        print(f"{data_dir}: the log is whole, nothing was changed")
+        print(f"{data_dir}: the log is intact, nothing was changed")
         return
     for damage in done.damages:
         print(f"{damage} ({count(damage.bytes, 'byte')} cannot be read)")
         for seen in damage.seen:
             print(f"  entries in it: group {seen.group}, {seen.first} to {seen.last}")
-    columns = ("group", "commit", "entries kept", "entries dropped that can be read")
+    columns = ("group", "commit", "entries kept", "readable entries dropped")
     print_table("damaged groups", columns, map(_row, done.damaged))
-    print(f"{count(len(done.whole), 'group')} whole, {len(done.damaged)} that may have lost something")
+    print(f"{count(len(done.whole), 'group')} intact, {len(done.damaged)} that may have lost data")
     if done.backup is None:
         print("nothing was changed; run it again with --yes to repair the log")
     else:
-        print(f"repaired; the log as it was is in {done.backup}")
-        print("damaged groups open stopped: remove each here, and bring its member back under a new id")
+        print(f"repaired; the original log is in {done.backup}")
+        print("damaged groups stay stopped: remove each from this host, then rejoin under a new member id")
 
 
 def _row(each: DamagedGroup) -> tuple[object, ...]:

@@ -51,10 +51,10 @@ def _checked(wanted: str) -> str:
     try:
         os.makedirs(wanted, exist_ok=True)
     except OSError as error:
-        raise ConfigError("data_dir", f"cannot make {wanted}: {error.strerror}") from None
+        raise ConfigError("data_dir", f"cannot create {wanted}: {error.strerror}") from None
     kind = file_system_type(wanted)
     if kind in MEMORY_FILE_SYSTEMS:
-        raise ConfigError("data_dir", f"{wanted} is in memory ({kind}); choose a folder on a disk")
+        raise ConfigError("data_dir", f"{wanted} is in memory ({kind}); choose a directory on a disk")
     if not os.access(wanted, os.W_OK | os.X_OK):
         raise ConfigError("data_dir", f"{wanted} is not writable")
     return wanted
@@ -66,4 +66,4 @@ def _find(environment: Mapping[str, str] = os.environ) -> str:
         usable = os.path.isdir(place) and os.access(place, os.W_OK | os.X_OK)
         if usable and file_system_type(place) not in MEMORY_FILE_SYSTEMS:
             return place
-    raise ConfigError("data_dir", "no writable folder on a disk was found; name one with --data-dir")
+    raise ConfigError("data_dir", "found no writable directory on a disk; pass --data-dir")

@@ -45,13 +45,17 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
 
 
 @click.command("serve")
-@click.option("--config", "path", type=click.Path(dir_okay=False), help="A TOML file. Options go first.")
-@click.option("--listen", metavar="HOST:PORT", help="Where other hosts reach this one.")
-@click.option("--advertise", metavar="HOST:PORT", help="What they dial, if not the same.")
-@click.option("--http", metavar="HOST:PORT", help="Where the store, the admin API and metrics are served.")
-@click.option("--redis", metavar="HOST:PORT", help="Where clients of Redis are served.")
 @click.option(
-    "--redis-password-file", type=click.Path(dir_okay=False), help="Its first line is what they say in AUTH."
+    "--config", "path", type=click.Path(dir_okay=False), help="TOML configuration file. Options override it."
+)
+@click.option("--listen", metavar="HOST:PORT", help="Address to listen on for other hosts.")
+@click.option("--advertise", metavar="HOST:PORT", help="Address that other hosts dial.  [default: --listen]")
+@click.option("--http", metavar="HOST:PORT", help="Address for the HTTP API, admin API, web UI and metrics.")
+@click.option("--redis", metavar="HOST:PORT", help="Address for Redis clients.")
+@click.option(
+    "--redis-password-file",
+    type=click.Path(dir_okay=False),
+    help="File whose first line is the Redis password.",
 )
 @click.option(
     "--redis-split-transactions",
@@ -59,33 +63,44 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     metavar="true|false",
     help="Have their transactions over several groups done group by group, not refused.  [default: false]",
 )
-@click.option("--data-dir", help="Folder for log, snapshots and data. Made if missing.")
-@click.option("--peers", metavar="HOST:PORT,...", help="The hosts that begin the cluster, the same on each.")
-@click.option("--groups", type=int, help=f"Groups that a new store begins with.  [default: {DEFAULT_GROUPS}]")
-@click.option("--sample", type=click.Path(dir_okay=False), hidden=True, help="See `KvTable.sample`.")
+@click.option("--data-dir", help="Data directory. Created if missing.")
+@click.option(
+    "--peers", metavar="HOST:PORT,...", help="Listen addresses of the initial hosts; the same list on each."
+)
+@click.option(
+    "--groups", type=int, help=f"Initial number of ranges in a new store.  [default: {DEFAULT_GROUPS}]"
+)
+@click.option(
+    "--sample",
+    type=click.Path(dir_okay=False),
+    hidden=True,
+    help="File of sample keys that determine the initial range boundaries.",
+)
 @click.option(
     "--join",
     is_flag=False,
     flag_value="",
     metavar="[HOST:PORT,...]",
-    help="Any hosts of the cluster that this one joins. Alone: make no groups, for `multiraft join` and "
-    "`multiraft host replace`.",
+    help="Listen addresses of hosts in the cluster to join. Without a value, start empty and wait for "
+    "`multiraft join` or `multiraft host replace`.",
 )
 @click.option(
     "--hosts",
     callback=_hosts,
     metavar="N|auto",
-    help="Processes on this machine, each a host of the cluster; auto: one a core.  [default: 1]",
+    help="Number of host processes on this machine; auto starts one per core.  [default: 1]",
 )
-@click.option("--shared-http", hidden=True, help="Served beside --http, together with other processes.")
-@click.option("--shares-late", is_flag=True, hidden=True, help="That only once this host serves.")
-@click.option("--zone", help="What fails together, as a data centre: copies are kept in different ones.")
-@click.option("--machine", help="The same on all hosts of a machine.  [default: the kernel's name for it]")
-@click.option("--capacity", type=float, help="What this host takes, compared with others.  [default: 1]")
-@click.option("--cluster-id", help="Hosts with another one are refused.")
+@click.option("--shared-http", hidden=True, help="Additional HTTP address shared with other processes.")
+@click.option(
+    "--shares-late", is_flag=True, hidden=True, help="Open the shared address only once this host is serving."
+)
+@click.option("--zone", help="Failure domain, such as a data centre. Replicas are spread across zones.")
+@click.option("--machine", help="Machine name, shared by all hosts on one machine.  [default: detected]")
+@click.option("--capacity", type=float, help="Relative share of replicas for this host.  [default: 1]")
+@click.option("--cluster-id", help="Cluster name. Hosts with a different name are refused.")
 @settings_option
 @click.option(
-    "--log-level", type=click.Choice(LEVELS), default="info", show_default=True, help="Log it and above."
+    "--log-level", type=click.Choice(LEVELS), default="info", show_default=True, help="Minimum log level."
 )
 @click.option(
     "--log-format",
@@ -93,15 +108,16 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     envvar="MULTIRAFT_LOG_FORMAT",
     default="text",
     show_default=True,
-    help="A line a fact, or a JSON object.",
+    help="Log as text lines or as JSON objects.",
 )
 @click.option("--watch-stdin", is_flag=True, hidden=True, help="Stop when standard input ends.")
 def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool, **options: Any) -> int:
-    """Run a host of the sharded key-value store, until SIGTERM or Ctrl-C; a second one ends it at once.
+    """Run a host of the key-value store.
 
-    Hosts that begin a cluster are given the same --peers, and begin when all of them are there. One that
-    comes later gets --join with the address of any of them instead, and needs to be told nothing else: it
-    answers for every key at once, and takes its share of the groups by itself.
+    To bootstrap a cluster, start each initial host with the same --peers. To add a host later, start it with
+    --join and the address of any member. It serves all keys immediately and receives replicas automatically.
+
+    SIGTERM or Ctrl-C shuts the host down gracefully; a second signal stops it immediately.
 
     \b
       multiraft serve --listen 127.0.0.1:7001 --http 127.0.0.1:8001 --data-dir data
@@ -184,7 +200,7 @@ def _wanted(path: str | None, options: Mapping[str, Any]) -> ServeConfig:
         if name not in values and (path is None or "hosts" in given):
             raise click.UsageError(f"--{name.replace('_', '-')} is required (or `{name}` in --config)")
     if "join" in given and "peers" in given:
-        raise click.UsageError("--join cannot be combined with --peers: no groups are made here")
+        raise click.UsageError("--join cannot be combined with --peers")
     config = config_from(values)
     told = {name: given[name] for name in attrs.fields_dict(KvTable) if name in given}
     if "join" in given or "peers" in given:

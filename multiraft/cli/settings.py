@@ -25,6 +25,6 @@ settings_option = click.option(
     multiple=True,
     callback=_read,
     metavar="FIELD=VALUE",
-    help="A field of the host's configuration, the value as in TOML. May be given several times.",
+    help="Set a host configuration field, with the value in TOML syntax. Repeatable.",
 )
 """Adds a parameter `settings`, a dictionary."""

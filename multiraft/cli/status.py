@@ -25,10 +25,10 @@ VERDICTS = {"healthy": DONE, "degraded": DEGRADED, "failing": FAILING}
 @click.command("status")
 @asks_host
 def status(api: Api, as_json: bool) -> int:
-    """Say whether a host and its groups are well, and what is wrong if not.
+    """Report the health of a host and its groups, with advice on any problem.
 
-    Exit status: 0 healthy; 3 degraded: all groups answer, some lack a member; 4 failing: some answer
-    nothing. 1: the host could not be asked.
+    Exit status: 0 healthy, 3 degraded (available but impaired, for example under-replicated), 4 failing (some
+    groups are unavailable), 1 the host could not be reached.
 
     \b
       multiraft status --host 10.0.0.1:8001
@@ -47,10 +47,10 @@ def status(api: Api, as_json: bool) -> int:
         f"host {body['address']} of cluster {body['cluster_id']}",
         {
             "groups": f"{carried}; {scheduler['leading']:,} led here",
-            "at rest": f"{scheduler['at_rest']:,}",
+            "idle": f"{scheduler['at_rest']:,}",
             "applied": count(scheduler["applied_entries"], "entry", "entries"),
             "passes": f"{scheduler['passes']:,}, longest {scheduler['pass_ms_max']:.1f} ms",
-            "log": f"{files} of {_mib(log['bytes'])}, {_mib(log['live_bytes'])} needed",
+            "log": f"{files} of {_mib(log['bytes'])}, {_mib(log['live_bytes'])} live",
             "syncs": f"{log['syncs']:,}",
         },
     )
@@ -88,7 +88,7 @@ def print_hosts(hosts: list[dict[str, Any]]) -> None:
 
 def silence(seconds: float | None) -> str:
     """Whether a host is heard."""
-    return "up" if seconds is None else f"SILENT for {duration(seconds)}"
+    return "up" if seconds is None else f"UNREACHABLE for {duration(seconds)}"
 
 
 def duration(seconds: float) -> str:
@@ -107,9 +107,9 @@ def trouble_words(trouble: dict[str, Any]) -> str:
         return f"no leader for {duration(trouble['since_s'] or 0)}{lacking}"
     return {
         "stopped": "stopped on this host; `multiraft group` says why",
-        "at_risk": f"{lacks}; one more loss stops it",
+        "at_risk": f"{lacks}; one more failure loses the quorum",
         "under_replicated": lacks,
-        "behind": "its copy here has not caught up",
+        "behind": "the local replica has not caught up",
     }[trouble["what"]]
 
 
@@ -141,22 +141,25 @@ def advice(api: Api, health: dict[str, Any]) -> list[str]:
         return []
     start = f"start {' and '.join(silent)} again"
     if health["without_leader"] and len(unheard) > 1:
-        lost = "if they are lost for good, `multiraft recover --help` says what to do"
+        lost = "if they are permanently lost, see `multiraft recover --help`"
         if len(silent) == len(health["hosts"]) - 1:
-            start = f"this host hears nobody: if the others run, mend its network; else {start}"
-        return [f"{start}: groups that lost their majority wait for that; {lost}"]
+            start = f"this host reaches no other: if they are running, check its network; otherwise {start}"
+        return [f"{start} to restore the quorum; {lost}"]
     if health["without_leader"] and len(health["hosts"]) > 2:
         start = (
-            f"look first at `multiraft status` of another host: {silent[0]} may lead these groups, and be "
-            f"out of reach of this one alone; else {start}"
+            f"check `multiraft status` on another host: {silent[0]} may lead these groups and be "
+            f"unreachable only from here; otherwise {start}"
         )
     if _has_directory(api):
         remove = f"multiraft cluster remove {silent[0]} --host {api.place}"
-        return [f"{start}; or, if it is lost for good, have others make its copies anew:", f"  {remove}"]
+        return [
+            f"{start}; or, if it is permanently lost, rebuild its replicas on other hosts:",
+            f"  {remove}",
+        ]
     replace = f"multiraft host replace {silent[0]} --with NEW_HTTP_ADDRESS --host {api.place}"
     heard = next(each["address"] for each in health["hosts"] if each["silent_s"] is None)
     new = f"start a new one (--join {heard})"
-    return [f"{start}; or, if it is lost for good, {new} and give it the groups:", f"  {replace}"]
+    return [f"{start}; or, if it is permanently lost, {new} and run:", f"  {replace}"]
 
 
 def verdict_line(health: dict[str, Any]) -> str:
@@ -165,8 +168,8 @@ def verdict_line(health: dict[str, Any]) -> str:
     counted = [
         (health["without_leader"], "without a leader"),
         (health["stopped"], "stopped here"),
-        (health["at_risk"], "one loss away from a stop"),
-        (health["under_replicated"] - health["at_risk"], "short of a member"),
+        (health["at_risk"], "one failure from losing quorum"),
+        (health["under_replicated"] - health["at_risk"], "under-replicated"),
         (health["behind"], "not caught up here"),
     ]
     told = [
@@ -175,19 +178,19 @@ def verdict_line(health: dict[str, Any]) -> str:
     told += [f"{name} has expired" for name, left in health.get("certificates", {}).items() if left <= 0]
     told += [f"the storage of {address} is stalled" for address in health.get("stalled_peers", ())]
     told += [f"{number:,} of {count(health['groups'], 'group')} {what}" for number, what in counted if number]
-    told += [f"{' and '.join(silent)} not heard"] if silent else []
+    told += [f"{' and '.join(silent)} unreachable"] if silent else []
     told += [
         f"the clock of {address} is {duration(abs(ahead_s))} {'ahead' if ahead_s > 0 else 'behind'}"
         for address, ahead_s in health.get("clock_outliers", {}).items()
     ]
-    told += [] if health["groups"] else ["it carries no groups yet"]
+    told += [] if health["groups"] else ["this host has no groups yet"]
     return f"{health['verdict'].upper()}{': ' if told else ''}{'; '.join(told)}"
 
 
 @click.command("groups")
 @asks_host
 def groups(api: Api, as_json: bool) -> None:
-    """List the groups of a host.
+    """List a host's groups with their key ranges and Raft state.
 
     \b
       multiraft groups --host 10.0.0.1:8001
@@ -253,7 +256,7 @@ def _role(role: str, staging: dict[str, Any] | None) -> str:
 def _progress(known: dict[str, Any] | None) -> tuple[object, ...]:
     if known is None:
         return "", ""
-    return f"to {known['match']}", known["state"] if known["active"] else f"{known['state']}, not heard from"
+    return f"to {known['match']}", known["state"] if known["active"] else f"{known['state']}, inactive"
 
 
 def _removed(ids: list[int]) -> str:
@@ -266,7 +269,7 @@ def _group_row(row: dict[str, Any]) -> tuple[object, ...]:
         row["id"],
         row["role"],
         "none" if leader is None else leader["address"],
-        row["failed"] or ("at rest" if row["at_rest"] else "running"),
+        row["failed"] or ("idle" if row["at_rest"] else "running"),
         row["commit"],
         row["applied"],
         row["members"],

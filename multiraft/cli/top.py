@@ -35,9 +35,10 @@ COLORS: Final = {"healthy": "green", "degraded": "yellow", "failing": "red"}
 )
 @asks_host
 def command(api: Api, as_json: bool, interval: float, sort: str) -> int:
-    """Show a host live: its verdict, who is silent, what it does a second, its busiest groups.
+    """Show a host's health, throughput and busiest groups, live.
 
-    Keys: w, b, l and g sort by writes, bytes, lag and id; q ends it. In a pipe it prints once.
+    Press w, b, l or g to sort by writes, bytes, lag or group id, and q to quit. Prints once if the output is
+    not a terminal.
 
     \b
       multiraft top --host 10.0.0.1:8001
@@ -134,7 +135,7 @@ def _table(columns: tuple[str, ...], rows: list[tuple[Any, ...]]) -> RenderableT
     for place, column in enumerate(columns):
         table.add_column(column, no_wrap=True, justify="left" if place < 2 else "right")
     for row in rows:
-        table.add_row(*map(str, row), style="red" if "SILENT" in str(row[1]) else None)
+        table.add_row(*map(str, row), style="red" if "UNREACHABLE" in str(row[1]) else None)
     return table
 
 

@@ -28,7 +28,7 @@ folder_argument = click.argument("data_dir", metavar="DATA_DIR")
 @click.group("wal", invoke_without_command=True)
 @click.pass_context
 def command(ctx: click.Context) -> int:
-    """Look into the log of a host that is not running, or repair it."""
+    """Inspect, verify or repair the write-ahead log of a stopped host."""
     if ctx.invoked_subcommand is not None:
         return 0
     print(ctx.get_help(), file=sys.stderr)
@@ -43,7 +43,7 @@ command.add_command(repair)
 @click.option("--records", is_flag=True, help="List every record.")
 @json_option
 def inspect(data_dir: str, records: bool, as_json: bool) -> int:
-    """Show what the log holds. Exit status 1 if some of it is damaged.
+    """Show the contents of the log. The exit status is 1 if it is damaged.
 
     \b
       multiraft wal inspect /var/lib/multiraft
@@ -78,9 +78,9 @@ def inspect(data_dir: str, records: bool, as_json: bool) -> int:
 @folder_argument
 @json_option
 def verify(data_dir: str, as_json: bool) -> int:
-    """Check that the log can be opened with everything that was acknowledged.
+    """Check that the log is intact. The exit status is 1 if it is damaged.
 
-    Exit status 1 if not. A torn tail is no problem: it was never acknowledged.
+    A torn tail does not count as damage, because it was never acknowledged.
 
     \b
       multiraft wal verify /var/lib/multiraft
@@ -94,7 +94,7 @@ def verify(data_dir: str, as_json: bool) -> int:
         records = sum(isinstance(each, Item) and each.kind not in MEASURED for each in found)
         print(
             f"{data_dir}: "
-            + (count(len(problems), "problem") if problems else f"{count(records, 'record')}, all whole")
+            + (count(len(problems), "problem") if problems else f"{count(records, 'record')}, all intact")
         )
     return 1 if problems else 0
 
@@ -103,7 +103,7 @@ def _walk(data_dir: str) -> list[Item | Problem]:
     """Raises: ConfigError when there is no log."""
     folder = os.path.abspath(data_dir)
     if not os.path.isdir(wal_folder(folder)):
-        raise ConfigError("DATA_DIR", f"{data_dir} is no data folder of a host: it has no log")
+        raise ConfigError("DATA_DIR", f"{data_dir} is not a data directory: it has no log")
     return list(inspect_log(OsFiles(), folder))
 
 

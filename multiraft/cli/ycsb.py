@@ -47,14 +47,14 @@ class Workload:
 
 
 WORKLOADS: Final[Mapping[str, Workload]] = {
-    "A": Workload("half reads, half updates", {"read": 0.5, "update": 0.5}),
-    "B": Workload("19 reads to an update", {"read": 0.95, "update": 0.05}),
-    "C": Workload("reads alone", {"read": 1.0}),
+    "A": Workload("50% reads, 50% updates", {"read": 0.5, "update": 0.5}),
+    "B": Workload("95% reads, 5% updates", {"read": 0.95, "update": 0.05}),
+    "C": Workload("100% reads", {"read": 1.0}),
     "D": Workload(
-        "19 reads to an insert, mostly of what is new", {"read": 0.95, "insert": 0.05}, latest=True
+        "95% reads, mostly of recent records, 5% inserts", {"read": 0.95, "insert": 0.05}, latest=True
     ),
-    "E": Workload("19 scans of up to 100 records to an insert", {"scan": 0.95, "insert": 0.05}),
-    "F": Workload("half reads, half reads with a write of the same", {"read": 0.5, "modify": 0.5}),
+    "E": Workload("95% scans of up to 100 records, 5% inserts", {"scan": 0.95, "insert": 0.05}),
+    "F": Workload("50% reads, 50% read-modify-writes", {"read": 0.5, "modify": 0.5}),
 }
 
 

@@ -109,8 +109,8 @@ def awaits_folder(host: Host, table: Table, id_: int, address: str) -> str | Non
         voters = {each.address for each in row.members if each.role is Role.VOTER}
         if address in voters and 2 * len(voters & heard) <= len(voters):
             return (
-                f"group {row.id} has no majority without the data folder that host {before.number} had at "
-                f"{address}. Is its volume mounted? If that is lost for good: `multiraft cluster remove "
-                f"{before.number}`"
+                f"group {row.id} has no majority without the data directory that host {before.number} had "
+                f"at {address}. Is its volume mounted? If it is permanently lost, run `multiraft cluster "
+                f"remove {before.number}`"
             )
     return None

@@ -126,9 +126,7 @@ class _Routes:
                 self._cluster.wanted()
                 await trio.sleep(LOOK_S)
         if not router.has_table:  # else it only lacks groups without a leader
-            reason = (
-                f"there is no directory yet, and it is made as soon as it can be: {self._cluster.wanted()}"
-            )
+            reason = f"the directory group is not ready yet: {self._cluster.wanted()}"
             raise Refused(Failure(503, "NoLeader", reason, "maybe"))
 
     async def _split(self) -> object:
@@ -159,7 +157,8 @@ class _Routes:
             self._guard.check(request.headers.get, changes=changes)
             if not self._cluster.router.has_table and not outside:
                 reason = (
-                    "there is no directory before `multiraft cluster init`, or a host joins by --join ADDRESS"
+                    "there is no directory group until `multiraft cluster init` runs or a host joins with "
+                    "--join ADDRESS"
                 )
                 raise Refused(Failure(409, "NoDirectory", reason))  # noqa: TRY301 - as all others
             with trio.move_on_after(TIMEOUT_S):

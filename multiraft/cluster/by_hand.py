@@ -44,14 +44,14 @@ async def merge(router: Router, left: GroupId, right: GroupId) -> str | None:
         MembershipRejected: There is no such group, the keys of `right` do not come next, or as `Group.merge`.
     """
     if left == right:
-        raise MembershipRejected("a group is not taken into itself")
+        raise MembershipRejected("a group cannot merge with itself")
     await _reported(lambda: right in router.table.united or _follows(router, left, right))
     table = router.table
     if table.united.get(right) == left:
         return None
     taker, taken = _row(router, left), _row(router, right)
     if not _follows(router, left, right):
-        raise MembershipRejected(f"the keys of group {right} are not those that follow group {left}")
+        raise MembershipRejected(f"group {right} does not start where group {left} ends")
     hosts = sorted(taker.target or table.numbers(taker.members).values())
     if not taker.target and len(hosts) < len(taker.members):  # to follow it would cost the other one copies
         return f"a member of group {left} is on no known host"
@@ -60,7 +60,7 @@ async def merge(router: Router, left: GroupId, right: GroupId) -> str | None:
     elif all(sorted(table.numbers(each.members).values()) == hosts for each in (taker, taken)):
         await router.at_group(right, "merge", taken.key_range.start, again=False)
         return None
-    return f"the two groups are on their way to hosts {','.join(map(str, hosts))}"
+    return f"the two groups are moving to hosts {','.join(map(str, hosts))}"
 
 
 async def _reported(is_so: Callable[[], bool]) -> None:
@@ -82,5 +82,5 @@ def _row(router: Router, group: GroupId) -> GroupRow:
             f"the cluster has no group {group}; `multiraft cluster status --groups` lists all"
         )
     if row.id != group:
-        raise MembershipRejected(f"group {group} was taken into group {row.id}")
+        raise MembershipRejected(f"group {group} was merged into group {row.id}")
     return row

@@ -246,7 +246,9 @@ class Cluster(Joining):
             if row is None:
                 return  # and somebody has removed it already
             if row.state is HostState.UP:
-                raise MembershipRejected(f"host {number} was told to stay, or came back after it was gone")
+                raise MembershipRejected(
+                    f"the drain of host {number} was cancelled, or it came back after being declared dead"
+                )
             await trio.sleep(PAUSE_S)
 
     async def resume(self, host: int | str | None = None) -> None:
@@ -278,7 +280,7 @@ class Cluster(Joining):
             raise MembershipRejected("a host cannot remove itself: ask another one")
         if await self.left_on(number):
             if await self._copies(self.router.table.hosts[number], ANSWER_S_MAX) is not None:
-                raise MembershipRejected(f"host {number} answers, and still has copies: drain it first")
+                raise MembershipRejected(f"host {number} is running and still has replicas: drain it first")
             await self.mark(number, HostState.GONE)
             return False
         directory = self.host.group(DIRECTORY)
@@ -339,8 +341,8 @@ class Cluster(Joining):
             if here.failed is not None or (row is not None and row.stamp[0] > stamp(here, row)[0]):
                 return None  # it is stopped, or went on alone elsewhere: somebody has to look at what is here
         return (
-            f"the cluster keeps the members of group {group} itself: use `multiraft cluster move`, "
-            "`drain` or `remove`"
+            f"the cluster manages the members of group {group}: use `multiraft cluster move`, `drain` or "
+            "`remove`"
         )
 
     def hosts_of(self, group: GroupId) -> list[str]:
@@ -366,7 +368,7 @@ class Cluster(Joining):
 
 def _check_bytes(value: object, what: str) -> None:
     if not isinstance(value, bytes):
-        raise TypeError(f"{what} is bytes, not {type(value).__name__}")
+        raise TypeError(f"{what} must be bytes, not {type(value).__name__}")
 
 
 def _first(errors: BaseExceptionGroup[BaseException]) -> BaseException:

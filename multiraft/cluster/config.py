@@ -14,7 +14,7 @@ from multiraft.errors import ConfigError
 
 def _addresses(values: Iterable[str]) -> tuple[str, ...]:
     if isinstance(values, str):
-        raise ConfigError("join", f"{values!r} is a text: give a list of addresses")
+        raise ConfigError("join", f"{values!r} is a string: pass a list of addresses")
     return tuple(dialable(each, "join") for each in values)
 
 
@@ -24,9 +24,9 @@ def _as_tuple(values: Iterable[bytes]) -> tuple[bytes, ...]:
 
 def _boundaries(_: object, __: object, values: tuple[bytes, ...]) -> None:
     if any(not isinstance(each, bytes) or not each for each in values):
-        raise ConfigError("boundaries", "each has to be a key, of one byte at least")
+        raise ConfigError("boundaries", "each must be a key of at least one byte")
     if any(lower >= upper for lower, upper in pairwise(values)):
-        raise ConfigError("boundaries", "they have to ascend")
+        raise ConfigError("boundaries", "must be in ascending order")
 
 
 @attrs.frozen(kw_only=True)

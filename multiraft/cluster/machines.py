@@ -83,7 +83,7 @@ NOT_MINE: Final = NotMine()
 def check_format(data: bytes) -> None:
     """Raises: ProposalDropped: it is no list that begins with `FORMAT`, as all that a cluster proposes."""
     if len(data) < 2 or data[0] >> 5 != LIST or data[1] != FORMAT:
-        raise ProposalDropped("it came past the cluster that has the group: use `propose` of the `Cluster`")
+        raise ProposalDropped("this group is managed by a cluster; use `Cluster.propose()`")
 
 
 class Directory(StateMachine):

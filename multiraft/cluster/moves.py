@@ -57,7 +57,7 @@ def next_step(
             staying.setdefault(number, member)
     missing = [number for number in target if number not in staying]
     if missing:
-        return f"host {missing[0]} has no copy yet"
+        return f"host {missing[0]} has no replica yet"
     # Present voters keep their votes, unless their hosts are gone. Of the others the first named get one.
     order = sorted(target, key=lambda number: (number in gone, staying[number].role is not Role.VOTER))
     if voters_for(len(order)) < len(order):
@@ -85,9 +85,9 @@ def next_step(
             # Those that stay have enough votes. The planner takes such a group for complete, and would not
             # replace a copy that never catches up: so nobody who is to go waits for a better choice of them.
             return Step(remove=step.remove)
-        return f"the copy on host {late[0]} has not caught up"
+        return f"the replica on host {late[0]} has not caught up"
     if 2 * len(voters & ready) <= len(voters):
-        return f"no majority of {count(len(voters), 'voter')} is heard"
+        return f"no majority of {count(len(voters), 'voter')} is reachable"
     return step
 
 

@@ -167,7 +167,7 @@ class Overseer:
                     except HostClosed:
                         raise
                     except MultiraftError as error:
-                        log.info("the directory takes no plans now", reason=str(error))
+                        log.info("the directory group is not accepting plans", reason=str(error))
                     if moved and self._presence is not None and self._presence.asked:
                         pause_s = PLAN_S  # moves have their times until then, and each plan costs all hosts
                     elif moved:
@@ -324,7 +324,9 @@ class Overseer:
                 await propose(self._router, "settings", {})
             return False
         for number, state in self._presence.look(table, table.settings, now):
-            log.warning("a host is gone" if state is HostState.GONE else "a host is back", number=number)
+            log.warning(
+                "a host was declared dead" if state is HostState.GONE else "a host is back", number=number
+            )
             await propose(self._router, "state", number, state.value)
         # First of all: a host that cannot reach this one does not report, and plans wait for that.
         if (heir := self._heir(group, self._presence, now)) is not None:
@@ -431,7 +433,7 @@ class Overseer:
             except HostClosed:
                 return
             except MultiraftError as error:
-                log.info("a group was not handed over", group=group, reason=str(error))
+                log.info("leadership transfer failed", group=group, reason=str(error))
             else:
                 return
         self._handed.pop(group, None)

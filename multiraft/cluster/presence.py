@@ -328,7 +328,7 @@ class Presence:
         if self._is_stopped(number):
             return self.reports[number].not_ready
         if number in self.silent:
-            return f"it has not been heard for {self.silent_s(number, now):.0f} s"
+            return f"it has been unreachable for {self.silent_s(number, now):.0f} s"
         report = self.reports.get(number)
         if report is None:
             return "it has not reported yet"
@@ -336,7 +336,7 @@ class Presence:
             return "its disk or processor is much slower than those of others"
         if now < self._steady_at.get(number, now):
             left_s = self._steady_at[number] - now
-            return f"it was silent, and has to be heard for {left_s:.0f} s more"
+            return f"it was unreachable and must stay up for {left_s:.0f} s more"
         return report.not_ready
 
     def burden(self, number: int, now: float) -> Burden:

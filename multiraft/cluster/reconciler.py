@@ -80,7 +80,7 @@ SAVE_S: Final = 1.0
 """The table is saved once it has not changed for so long."""
 SAVE_S_MAX: Final = 10.0
 """Or once that was so long ago: while hundreds of groups move it changes all the time."""
-OUTDATED: Final = "its copy here is from before the group went on alone elsewhere: `multiraft remove` it"
+OUTDATED: Final = "the local replica predates a force-new on another host: `multiraft remove` it"
 """Nothing deletes such a copy by itself: it may have acknowledged writes that the group lacks."""
 
 log = get_logger("multiraft.cluster")
@@ -322,7 +322,7 @@ class Reconciler:
                 if copy is None and (reason := self._awaits_half(row, member.id)) is not None:
                     return reason
                 if len(row.members) == 1:
-                    return f"its only copy was at {address}, and is lost: see `multiraft recover --help`"
+                    return f"its only replica was at {address} and is lost: see `multiraft recover --help`"
                 # This host had a member before its data was lost, or was given up. That one can never come
                 # back.
                 await self._router.at_group(row.id, "forget", [member.id], again=True)
@@ -347,7 +347,7 @@ class Reconciler:
         now = trio.current_time()
         if old is None or now - self._halves.setdefault(row.id, now) > HALF_S:
             return None
-        return f"its copy comes with group {old}, which divides"
+        return f"its replica will come from the split of group {old}"
 
     async def _lead(self, row: GroupRow, group: Group) -> str | None:
         """Bring the group to its target, in one change, once that costs nothing."""
@@ -365,7 +365,7 @@ class Reconciler:
         if not isinstance(step, Step):
             return step  # None when it is there: then there is nothing to wait for
         if before is None or trio.current_time() - before.at < election_s:
-            return "its copies have to stay caught up for an election timeout"
+            return "its replicas must stay caught up for an election timeout"
         # The table here may be old, and another target stand in it by now.
         await self._host.group(DIRECTORY).read_barrier()
         if self._router.table.groups.get(row.id) != row:
@@ -376,7 +376,9 @@ class Reconciler:
         if found != step:
             self._ask_longer(group.id)
             self._mark(group, before)
-            return found if isinstance(found, str) else "members came or went while the table was asked"
+            return (
+                found if isinstance(found, str) else "the membership changed while the routing table was read"
+            )
         # Do not wait here for a leader: a later one has to look for itself.
         with trio.move_on_after(election_s):
             await group.change_membership(
@@ -408,10 +410,8 @@ class Reconciler:
         step = self._next_step(row, members, ready)
         busy = self._busy_at(row, group, step, answers) if isinstance(step, Step) else None
         if busy is not None and busy.id not in answers:
-            return (
-                f"the member at {busy.address} does not answer, and gets time to end what is under way there"
-            )
-        return step if busy is None else f"the member at {busy.address} ends what is under way there"
+            return f"the member at {busy.address} does not answer; waiting for its requests in flight"
+        return step if busy is None else f"the member at {busy.address} is finishing its requests in flight"
 
     def _busy_at(self, row: GroupRow, group: Group, step: Step, said: dict[MemberId, Stand]) -> Member | None:
         """A member that is to go, where somebody waits for what was proposed there, or may yet propose.
@@ -473,7 +473,7 @@ class Reconciler:
                 return f"the member at {late[0].address} may not know yet that the one here was removed"
         await self._host.remove_group(group.id)
         self._marks.pop(row.id, None)
-        log.info("deleted a copy that others took over", group=group.id)
+        log.info("deleted a replica that moved", group=group.id)
         return None
 
     async def _give_up(self, group: Group) -> str | None:
@@ -497,7 +497,7 @@ class Reconciler:
     async def _clear_away(self, group: Group) -> str | None:
         """All that it had is in the group that took it in, and none of its other members is left."""
         await self._host.remove_group(group.id)
-        log.info("deleted a copy of a group that was taken into another", group=group.id)
+        log.info("deleted a replica of a merged group", group=group.id)
         return None
 
     # --- how members stand ------------------------------------------------------------------------------
@@ -547,7 +547,7 @@ class Reconciler:
             raise MembershipRejected(f"member {lost} of group {group.id} answers: its data is not lost")
         if 2 * len(voters & ready) <= len(voters):
             raise MembershipRejected(
-                f"without member {lost}, group {group.id} would have no majority that is heard"
+                f"without member {lost}, group {group.id} would have no reachable majority"
             )
         with as_keeper():  # another host asks
             await group.change_membership(remove=[lost], forget_removed=True)
@@ -575,7 +575,7 @@ class Reconciler:
                 except HostClosed:
                     return
                 except MultiraftError as error:
-                    log.info("the directory takes no reports now", reason=str(error))
+                    log.info("the directory group is not accepting reports", reason=str(error))
                     continue
                 self._news.reported(united, rows)
 
@@ -593,7 +593,7 @@ class Reconciler:
                 except (HostClosed, MemberRemoved):
                     return
                 except MultiraftError as error:
-                    log.info("the table was not saved", reason=str(error))
+                    log.info("could not save the routing table", reason=str(error))
 
     def _changes(self) -> int:
         directory = self._router.directory

@@ -22,7 +22,7 @@ def _number(lowest: float, highest: float) -> Any:
     def check(_: object, field: attrs.Attribute[Any], value: object) -> None:
         whole = field.type in (int, "int")
         if isinstance(value, bool) or not isinstance(value, int if whole else (int, float)):
-            raise ConfigError(field.name, f"{value!r} is no {'whole ' * whole}number")
+            raise ConfigError(field.name, f"{value!r} is not a {'whole ' * whole}number")
         if not lowest <= value <= highest:
             raise ConfigError(field.name, f"{value} is not between {lowest} and {highest}")
 
@@ -88,5 +88,5 @@ class Settings:
         known = attrs.fields_dict(Settings)
         for name in changes:
             if name not in known:
-                raise ConfigError(name, f"is no setting of a cluster; there are {', '.join(known)}")
+                raise ConfigError(name, f"is not a cluster setting; choose from {', '.join(known)}")
         return attrs.evolve(self, **changes)  # type: ignore[arg-type]  # the validators look at each

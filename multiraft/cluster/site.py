@@ -25,15 +25,15 @@ def _machine(name: str | None) -> str:
 
 def _name(_: object, field: attrs.Attribute[str], value: object) -> None:
     if not isinstance(value, str) or len(value) > NAME_MAX:
-        raise ConfigError(field.name, f"{value!r} is no text of up to {NAME_MAX} characters")
+        raise ConfigError(field.name, f"{value!r} is not a string of up to {NAME_MAX} characters")
     if value != value.strip() or not value.isprintable():
         # To people it would look like the name of others, and copies would be kept together as if apart.
-        raise ConfigError(field.name, f"{value!r} has white space at an end, or what is not seen")
+        raise ConfigError(field.name, f"{value!r} has surrounding white space or unprintable characters")
 
 
 def _capacity(_: object, field: attrs.Attribute[float], value: object) -> None:
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 < value <= CAPACITY_MAX:
-        raise ConfigError(field.name, f"{value!r} is no number above 0, up to {CAPACITY_MAX}")
+        raise ConfigError(field.name, f"{value!r} is not a number above 0 and at most {CAPACITY_MAX}")
 
 
 @attrs.frozen

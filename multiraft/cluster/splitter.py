@@ -208,18 +208,18 @@ class Splitter:
             patience_s = self._patience_s.get(group.id, LOOK_S)
             self._patience_s[group.id] = min(2 * patience_s, AGAIN_S)
             self._not_before[group.id] = trio.current_time() + patience_s
-            log.info("a group does not divide yet", group=group.id, reason=str(error))
+            log.info("split postponed", group=group.id, reason=str(error))
         else:
             self._patience_s.pop(group.id, None)
             self.sizes.begin(*self.led[group.id])
-            log.info("divided a group", group=group.id, new=new.id, at=at)
+            log.info("split a range", group=group.id, new=new.id, at=at)
 
     async def _where(self, group: Group) -> bytes | None:
         """The first key of the new half; None: dividing it would not help."""
         keys, machine = key_range(group), group.machine
         assert isinstance(machine, Divisible)
         if keys is None:
-            log.warning("a group does not know its keys, and cannot divide", group=group.id)
+            log.warning("a group has no key range and cannot split", group=group.id)
             return None
         self._hot.pop(group.id, None)
         middle = self._large.get(group.id)
@@ -235,7 +235,7 @@ class Splitter:
                 if 2 * times > len(last):
                     self._hot[group.id] = hot
                     log.warning(
-                        "most requests to a group are for one key: dividing it would not help",
+                        "most requests to a group are for one key: splitting would not help",
                         group=group.id,
                         key=hot,
                     )

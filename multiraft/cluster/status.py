@@ -19,15 +19,15 @@ from multiraft.counts import count
 from multiraft.types import GroupId, KeyRange, Member, Role
 
 CUT_OFF: Final = (
-    "more than a third of the machines are silent, so nothing is repaired: that may be the network. For "
-    "hosts that are lost for good there is `multiraft cluster remove`"
+    "more than a third of the machines are unreachable, which suggests a network partition, so nothing is "
+    "repaired. Use `multiraft cluster remove` for hosts that are permanently lost"
 )
 UNLED: Final = (
-    "the directory has no leader that answers: this is what this host heard last. Until there is one, no "
-    "host joins and nothing moves"
+    "the directory group has no reachable leader, so this status may be stale, no host can join and nothing "
+    "moves"
 )
-OUTDATED: Final = "ask another host: this is what this one heard last, as "
-TURN_COMES: Final = "; its turn comes"
+OUTDATED: Final = "ask another host: this status may be stale, because "
+TURN_COMES: Final = "; scheduled"
 LOOK_ALIKE: Final = str.maketrans("lo", "10")
 UNEVEN_TIMES: Final = 1.5
 """How many times as much room one zone has as another before that is worth a warning."""
@@ -115,9 +115,9 @@ def status_of(
         if fault is None and (view.adrift or row.target) and voters != voters_for(len(view.hosts)):
             # Where the old ones are lost now, the group stops.
             lacking = voters < voters_for(len(view.hosts))
-            fault = "new copies have no vote yet" if lacking else "it has more voters than it is to have"
+            fault = "new replicas have no vote yet" if lacking else "it has too many voters"
         if fault is None and not view.settled:
-            fault = "on its way"
+            fault = "moving"
         return GroupPlace(row.id, row.key_range, row.members, tuple(sorted(here)), row.target, fault)
 
     def with_reason(group: GroupPlace) -> GroupPlace:
@@ -155,7 +155,9 @@ def _without_room(
     others = sorted(up - {*group.hosts})
     if not waits or not others or len(group.hosts) > settings.copies or not not_ready.keys() >= {*others}:
         return group
-    return attrs.evolve(group, waits=f"{what}, and host {others[0]} gets no more: {not_ready[others[0]]}")
+    return attrs.evolve(
+        group, waits=f"{what}, and host {others[0]} cannot take replicas: {not_ready[others[0]]}"
+    )
 
 
 def _stopped(group: GroupPlace, places: Mapping[str, int], silent: Set[int]) -> GroupPlace:
@@ -164,7 +166,7 @@ def _stopped(group: GroupPlace, places: Mapping[str, int], silent: Set[int]) -> 
     lost = sorted(silent & {*voters})
     if not lost or 2 * len(lost) < len(voters):
         return group
-    waits = f"it has no majority without {_hosts(lost)}: start that again, or see `multiraft recover --help`"
+    waits = f"it has no majority without {_hosts(lost)}: restart, or see `multiraft recover --help`"
     return attrs.evolve(group, waits=waits)
 
 
@@ -175,17 +177,17 @@ def lacks(view: GroupView, hosts: Mapping[int, HostView], settings: Settings, le
     draining = [number for number, state in states.items() if state is HostState.DRAINING]
     missing = settings.copies - len(view.hosts)
     if view.coming:
-        return f"a copy is on its way to {_hosts(view.coming)}"
+        return f"a replica is moving to {_hosts(view.coming)}"
     if gone:
-        what = f"the copy on {_hosts(gone)} is lost"
+        what = f"the replica on {_hosts(gone)} is lost"
     elif draining:
-        what = f"the copy on {_hosts(draining)} is to leave"
+        what = f"the replica on {_hosts(draining)} must move"
     elif missing > 0:
-        what = f"{missing} of {settings.copies} copies {'is' if missing == 1 else 'are'} missing"
+        what = f"{missing} of {settings.copies} replicas {'is' if missing == 1 else 'are'} missing"
     elif missing < 0:
-        what = f"it has {count(-missing, 'copy', 'copies')} more than wanted"
+        what = f"it has {count(-missing, 'replica')} more than wanted"
     elif crowding(hosts, [*states]) > least:
-        what = "copies are closer together than the hosts allow"
+        what = "replicas could be spread over more failure domains"
     else:
         return None
     if settings.paused:
@@ -201,12 +203,12 @@ def _hosts(numbers: Sequence[int]) -> str:
 
 
 def _broken(pair: tuple[int, int]) -> str:
-    return f"{_hosts(pair)} do not reach each other, though others reach both: look after the network"
+    return f"{_hosts(pair)} cannot reach each other, though others reach both: check the network"
 
 
 def _hot(group: GroupId, key: bytes) -> str:
     name = key.decode(errors="backslashreplace")
-    return f"group {group} is busy, and most requests are for the key {name!r}: dividing it would not help"
+    return f"group {group} is busy, and most requests are for the key {name!r}: splitting would not help"
 
 
 def warnings(hosts: Mapping[int, HostRow], settings: Settings) -> list[str]:
@@ -219,19 +221,19 @@ def warnings(hosts: Mapping[int, HostRow], settings: Settings) -> list[str]:
         )
     if settings.copies == 2:
         found.append(
-            "of two copies one has no vote, so a group stops when the host of the other one is lost: "
-            "three survive the loss of any"
+            "with two replicas only one votes, so a group stops when that host fails; three replicas "
+            "survive any one failure"
         )
     machines, zones = {host.machine for host in up}, Counter(host.zone for host in up)
     if len(up) < settings.copies:
         found.append(
-            f"groups are to have {count(settings.copies, 'copy', 'copies')}, and {count(len(up), 'host')} "
+            f"groups need {count(settings.copies, 'replica')}, and {count(len(up), 'host')} "
             f"{'is' if len(up) == 1 else 'are'} up: add hosts, or lower `copies`"
         )
     elif len(machines) < settings.copies:
         found.append(
-            f"groups are to have {count(settings.copies, 'copy', 'copies')}, and the hosts are on "
-            f"{count(len(machines), 'machine')}: one that fails takes several copies with it"
+            f"groups have {count(settings.copies, 'replica')}, but the hosts are on "
+            f"{count(len(machines), 'machine')}: one machine failure loses several replicas"
         )
     if "" in zones and len(zones) > 1:
         nowhere = [host.number for host in up if not host.zone]
@@ -244,8 +246,10 @@ def warnings(hosts: Mapping[int, HostRow], settings: Settings) -> list[str]:
     # Of two with as many hosts, the one that came later is the suspect.
     rare = sorted(filter(None, zones), key=lambda zone: (zones[zone], -min(numbers[zone])))
     found += [
-        f"zone {one!r} of {_hosts(sorted(numbers[one]))} looks like {other!r} misspelled: "
-        "copies are spread as if these were two"
+        (
+            f"zone {one!r} of {_hosts(sorted(numbers[one]))} looks like {other!r} misspelled; they count as "
+            "separate zones"
+        )
         for place, one in enumerate(rare)
         for other in rare[place + 1 :]
         if alike(one, other)
@@ -264,8 +268,10 @@ def _of_zones(numbers: Mapping[str, Sequence[int]], up: Sequence[HostRow], copie
     room = {zone: sum(host.capacity for host in up if host.number in each) for zone, each in numbers.items()}
     largest = max(sorted(room), key=room.__getitem__)
     return [
-        f"zone {zone!r} has as many copies as {largest!r}, and less room: {_hosts(sorted(numbers[zone]))} "
-        f"must carry {room[largest] / room[zone]:.1f} times as much"
+        (
+            f"zone {zone!r} has as many replicas as {largest!r} but less capacity: "
+            f"{_hosts(sorted(numbers[zone]))} must hold {room[largest] / room[zone]:.1f} times as much"
+        )
         for zone in sorted(room)
         if len(room) == copies and room[largest] >= UNEVEN_TIMES * room[zone]
     ]

@@ -380,7 +380,7 @@ class Table:
         self._known(number)
         carried = self.carried_by(number)
         if carried:
-            raise Refusal(f"host {number} still has copies of {count(carried, 'group')}: drain it first")
+            raise Refusal(f"host {number} still has replicas of {count(carried, 'group')}: drain it first")
         del self.hosts[number]
         self._places = self._left = self._arriving = self._carried = None
 

@@ -219,13 +219,11 @@ class Uniter:
                 raise
             except MultiraftError as error:
                 self._not_before[group.id] = trio.current_time() + min(AGAIN_S, settings.merge_after_s)
-                log.info(
-                    "small neighbours do not unite yet", group=group.id, other=other.id, reason=str(error)
-                )
+                log.info("merge postponed", group=group.id, other=other.id, reason=str(error))
                 return
             has = Small(has.size + more.size, has.load + more.load)
             self._splitter.sizes.took_in(group.id, has.size)
-            log.info("united two small groups", group=group.id, taken=other.id)
+            log.info("merged two small ranges", group=group.id, taken=other.id)
             await trio.sleep(min(PAUSE_S_MAX, PAUSE_TIMES * (trio.current_time() - began)))
 
 

@@ -76,8 +76,8 @@ def misgiving(machine: StateMachine) -> str | None:
 def _misgiving(snapshot: object) -> str | None:
     if snapshot is StateMachine.snapshot:
         return (
-            "its state machine has no snapshot method, and stops when the log is to be cut: return the "
-            "state from snapshot as a list of bytes, and take it over in restore"
+            "its state machine has no snapshot method, so the group will stop when the log is compacted: "
+            "implement snapshot and restore"
         )
     return LAZY if inspect.isgeneratorfunction(snapshot) else None
 

@@ -306,12 +306,12 @@ class Membership:
             raise MembershipRejected(f"group {split.group} was split off already")
         if keys is not None:
             if at is None:
-                raise MembershipRejected("the group has a range of keys: say at which key to divide it")
+                raise MembershipRejected("the group has a key range: specify the split key")
             if at == keys.start or at not in keys:
-                raise MembershipRejected(f"{at!r} is not between the keys of the group")
+                raise MembershipRejected(f"{at!r} is not inside the group's key range")
             keys = KeyRange(keys.start, at)
         elif at is not None:
-            raise MembershipRejected("the group was not made for a range of keys")
+            raise MembershipRejected("the group has no key range")
         founders = tuple(sorted(self.founding(split).members))
         half = Half(index, split.group, split.generation, founders)
         return attrs.evolve(self, version=index, key_range=keys, halves=(*self.halves, half))
@@ -443,7 +443,7 @@ def _stepped(members: Mapping[MemberId, Member], step: Step, spent: MemberId) ->
     if step.verb is Verb.PROMOTE and present.role is Role.VOTER:
         raise MembershipRejected(f"member {step.id} is a voter already")
     if step.verb is Verb.DEMOTE and present.role is Role.LEARNER:
-        raise MembershipRejected(f"member {step.id} is no voter")
+        raise MembershipRejected(f"member {step.id} is not a voter")
     return attrs.evolve(present, role=_ROLES[step.verb])
 
 
@@ -482,10 +482,10 @@ def predefined(members: Iterable[Member]) -> Membership:
         if not is_member_id(member.id):
             raise ConfigError("members", f"member id {member.id!r} is not an integer in [1, 2**63)")
         if member.id in found:
-            raise ConfigError("members", f"member id {member.id} is there twice")
+            raise ConfigError("members", f"member id {member.id} is listed twice")
         address = dialable(member.address, "members")
         if address in addresses:
-            raise ConfigError("members", f"{address} is there twice: {addresses[address]} and {member.id}")
+            raise ConfigError("members", f"{address} is listed twice: {addresses[address]} and {member.id}")
         if not isinstance(member.role, Role):
             raise ConfigError("members", f"member {member.id}: {member.role!r} is not a Role")
         if member.role is Role.REMOVED:

@@ -161,7 +161,7 @@ class MembershipCalls(Replica):
                 answered since the start.
         """
         if not isinstance(keys, KeyRange):
-            raise TypeError(f"a range of keys is a KeyRange, not {type(keys).__name__}")
+            raise TypeError(f"keys must be a KeyRange, not {type(keys).__name__}")
         _check_version(expected)
         if (objection := self.objection_to_keys()) is not None:  # an older leader would not know what it is
             raise MembershipRejected(objection)
@@ -209,9 +209,9 @@ class MembershipCalls(Replica):
             StateMachineFailed: The machine of either half failed here.
         """
         if not isinstance(request, bytes):
-            raise TypeError(f"a request to split is bytes, not {type(request).__name__}")
+            raise TypeError(f"a split request must be bytes, not {type(request).__name__}")
         if at is not None and not isinstance(at, bytes):
-            raise TypeError(f"a key is bytes, not {type(at).__name__}")
+            raise TypeError(f"a key must be bytes, not {type(at).__name__}")
         new = random_id() if group_id is None else check_group_id(group_id)
         if new in self.host.groups:
             raise MembershipRejected(f"there is a group {new} already")
@@ -228,7 +228,7 @@ class MembershipCalls(Replica):
             with trio.move_on_after(self._election_s):
                 return await self.host.wait_group(new)
             if self.failed is not None:
-                why = f"group {self.id} has divided, and stopped before group {new} was here: {self.failed}"
+                why = f"group {self.id} split, but stopped before group {new} started here: {self.failed}"
                 raise outcome_unknown(self.failed, why)
 
     @property
@@ -254,7 +254,7 @@ class MembershipCalls(Replica):
         _check_version(expected)
         self.check_running()
         if check_group_id(right_id) == self.id:
-            raise MembershipRejected("a group is not taken into itself")
+            raise MembershipRejected("a group cannot merge with itself")
         try:
             right = self.host.group(right_id)
             await self._freeze(right, expected)

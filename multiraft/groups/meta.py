@@ -87,9 +87,9 @@ class GroupMeta:
 def forgotten(group: GroupId, member: MemberId, proof: str) -> MemberForgotten:
     """Why a group is stopped here whose member is not what it was."""
     return MemberForgotten(
-        f"member {member} of group {group} forgot here what it promised the others "
-        f"({proof}): its data folder was lost, or this is an old copy. Bring the right folder back; if "
-        "it is lost, remove the member from the group, remove the group from this host, and join again"
+        f"member {member} of group {group} has lost its Raft state ({proof}): its data directory was wiped "
+        "or is an old copy. Mount the original directory. If it is lost, remove the member from the group, "
+        "remove the group from this host, and join again"
     )
 
 

@@ -146,7 +146,7 @@ class _Call:
         self._calls.ended(self)
         known = isinstance(error, (HostUnreachable, OutcomeUnknown))
         self._waiter.fail(
-            error if known else outcome_unknown(error, f"{error}, with a call to {self.address} under way")
+            error if known else outcome_unknown(error, f"{error}, with a call to {self.address} in flight")
         )
 
 
@@ -197,7 +197,7 @@ class Calls:
         if not callable(handler):
             raise ConfigError("handler", f"{handler!r} cannot be called")
         if name in self._handlers:
-            raise ConfigError("name", f"calls of {name!r} are answered already")
+            raise ConfigError("name", f"a handler for {name!r} is already registered")
         self._handlers[_checked_name(name)] = handler
 
     async def call(self, address: str, name: str, body: bytes) -> bytes:
@@ -205,7 +205,7 @@ class Calls:
             address = dialable(address, "address")
         _checked_name(name)
         if not isinstance(body, bytes):  # the other host would pass it over
-            raise TypeError(f"a body is bytes, not {type(body).__name__}")
+            raise TypeError(f"a body must be bytes, not {type(body).__name__}")
         if len(body) > ENTRY_BYTES_MAX:
             raise ConfigError("body", f"{len(body)} bytes are more than {ENTRY_BYTES_MAX}")
         try:
@@ -300,8 +300,8 @@ class Calls:
                     self._mute.add(call.address)
                 if call.looks > LOOKS_MAX or is_silent:
                     silent = OutcomeUnknown(
-                        f"the host at {call.address} says nothing more of a call: it is busy, or does not "
-                        f"reach this one at {self.own.address}"
+                        f"the host at {call.address} stopped responding to a call: it is busy, or cannot "
+                        f"reach this host at {self.own.address}"
                     )
                     self._pending.fail(call, silent)
                 elif call.address in self._scheduler.stalled_peers and call.age_looks > STALLED_LOOKS:
@@ -370,7 +370,7 @@ class Calls:
         self._links_changed.unpark_all()
         for call in [*self._calls.values()]:
             if call.address == address:
-                self._pending.fail(call, OutcomeUnknown(f"the link to {address} broke with a call under way"))
+                self._pending.fail(call, OutcomeUnknown(f"the link to {address} broke with a call in flight"))
 
     # --- what others send; nothing here waits or raises ----------------------------------------------
 
@@ -515,7 +515,7 @@ async def _work(name: str, found: Awaitable[bytes]) -> tuple[int, bytes]:
     except Exception as error:
         return _failed(name, error)
     if not isinstance(answer, bytes | bytearray | memoryview):
-        return _failed(name, TypeError(f"a handler returns bytes, not {type(answer).__name__}"))
+        return _failed(name, TypeError(f"a handler must return bytes, not {type(answer).__name__}"))
     return ANSWERED, bytes(answer)
 
 
@@ -534,7 +534,7 @@ def _row(body: bytes, shape: tuple[type, ...]) -> list[Any] | None:
 
 def _checked_name(name: str) -> str:
     if not isinstance(name, str) or not 0 < len(name) <= NAME_CHARACTERS_MAX:
-        raise ConfigError("name", f"{name!r} is not a text of 1 to {NAME_CHARACTERS_MAX} characters")
+        raise ConfigError("name", f"{name!r} is not a string of 1 to {NAME_CHARACTERS_MAX} characters")
     return name
 
 

@@ -161,7 +161,7 @@ class DiskWatch:
         if host.disk_full is None:
             host.disk_full = (
                 f"the disk of {self._folder} is full: delete keys, groups or other files there, or enlarge "
-                f"it; writes go on by themselves with {_mib(wanted)} MiB free"
+                f"it; writes resume automatically with {_mib(wanted)} MiB free"
             )
             self._store.tight(True)
             log.error("writes are refused", reason=host.disk_full, free_mib=_mib(free))
@@ -181,9 +181,7 @@ class DiskWatch:
             elif host.disk_full is not None:
                 host.disk_full = None
                 self._store.tight(False)
-                log.warning(
-                    "there is room on the disk again: writes are taken", free_mib=_mib(reserve.free())
-                )
+                log.warning("disk space is available again; accepting writes", free_mib=_mib(reserve.free()))
         except StorageFailed as error:
             host.fail(error)
         finally:

@@ -29,10 +29,10 @@ log = get_logger("multiraft")
 def report_new(data_dir: str, identity: Identity) -> None:
     """Warn that there was no log: a volume that is not mounted looks just like a first start."""
     if identity.epoch > 1:
-        said = "the log of this data folder is gone: the host starts anew, under a new host id"
+        said = "the log of this data directory is missing: starting under a new host id"
         log.error(said, data_dir=data_dir)
     else:
-        said = "the data folder is new: if this host had data before, it is not here"
+        said = "the data directory is new: if this host had data before, check the path and the mount"
         log.warning(said, data_dir=data_dir)
 
 
@@ -62,7 +62,7 @@ class Leftovers:
             files = self._snapshots.files(group)
             if files:
                 raise GroupFailed(
-                    f"group {group} is not in the log of this host, but {files[0].path} is a snapshot of it: "
-                    "the log was lost. Restore the group from it; or move it away, to begin with nothing"
+                    f"group {group} is not in the log of this host, but {files[0].path} is a snapshot of "
+                    "it: the log was lost. Restore the group from that file, or move it away to start empty"
                 )
             self._groups.discard(group)

@@ -133,18 +133,18 @@ class Founding:
             rows.append((group_id, group.generation, member, known))
             if not member:
                 elsewhere = elsewhere or sorted(each.address for each in present)
-                self._name(peer, group, "none of its members. It can join them")
+                self._name(peer, group, "not a member. It can join instead")
             elif known:
-                self._name(peer, group, f"member {member}, which has forgotten what it promised")
+                self._name(peer, group, f"member {member}, which has lost its Raft state")
         return cbor2.dumps([None if self.plan is None or is_over else self.plan.row(), rows, elsewhere])
 
     def _name(self, peer: Hello, group: Group, what: str) -> None:
         """Log on this host, too, what is wrong with a host that wants to begin a group that is here."""
-        text = f"the host at {peer.address} would begin this group from nothing, and is {what}"
+        text = f"the host at {peer.address} tried to bootstrap this group, and is {what}"
         group.warn(("founding", peer.host_id), text)
         if (peer.host_id, what) not in self._logged and len(self._logged) < TOLD_MAX:
             self._logged.add((peer.host_id, what))
-            log.warning("another host would begin a group that is here", group=group.id, reason=text)
+            log.warning("another host tried to bootstrap an existing group", group=group.id, reason=text)
 
 
 Beginning = tuple[Membership | None, GroupMeta]
@@ -206,7 +206,7 @@ def _judge_one(
     for address, found in here.items():
         _check_notes(address, plan, answers[address])
         if found.known:
-            proof = f"the host at {address} knows it by another data folder"
+            proof = f"the host at {address} knows it by another data directory"
             return plan.membership, GroupMeta(found.member, found.generation, forgotten=proof)
     for address, told in answers.items():
         if told is None:
@@ -216,8 +216,8 @@ def _judge_one(
                 return f"{address} {reason}"
         elif not here[address].member:
             return (
-                f"{address} has the groups already, with members at {', '.join(told.elsewhere)}: "
-                "this host is none of them, and has to join them instead"
+                f"{address} has the groups already, with members at {', '.join(told.elsewhere)}: this host "
+                "is not a member and must join instead"
             )
     generations = {found.generation for found in here.values()}
     if len(generations) > 1:
@@ -236,13 +236,13 @@ def _judge_one(
 def _differs(plan: Plan, told: Told) -> str:
     """Why a host cannot begin the same groups with us. Empty: it can."""
     if told.plan is None:
-        return "was not told to begin these groups, or they have gone on since: then join it instead"
+        return "is not configured to bootstrap these groups, or they have changed since; join it instead"
     members, notes = told.plan
     if members != plan.row()[0]:
         theirs, ours = sorted(str(row[1]) for row in members), plan.addresses
         if theirs == ours:
-            return "was told of the same hosts with other member ids or roles"
-        return f"was told of other hosts ({', '.join(theirs)}) than this one ({', '.join(ours)})"
+            return "is configured with the same hosts but other member ids or roles"
+        return f"is configured with other hosts ({', '.join(theirs)}) than this one ({', '.join(ours)})"
     return next(
         (f"was told of other {name}" for name in plan.notes if notes.get(name) != plan.notes[name]), ""
     )

@@ -352,7 +352,7 @@ class GroupCalls:
             if refusal := self._transport.refusal(via):
                 raise ClusterMismatch(refusal)
             if patience < ASK_AGAIN_S_MAX <= 2 * patience:  # once: it may be a slip, and nobody there
-                log.warning("no answer yet by whom a group is to be joined", group=group_id, via=via)
+                log.warning("still waiting to join a group", group=group_id, via=via)
             patience = min(2 * patience, ASK_AGAIN_S_MAX)
 
     async def remove_group(self, group_id: GroupId) -> None:
@@ -390,7 +390,7 @@ class GroupCalls:
     def _check_limits(self, limits: Mapping[str, int]) -> None:
         for name, value in limits.items():
             if name not in OWN_LIMITS:
-                raise ConfigError(name, f"is no limit of a group; those are {', '.join(OWN_LIMITS)}")
+                raise ConfigError(name, f"is not a per-group limit; choose from {', '.join(OWN_LIMITS)}")
             # As the host's own would be checked.
             attrs.evolve(self.config, **{name: value})  # type: ignore[arg-type]  # all of them are integers
         largest = largest_message(self.config)
@@ -420,8 +420,8 @@ class GroupCalls:
     def _check_tombstones(self, group_id: GroupId, membership: Membership, meta: GroupMeta) -> None:
         if (group_id, meta.member_id) in self._tombstones and len(membership.members) > 1:
             raise MembershipRejected(
-                f"member {meta.member_id} of group {group_id} was removed from this host and has forgotten "
-                "what it promised the others; a member that comes back needs a new id"
+                f"member {meta.member_id} of group {group_id} was removed from this host and has lost its "
+                "Raft state; rejoin under a new id"
             )
 
     def own_member(self, members: Iterable[Member]) -> MemberId:

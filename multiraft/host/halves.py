@@ -119,8 +119,8 @@ class Halves(Births):
             self.registry.check_free([new])
         except GroupExists:
             raise GroupFailed(
-                f"group {group.id} is to divide, and there is another group {new} on this host: an id is "
-                f"never used twice. Nothing is lost: remove group {new} here, and start the host again"
+                f"group {group.id} cannot split, because there is another group {new} on this host. Nothing "
+                f"is lost: remove group {new} here and restart the host"
             ) from None
         try:
             machine = self.registry.machine(new)
@@ -130,7 +130,7 @@ class Halves(Births):
         if applied not in (0, HALF_INDEX, index):
             raise StateMachineFailed(
                 f"group {new} is not on this host, but its state machine has applied up to {applied}: the "
-                "log that led there is gone. Give the host that log back, or delete the machine's state"
+                "log is missing. Restore the log, or delete the machine's state"
             )
         machine.key_range = founding.key_range
         self._making[new] = _Birth(self, group, split, founding, index, machine)
@@ -260,7 +260,7 @@ class _Birth:
             )
             scheduler.submit(batch, self._created)
         elif isinstance(error, OSError) and error.errno in NO_ROOM:
-            log.warning("there is no room for a group that was split off", group=self._id)
+            log.warning("not enough disk space for a group created by a split", group=self._id)
             self.lacks_room = True
         elif isinstance(error, (OSError, StorageFailed)):
             scheduler.fail(StorageFailed(f"writing the state of group {self._id} failed: {error}"))

@@ -86,9 +86,9 @@ def start_identity(
         identity = attrs.evolve(found, epoch=found.epoch + 1, promise_us=promise_us, log_end=log_end)
     elif is_known():
         raise StorageFailed(
-            f"{path} is missing, and the log beside it has groups with members on other hosts: they know "
-            "this host by what is in that file, and would refuse it. Was the folder copied in part? Bring "
-            "the file back; or take this host's members out of their groups, and begin with an empty folder"
+            f"{path} is missing, and other hosts would refuse this one without it. Was the data directory "
+            "copied in part? Restore the file, or remove this host from its groups and start with an empty "
+            "directory"
         )
     else:
         identity = Identity(cluster_id, random((1 << 63) - 1) + 1, 1, promise_us, log_end)
@@ -132,8 +132,8 @@ def give_up(files: Files, data_dir: str, reason: str) -> StorageFailed:
 
 def stale_folder(data_dir: str, reason: str) -> StorageFailed:
     return StorageFailed(
-        f"{data_dir} is a copy or an old backup, and is not used again: {reason}. Start this host with its "
-        "newest folder; or, to make it another host, with an empty one, and join the groups"
+        f"{data_dir} is a copy or an old backup and cannot be used: {reason}. Start this host with its "
+        "newest data directory, or rejoin with an empty one"
     )
 
 

@@ -268,7 +268,7 @@ class _Opening:
         fault = None if tls is None else own_fault(tls, transport.address.rpartition(":")[0])
         if fault is not None:
             # Not refused: in the middle of a change of authorities it is the others that are to change.
-            log.error("this host's own certificate will not do", address=transport.address, reason=fault)
+            log.error("this host's own certificate is invalid", address=transport.address, reason=fault)
         return transport
 
     def _executor(self, name: str) -> Executor:

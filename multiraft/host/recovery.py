@@ -51,7 +51,7 @@ class Recovery:
         group_id = group.id
         if self.groups.get(group_id) is not group:
             raise GroupNotFound(group_id)
-        stopped = GroupFailed(f"group {group_id} was stopped here, to go on alone as a new one")
+        stopped = GroupFailed(f"group {group_id} was stopped here by force_new_group")
         self.scheduler.drop_group(group, stopped)
         self.registry.reserve({group_id: (generation, group.generation, *group.meta.former)}, waiter)
         _Forcing(self, group, member, generation, waiter).begin()

@@ -142,7 +142,7 @@ class RecoveryCalls(GroupCalls):
                 said = waits
                 tell(waits)
                 if waits:
-                    log.warning("groups are not begun yet", groups=len(missing), reason=waits)
+                    log.warning("waiting to bootstrap groups", groups=len(missing), reason=waits)
             if verdict.begin:
                 log.info("creating groups", count=len(verdict.begin))
                 created = await self._create(
@@ -282,7 +282,7 @@ class RecoveryCalls(GroupCalls):
         group = self.group(group_id)
         if group.log.damage:
             raise GroupFailed(
-                f"group {group_id}: {group.log.damage}: what is left is not enough to go on from. Remove the "
+                f"group {group_id}: {group.log.damage}: too little is left to recover from. Remove the "
                 "group here, and restore it from a snapshot file with restore_group"
             )
         if not group.log.snapshot_point.data:
@@ -299,7 +299,7 @@ class RecoveryCalls(GroupCalls):
         self._recovery.force(group, own, random_id(), waiter)
         new = cast("Group", await waiter.wait())
         log.warning(
-            "a group was forced to go on alone",
+            "forced a new single-member group",
             group=group_id,
             generation=new.generation,
             member=own,
@@ -333,8 +333,8 @@ def _report_others(groups: Mapping[GroupId, Group], wanted: Iterable[GroupId], p
         present = {member.address for member in members if member.role is not Role.REMOVED}
         if others := sorted({*plan.addresses} - present):
             log.warning(
-                "hosts in the list are no members of a group that is here: a new host has to join it, and "
-                "for one that moved its member's address is to be updated",
+                "some listed hosts are not members of an existing group: a new host must join it, and a "
+                "host that moved needs its address updated",
                 group=group_id,
                 hosts=", ".join(others),
                 members=", ".join(sorted(present)),

@@ -84,7 +84,7 @@ class Registry:
             points = (log.snapshot_point.data for log in logs.values())
             if any(data and Membership.decode(data).key_range is not None for data in points):
                 where = self._scheduler.config.data_dir
-                raise ConfigError("data_dir", f"{where} is of a cluster's host: use open_cluster")
+                raise ConfigError("data_dir", f"{where} belongs to a cluster: use open_cluster")
         for count, log in enumerate(logs.values(), 1):
             if log.group == UNKNOWN_GROUPS:
                 continue
@@ -266,7 +266,7 @@ class Registry:
         if applied:
             raise StateMachineFailed(
                 f"group {group_id} is not on this host, but its state machine has applied up to {applied}: "
-                "the log that led there is gone. Give the host that log back, or delete the machine's state"
+                "the log is missing. Restore the log, or delete the machine's state"
             )
         return machine
 
@@ -368,9 +368,9 @@ class Registry:
         unknown = next((group_id for group_id in group_ids if group_id not in self._groups), None)
         if lost is not None and unknown is not None:
             raise GroupFailed(
-                f"group {unknown} may have been on this host before its log was damaged ({lost.damage}), "
-                "and must not start anew under its old member id: make it on a host with an empty data "
-                "folder, under new member ids"
+                f"group {unknown} may have been on this host before its log was damaged ({lost.damage}), so "
+                "it cannot reuse its old member id: create it on a host with an empty data directory, under "
+                "new member ids"
             )
 
     def _open_damaged(self, log: GroupLog, machine: StateMachine) -> None:
@@ -514,13 +514,13 @@ class _Creation:
 
 def _what_is_wrong_with(machine: object) -> str:
     if isinstance(machine, type) and issubclass(machine, StateMachine):
-        return f"a class: return an object of it, {machine.__name__}(…)"
+        return f"a class: return an instance, {machine.__name__}(…)"
     if isinstance(machine, Coroutine):
         machine.close()  # or Python warns that nobody awaited it
-        return "for it is async: make it a plain function"
+        return "because it is async: make it a plain function"
     if machine is None:
-        return "which is no StateMachine: is a `return` missing?"
-    return "which is no StateMachine: make its class a subclass of that"
+        return "which is not a StateMachine: is a `return` missing?"
+    return "which is not a StateMachine: subclass StateMachine"
 
 
 def _beginning(membership: Membership | None) -> tuple[HardState, Snapshot]:

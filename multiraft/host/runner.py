@@ -157,7 +157,8 @@ class Runner:
             await clock.sleep_until(due)
             if (late_s := clock.now() - due) >= STILL_S:
                 log.warning(
-                    "this host stood still: others may have taken it for dead", seconds=round(late_s, 1)
+                    "the event loop was blocked; other hosts may have elected new leaders",
+                    seconds=round(late_s, 1),
                 )
             watch.look()
             disk_watch.look()

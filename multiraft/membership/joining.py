@@ -105,7 +105,9 @@ class Joining:
         """Another host asks. It repeats what is not answered."""
         group = self._host.groups.get(group_id)
         if group is None or group.failed is not None or group.removed is not None:
-            self._answer(peer.address, (group_id, 0), request, f"{self._address} carries no group {group_id}")
+            self._answer(
+                peer.address, (group_id, 0), request, f"{self._address} has no replica of group {group_id}"
+            )
             return
         place = (group_id, group.generation)
         known = group.membership.members.get(request.member)
@@ -219,5 +221,5 @@ def _taken(group: Group, request: JoinRequest, peer: Hello) -> str:
     if known is not None and known.address != request.address:
         return f"member {member} is at {known.address}"
     if group.meta.hosts.get(member, peer.host_id) != peer.host_id:
-        return f"member {member} has another data folder: remove it, and join under another id"
+        return f"member {member} has another data directory: remove it, and join under another id"
     return ""

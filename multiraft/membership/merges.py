@@ -294,7 +294,7 @@ class Merges:
         left = None if freeze is None else self._host.groups.get(freeze.left)
         if left is not None and left.failed is left.removed is right.removed is None:
             raise MembershipRejected(
-                f"group {right.id} is about to be taken into group {left.id}, which needs what is here"
+                f"group {right.id} is merging into group {left.id}, which needs this replica"
             )
 
     def check_forced(self, left: Group) -> None:
@@ -307,9 +307,9 @@ class Merges:
             if index <= left.machine_at or (right is not None and _is_still_frozen(right.log, unite)):
                 continue
             raise GroupFailed(
-                f"the log of group {left.id} ends with group {unite.group} being taken in, and that has gone "
-                "on by itself, or is not here: what was acknowledged there since would be lost. Restore the "
-                "group from a snapshot file with restore_group"
+                f"the log of group {left.id} ends by merging group {unite.group}, which has since continued "
+                "separately or is missing here, so acknowledged writes would be lost. Restore the group "
+                "from a snapshot file with restore_group"
             )
 
     # --- at the union's place in the left log --------------------------------------------------------
@@ -333,8 +333,8 @@ class Merges:
         else:
             trouble = "is not here"
         raise GroupFailed(
-            f"group {left.id} is to take in group {unite.group}, which {trouble}. Mend that, and start the "
-            "host again; or remove both groups here, and join again"
+            f"group {left.id} must merge group {unite.group}, which {trouble}. Fix that and restart the "
+            "host, or remove both groups here and join again"
         )
 
     def has_reached(self, right: Group, unite: Unite) -> bool:
@@ -428,12 +428,12 @@ def _is_still_frozen(log: GroupLog, unite: Unite) -> bool:
 
 def _warn_of(right: Group, freeze: Freeze) -> None:
     text = (
-        f"group {right.id} waits to be taken into group {freeze.left}, and takes no calls meanwhile: both "
-        f"need a majority. If group {freeze.left} has left all hosts of this one, look whether it has the "
-        "state of this one. If so, remove this one; if not, force_new_group ends the wait"
+        f"group {right.id} is frozen until it merges into group {freeze.left}; both need a majority. If "
+        f"group {freeze.left} has left all of this group's hosts, check whether it has this group's state. "
+        "If so, remove this group; if not, force_new_group ends the wait"
     )
     right.warn("frozen", text)
-    logger.warning("a merge does not end", group=right.id, reason=text)
+    logger.warning("a merge is stuck", group=right.id, reason=text)
 
 
 def _places(group: Group) -> dict[str, Role]:
@@ -458,7 +458,7 @@ def _silent(group: Group) -> Verdict | str | None:
         if id_ != group.member_id and not _answers(progress):
             if raft.election_elapsed <= raft.config.heartbeat_ticks and group.hears(id_):
                 return Verdict.WAIT
-            return f"member {id_} of group {group.id} does not answer: all hosts have to be there"
+            return f"member {id_} of group {group.id} does not answer: a merge needs all replicas"
     return None
 
 

@@ -60,7 +60,7 @@ class _Candidate:
     proposed: bool = False
     match: Index = 0
     needed: Index = 0
-    reason: str = "its leader has not looked yet"
+    reason: str = "its leader has not checked it yet"
 
 
 @attrs.define(eq=False)
@@ -167,7 +167,7 @@ class Staging:
     def _lack(candidate: _Candidate, progress: Progress) -> str:
         """Why a member is not caught up; empty: it is."""
         if progress.state is SNAPSHOT:
-            return "a snapshot is on its way to it"
+            return "it is receiving a snapshot"
         if candidate.match < candidate.needed:
             return f"it is behind: it has {candidate.match} of {candidate.needed}"
         if progress.state is not REPLICATE:

@@ -125,12 +125,12 @@ class Bindings:
             return  # meant for the host that had this address before
         self._routes.disconnect(group)
         self._host.stop_group(
-            group, self.forgotten(group, f"the host at {peer.address} knows it by another data folder")
+            group, self.forgotten(group, f"the host at {peer.address} knows it by another data directory")
         )
 
     def forgotten(self, group: Group, proof: str) -> MemberForgotten:
         """Why the group stops: its member has forgotten what it promised."""
-        logger.error("member has forgotten", group=group.id, member=group.member_id, reason=proof)
+        logger.error("member has lost its Raft state", group=group.id, member=group.member_id, reason=proof)
         return forgotten(group.id, group.member_id, proof)
 
     def _bind(self, peer: Hello, group: Group, sender: MemberId) -> _Binding:
@@ -159,8 +159,9 @@ class Bindings:
             return
         if group.warn(
             ("refused", sender, peer.host_id),
-            f"the host at {peer.address} speaks as member {sender}, which is at home in another data folder: "
-            f"it lost its data, or is a copy. Remove member {sender}, and let that host join under a new id",
+            f"the host at {peer.address} claims to be member {sender}, which belongs to another data "
+            f"directory: it lost its data, or is a copy. Remove member {sender}, and let that host join "
+            "under a new id",
         ):
             logger.warning(
                 "refused a member from another host", group=group.id, member=sender, peer=peer.address
@@ -175,8 +176,8 @@ class Bindings:
             return
         if generation in group.meta.former:
             text = (
-                f"the host at {peer.address} still carries member {message.sender} from before this group "
-                "was forced to go on alone. It is shut out; remove the group there, and let that host join"
+                f"the host at {peer.address} still has member {message.sender} from before a force-new and "
+                "is ignored; remove the group there, and let that host join"
             )
         else:
             text = self._other(peer, group, generation)
@@ -213,10 +214,9 @@ class Bindings:
     @staticmethod
     def _other(peer: Hello, group: Group, generation: int) -> str:
         return (
-            f"the host at {peer.address} carries group {group.id} at generation {generation:x}, this one at "
-            f"{group.generation:x}: they are two groups. It was made from another list of members, forced to "
-            "go on alone, or restored, on one side. If the other is "
-            "the one that is to stay, remove the group from this host and join again"
+            f"the host at {peer.address} has group {group.id} at generation {generation:x}, this one at "
+            f"{group.generation:x}: one side was created with other members, forced or restored. To keep "
+            "the other one, remove the group from this host and join again"
         )
 
     def _may_tell(self, group: Group, host_id: int, generation: int) -> bool:

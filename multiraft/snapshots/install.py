@@ -77,7 +77,7 @@ class Installer:
                 f"group {offer.group} is at generation {group.generation:x} here, not {offer.generation:x}"
             )
         if self._bindings.is_stranger(peer, group, offer.sender):
-            raise NotMember(f"group {offer.group}: member {offer.sender} is at home on another host")
+            raise NotMember(f"group {offer.group}: member {offer.sender} belongs to another host")
         if offer.to != group.member_id or (
             offer.sender not in group.routes and self._routes.learn(group, offer.sender, peer) is None
         ):

@@ -183,7 +183,9 @@ class Snapshots:
                 return self.store.write(group.id, group.generation, capture, self._host.pacer.paced(chunks))
             except OSError as error:
                 if error.errno in NO_ROOM:
-                    raise _NoRoom(f"there is no room for a snapshot of group {group.id}: {error}") from error
+                    raise _NoRoom(
+                        f"not enough disk space for a snapshot of group {group.id}: {error}"
+                    ) from error
                 raise
 
         self._executor.submit(write, partial(self._written, group))
@@ -476,9 +478,9 @@ def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine)
     point = log.snapshot_point.index
     if point > INITIAL_INDEX and lacks(point):
         raise SnapshotInvalid(
-            f"group {log.group}: no whole snapshot file at index {point} or above is left, and the log "
-            "begins there. Give the host its `snapshots` folder back; or remove the group here, and this "
-            "member from it, and join again"
+            f"group {log.group}: the log needs an intact snapshot file at index {point} or above, and none "
+            "is left. Restore the `snapshots` directory; or remove the group here, and this member from it, "
+            "and join again"
         )
     return Standing(file, max(applied, point), restore=False)
 

@@ -40,7 +40,7 @@ async def test_what_is_wrong_with_a_request_is_named(tmp_path: Path) -> None:
             ("groups", {"id": 9, "members": [{"id": 1}]}, "members[0].address", "is missing"),
             ("groups", {"id": 9, "members": []}, "members", "at least one voter"),
             ("groups/batch", {"groups": []}, "groups", "0 items; 1 to"),
-            ("groups/batch", {"groups": [{"id": 9, "members": []}] * 2}, "groups[1].id", "there twice"),
+            ("groups/batch", {"groups": [{"id": 9, "members": []}] * 2}, "groups[1].id", "twice"),
             ("groups/0/leave", {}, "group", "from 1 to"),
             ("groups/x/leave", {}, "group", "must be an integer"),
             ("groups/9/join", {"via": "nowhere"}, "via", "host:port"),

@@ -129,7 +129,7 @@ async def test_what_the_cluster_lacks_and_waits_for_is_shown(browser: Browser, t
     def watch(page: Any) -> None:
         page.goto(f"http://{cluster.host.http_address}/")
         page.wait_for_selector("text=2 of 2 groups are not as they should be yet")
-        assert "2 of 3 copies are missing, and there is no other host for it" in page.inner_text(
+        assert "2 of 3 replicas are missing, and there is no other host for it" in page.inner_text(
             "#whole-groups"
         )
         assert "1 host is up: add hosts, or lower `copies`" in page.inner_text("#whole-warnings")

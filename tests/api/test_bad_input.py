@@ -140,9 +140,9 @@ MEMBERS: list[tuple[Any, str]] = [
     ([1], "1 is not a Member"),
     ([(1, "a:1")], "is not a Member"),
     ({1: "a:1"}, "1 is not a Member"),
-    ([Member(1, HERE), Member(1, "a:1")], "member id 1 is there twice"),
-    ([Member(1, HERE), Member(2, HERE)], "is there twice: 1 and 2"),
-    ([Member(1, HERE), Member(2, "http://" + HERE)], "is there twice: 1 and 2"),
+    ([Member(1, HERE), Member(1, "a:1")], "member id 1 is listed twice"),
+    ([Member(1, HERE), Member(2, HERE)], "is listed twice: 1 and 2"),
+    ([Member(1, HERE), Member(2, "http://" + HERE)], "is listed twice: 1 and 2"),
     ([Member(0, HERE)], "member id 0"),
     ([Member(-1, HERE)], "member id -1"),
     ([Member(1 << 63, HERE)], "member id 9223372036854775808"),
@@ -152,7 +152,7 @@ MEMBERS: list[tuple[Any, str]] = [
     ([Member(1, None)], "None is not a string"),  # type: ignore[arg-type]  # the same
     ([Member(1, b"a:1")], "b'a:1' is not a string"),  # type: ignore[arg-type]  # the same
     ([Member(1, "nowhere")], "'nowhere' is not host:port"),
-    ([Member(1, HERE), Member(2, "other:0")], "nobody can dial port 0"),
+    ([Member(1, HERE), Member(2, "other:0")], "cannot dial port 0"),
     ([Member(1, HERE, "voter")], "'voter' is not a Role"),  # type: ignore[arg-type]  # the same
     ([Member(1, HERE, Role.LEARNER)], "at least one voter"),
     ([Member(1, HERE, Role.REMOVED)], "cannot start as removed"),

@@ -90,7 +90,7 @@ def test_every_error_is_importable_and_a_multiraft_error(name: str) -> None:
         GroupMerged(7, 8),
         CorruptRecord("1.wal", 12),
         AddressInUse(errno.EADDRINUSE, "taken"),
-        outcome_unknown(StateMachineFailed("it raised", everywhere=True), "no answer"),
+        outcome_unknown(StateMachineFailed("it raised", everywhere=True), "still waiting to join"),
     ],
     ids=lambda error: type(error).__name__,
 )
@@ -239,7 +239,7 @@ async def test_a_join_that_is_refused_late_gets_an_error_that_programs_know(tmp_
     async with open_hosts(tmp_path, "ab") as (a, b):
         with (
             trio.fail_after(PATIENCE_S),
-            pytest.raises(MembershipRejected, match="carries no group 1") as refused,
+            pytest.raises(MembershipRejected, match="has no replica of group 1") as refused,
         ):
             await b.join_group(1, via=a.address)
         assert refused.type is MembershipRejected

@@ -92,7 +92,7 @@ async def test_writes_stop_before_the_reserve_is_given_away_and_go_on_after_it_i
             await host.create_group(8 + number)
             files.free = 32 << 20  # with next to nothing left, deletes would stop too at the next tick
             await until(lambda: not (tmp_path / "a" / "reserve").exists())
-            with pytest.raises(StorageFull, match="writes go on by themselves") as refused:
+            with pytest.raises(StorageFull, match="writes resume automatically") as refused:
                 await group.propose(change(ann=1))
             assert not isinstance(refused.value, OutcomeUnknown)
             assert await group.propose(change(ann=-1)) is not None

@@ -291,9 +291,9 @@ async def test_groups_that_are_given_one_machine_are_told(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("factory", "says"),
     [
-        (lambda _: Ledger, r"return an object of it, Ledger\(…\)"),
+        (lambda _: Ledger, "return an instance, Ledger\\(…\\)"),
         (lambda _: None, r"is a `return` missing\?"),
-        (lambda _: {}, r"make its class a subclass"),
+        (lambda _: {}, "subclass StateMachine"),
         (lambda _: Ahead(), r"group 7 is not on this host, but its state machine has applied up to \d+"),
     ],
 )

@@ -49,7 +49,7 @@ async def test_a_group_is_taken_in_and_its_callers_are_told_where(tmp_path: Path
         await follower_of(left).merge(8)
         for host, group in zip(hosts, left, strict=True):
             assert await group.query(None) == {"ann": 1, "zoe": 2}
-            with pytest.raises(GroupMerged, match="group 8 was taken into group 7"):
+            with pytest.raises(GroupMerged, match="group 8 was merged into group 7"):
                 host.group(8)
         for group in right:
             with pytest.raises(GroupMerged):
@@ -97,7 +97,7 @@ async def test_what_cannot_be_merged_goes_on(tmp_path: Path) -> None:
         await leader_of(right).propose(change(closed=1))  # who judges has it then
         with pytest.raises(MembershipRejected, match="are closed"):
             await left[0].merge(8)
-        with pytest.raises(MembershipRejected, match="into itself"):
+        with pytest.raises(MembershipRejected, match="with itself"):
             await left[0].merge(7)
         with pytest.raises(MembershipRejected, match="changed meanwhile"):
             await left[0].merge(8, expected=-1)
@@ -115,7 +115,7 @@ async def test_a_frozen_group_is_not_removed(tmp_path: Path, waited: bool) -> No
         merges["_drive"] = lambda *_: None  # so that it stays frozen
 
         async def remove() -> None:
-            with pytest.raises(MembershipRejected, match="about to be taken into group 7"):
+            with pytest.raises(MembershipRejected, match="is merging into group 7"):
                 await host.remove_group(8)
             del merges["_drive"]
 

@@ -98,7 +98,7 @@ async def test_one_of_three_goes_on_and_the_dead_cannot_disturb_it_when_they_are
                     "generation" in text for text in back[0].status().warnings + back[1].status().warnings
                 )
             )
-        await until(lambda: any("shut out" in text for text in group.status().warnings))
+        await until(lambda: any("is ignored" in text for text in group.status().warnings))
         with trio.fail_after(PATIENCE_S):
             for member in (group, *joined):
                 assert await member.query("ann") == 22
@@ -182,7 +182,7 @@ async def test_a_group_comes_from_a_snapshot_of_another(tmp_path: Path) -> None:
             await host.restore_group(10, snapshot=tmp_path / "bad.snap")
         with pytest.raises(ConfigError, match="snapshot"):
             await host.restore_group(10, snapshot=7)  # type: ignore[arg-type]
-        with pytest.raises(ConfigError, match="no limit"):
+        with pytest.raises(ConfigError, match="not a per-group limit"):
             await host.restore_group(10, snapshot=tmp_path / "7.snap", colour=7)
         assert sorted(host.groups) == [9]
         other = await open_one(stack, tmp_path, "e")

@@ -69,7 +69,7 @@ async def test_machines_cannot_be_split_unless_they_say_how(tmp_path: Path) -> N
         groups = await create_on(hosts, 7)
         with pytest.raises(MembershipRejected, match="Ledger cannot be split"):
             await groups[0].split(b"m")
-        with pytest.raises(TypeError, match="is bytes"):
+        with pytest.raises(TypeError, match="must be bytes"):
             await groups[0].split("m")  # type: ignore[arg-type]  # what is tested
         assert await groups[0].propose(change(ann=1)) == {"ann": 1}
 

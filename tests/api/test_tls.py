@@ -150,7 +150,7 @@ async def test_both_sides_say_why_they_do_not_talk(
     expired = "it has expired, or its authority's has"
     here, there = "its certificate is refused here: ", "it refuses this host's certificate: "
     only = "it speaks TLS, and this host does not; set tls on both, or on neither"
-    no = "it does not speak TLS, and this host nothing else; set tls on both, or on neither"
+    no = "it does not speak TLS, and this host requires it; set tls on both, or on neither"
     for dialing, dialed, client_says, server_says in [
         ("good", "foreign", here + foreign.format(""), there + foreign.format("its ")),
         ("foreign", "good", there + foreign.format("its "), here + foreign.format("")),

@@ -44,7 +44,9 @@ def test_a_folder_in_memory_is_named() -> None:
         pytest.skip("there is no file system in memory")
     with structlog.testing.capture_logs() as lines:
         check_limits("/dev/shm/data")
-    assert ["in memory, and gone when this machine restarts" in line["event"] for line in lines] == [True]
+    assert ["in memory and will be lost when this machine restarts" in line["event"] for line in lines] == [
+        True
+    ]
 
 
 def test_an_old_interpreter_is_named() -> None:

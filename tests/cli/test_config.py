@@ -137,7 +137,7 @@ def test_a_list_without_this_host_is_noted(
 ) -> None:
     monkeypatch.setenv("MULTIRAFT_LISTEN", "127.0.0.1:7001")
     monkeypatch.setenv("MULTIRAFT_KV_PEERS", '["127.0.0.1:7002", "127.0.0.1:7003"]')
-    assert "kv.peers: this host, 127.0.0.1:7001, is not among them" in run(capsys, "config", "check", made)[1]
+    assert "kv.peers does not include this host, 127.0.0.1:7001" in run(capsys, "config", "check", made)[1]
     monkeypatch.setenv("MULTIRAFT_KV_PEERS", '["127.0.0.1:7001", "127.0.0.1:7003"]')
     assert run(capsys, "config", "check", made)[1] == f"{made} is fine\n"
 
@@ -155,7 +155,7 @@ def test_files_that_are_not_here_are_noted(capsys: pytest.CaptureFixture[str], m
         [
             f"note: admin_token_file: cannot read {folder}/token: No such file or directory, {why}",
             f"note: tls.cert: cannot read {folder}/a.pem: No such file or directory, {why}",
-            f"note: data_dir: {made} is no folder, {why}",
+            f"note: data_dir: {made} is not a directory, {why}",
             "warning: any client that reaches 127.0.0.1:8001 can read and delete all keys over HTTP; "
             "set kv.http_token or kv.http_token_file",
         ],

@@ -125,7 +125,7 @@ async def test_a_host_that_others_do_not_reach_is_told_so(
             while "start " in result.out:
                 result = await run(capsys, "status", "--host", host.http_address)
         assert result.status == 4
-        assert f"{other.address} runs, and does not reach this host at {nobody}" in result.out
+        assert f"{other.address} is running but cannot reach this host at {nobody}" in result.out
 
 
 async def test_a_host_that_hears_nobody_has_its_network_looked_after(
@@ -137,7 +137,9 @@ async def test_a_host_that_hears_nobody_has_its_network_looked_after(
         members = [Member(number, each) for number, each in enumerate([host.address, *others], 1)]
         await host.create_group(7, members=members)
         result = await run(capsys, "status", "--host", host.http_address)
-    assert "this host hears nobody: if the others run, mend its network; else start " in result.out
+    assert (
+        "this host reaches no other: if they are running, check its network; otherwise start " in result.out
+    )
 
 
 async def test_a_host_that_may_be_out_of_reach_of_one_alone_is_not_replaced_at_once(
@@ -156,9 +158,11 @@ async def test_a_host_that_may_be_out_of_reach_of_one_alone_is_not_replaced_at_o
         with trio.fail_after(10):
             await group.wait_leader()
             result = await run(capsys, "status", "--host", host.http_address)
-            while f"{other.address} not heard" in result.out or "out of reach" not in result.out:
+            while (
+                f"{other.address} unreachable" in result.out or "unreachable only from here" not in result.out
+            ):
                 result = await run(capsys, "status", "--host", host.http_address)
-    assert f"look first at `multiraft status` of another host: {away} may lead these groups" in result.out
+    assert f"check `multiraft status` on another host: {away} may lead these groups" in result.out
 
 
 async def test_a_cluster_that_nobody_has_joined(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
@@ -196,7 +200,7 @@ async def test_web_server_is_no_host(capsys: pytest.CaptureFixture[str], web_ser
     """Whatever it answers."""
     result = await run(capsys, "status", "--host", web_server)
     assert result.status == 1
-    assert result.error.startswith(f"multiraft: error: what answers at {web_server} is no multiraft host")
+    assert result.error.startswith(f"multiraft: error: {web_server} is not a multiraft host")
 
 
 async def test_a_host_is_lost_while_it_tells_of_events(capsys: pytest.CaptureFixture[str]) -> None:
@@ -219,7 +223,7 @@ async def test_a_host_is_lost_while_it_tells_of_events(capsys: pytest.CaptureFix
             result = await run(capsys, "events", "--host", address)
     assert result.status == 1
     assert "GroupFailed  group 1" in result.out
-    assert result.error.startswith(f"multiraft: error: {address} broke off")
+    assert result.error.startswith(f"multiraft: error: lost the connection to {address}")
 
 
 async def test_listen_address_instead_of_http(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
@@ -227,7 +231,7 @@ async def test_listen_address_instead_of_http(capsys: pytest.CaptureFixture[str]
     async with open_kv(config(tmp_path), groups=1) as served:
         result = await run(capsys, "status", "--host", served.host.address)
     assert result.status == 1
-    assert "give the host's http address" in result.error
+    assert "use the host's http address" in result.error
 
 
 async def test_log_of_a_host(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
@@ -237,7 +241,7 @@ async def test_log_of_a_host(capsys: pytest.CaptureFixture[str], tmp_path: Path)
     folder = tmp_path / "data"
     result = await run(capsys, "wal", "verify", folder)
     assert result.status == 0, result
-    assert "all whole" in result.out
+    assert "all intact" in result.out
     result = await run(capsys, "wal", "inspect", folder, "--json")
     found = result.last_object()
     assert found["groups"] == 3

@@ -50,7 +50,7 @@ def run(capsys: pytest.CaptureFixture[str], *arguments: object) -> Result:
         ),
         (
             ["serve", "--listen", "a:1", "--http", "a:2", "--data-dir", "x", "--zone", "east "],
-            ["zone", "'east ' has white space at an end"],
+            ["zone", "'east ' has surrounding white space"],
         ),
         (["serve", "--config", "/nonexistent.toml"], ["/nonexistent.toml"]),
         (["serve", "--listen", "here", "--http", "127.0.0.1:1", "--data-dir", "x"], ["listen", "'here'"]),
@@ -172,14 +172,14 @@ def test_nobody_answers(capsys: pytest.CaptureFixture[str], command: list[str]) 
         address = f"127.0.0.1:{bound.getsockname()[1]}"
         result = run(capsys, *command, "--host", address)
     assert result.status == 1
-    assert result.error.startswith(f"multiraft: error: nobody answers at {address}")
+    assert result.error.startswith(f"multiraft: error: cannot connect to {address}")
 
 
 def test_a_name_that_nobody_knows(capsys: pytest.CaptureFixture[str]) -> None:
     """RFC 6761: it never has an address."""
     result = run(capsys, "status", "--host", "multiraft.invalid:8001")
     assert result.status == 1
-    assert "there is no address for the name multiraft.invalid" in result.error
+    assert "cannot resolve multiraft.invalid" in result.error
 
 
 def test_data_dir_that_cannot_be_made(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
@@ -187,7 +187,7 @@ def test_data_dir_that_cannot_be_made(capsys: pytest.CaptureFixture[str], tmp_pa
     (tmp_path / "file").write_text("")
     result = run(capsys, "bench", "--data-dir", tmp_path / "file" / "data")
     assert result.status == 2
-    assert "data_dir: cannot make" in result.error
+    assert "data_dir: cannot create" in result.error
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])

@@ -87,7 +87,7 @@ async def test_a_member_moves(capsys: pytest.CaptureFixture[str], tmp_path: Path
         assert "--yes" in await fails(capsys, a, "remove", GROUP, status=2)
         assert GROUP in a.groups
         out = await good(capsys, a, "remove", GROUP, "--yes")
-        assert out == f"group {GROUP} is gone from {a.http_address}\n"
+        assert out == f"deleted group {GROUP} from {a.http_address}\n"
         assert GROUP not in a.groups
 
 
@@ -102,7 +102,7 @@ async def test_a_wrong_address_is_no_success(capsys: pytest.CaptureFixture[str],
         assert out == f"none of 1 group has a member at {c.http_address}, so there is nothing to do\n"
         result = await run(capsys, a, "host", "replace", c.address, "--with", b.http_address)
         assert result.status == 1
-        assert f"{b.address} has a copy already, so there would be one less" in result.out
+        assert f"{b.address} already has a replica, so the group would lose one" in result.out
         assert len(a.group(GROUP).members) == 3
 
 
@@ -189,7 +189,7 @@ async def test_expected_failures_are_one_clear_line(
         assert "member 77 is not a voter" in await fails(capsys, host, "transfer", GROUP, 77)
         assert "is a voter already" in await fails(capsys, host, "members", "promote", GROUP, 1)
         error = await fails(capsys, host, "join", 9, "--via", "127.0.0.1:9", "--timeout", 0.1)
-        assert "no outcome within 0.1 s; it may have been done all the same" in error
+        assert "no outcome within 0.1 s; the change may still have been applied" in error
         assert "host:port" in await fails(capsys, host, "members", "add", GROUP, "nowhere", status=2)
         assert "MEMBER" in await fails(capsys, host, "members", "remove", GROUP, "x", status=2)
         assert "--timeout" in await fails(capsys, host, "snapshot", GROUP, "--timeout", 0, status=2)
@@ -209,7 +209,7 @@ async def test_a_token(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> No
     settings = config(tmp_path / "a", admin_token_file=str(tmp_path / "token"))
     async with open_host(settings, lambda _group: Ledger()) as host:
         await good(capsys, host, "create", GROUP, "--token-file", tmp_path / "token")
-        assert "asks for a token" in await fails(capsys, host, "groups")
+        assert "requires a token" in await fails(capsys, host, "groups")
         error = await fails(capsys, host, "groups", "--token-file", tmp_path / "wrong")
         assert "the token is not this host's (--token-file)" in error
         error = await fails(capsys, host, "groups", "--token-file", tmp_path / "none", status=2)
@@ -230,7 +230,7 @@ async def test_certificates(capsys: pytest.CaptureFixture[str], tmp_path: Path) 
         assert "http_tls.ca" in error
         error = await fails(capsys, host, "groups", *_files(tmp_path / "both", other))
         assert "its certificate is refused here: no authority in --ca has issued it" in error
-        assert "speaks HTTPS only: give --cert, --key and --ca" in await fails(capsys, host, "groups")
+        assert "requires HTTPS: pass --cert, --key and --ca" in await fails(capsys, host, "groups")
         assert "--key: is required" in await fails(capsys, host, "groups", *ours[:2], status=2)
         error = await fails(capsys, host, "groups", *ours[:4], "--ca", "/nowhere", status=2)
         assert "--ca: cannot read /nowhere" in error
@@ -247,7 +247,7 @@ async def test_a_host_that_says_nothing(capsys: pytest.CaptureFixture[str]) -> N
         async with trio.open_nursery() as nursery:
             nursery.start_soon(trio.to_thread.run_sync, hang_up)
             error = await fails(capsys, address, "transfer", 1, 2)
-    assert f"what answers at {address} is no multiraft host" in error
+    assert f"{address} is not a multiraft host" in error
 
 
 async def test_a_host_that_stands_still(
@@ -258,7 +258,7 @@ async def test_a_host_that_stands_still(
     with socket.create_server(("127.0.0.1", 0)) as listener, trio.fail_after(20):
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         assert f"{address} did not answer within 0.2 s" in await fails(capsys, address, "groups")
-        assert f"{address} says nothing" in await fails(capsys, address, "events")
+        assert f"{address} stopped responding" in await fails(capsys, address, "events")
 
 
 async def test_events_are_shown_as_they_happen(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
@@ -327,14 +327,14 @@ async def test_all_groups_without_a_majority_go_on_alone(
             await host.create_group(7, members=members)
         assert await a.group(7).propose(change(ann=1)) == {"ann": 1}
         assert "--all" in await fails(capsys, a, "recover", "force-new", "--yes", status=2)
-        assert "as after a start" in await fails(capsys, a, "recover", "force-new", "--all", "--yes")
+        assert "run the command again after" in await fails(
+            capsys, a, "recover", "force-new", "--all", "--yes"
+        )
         monkeypatch.setattr(recover, "LOST_S", 0)
         with trio.fail_after(PATIENCE_S):
             while not any(each.refused for each in (await a.health()).hosts):  # noqa: ASYNC110
                 await trio.sleep(0.01)
-        assert (
-            await good(capsys, a, "recover", "force-new", "--all", "--yes") == "2 of 4 groups go on alone\n"
-        )
+        assert await good(capsys, a, "recover", "force-new", "--all", "--yes") == "2 of 4 groups recovered\n"
         assert await a.group(6).propose(change(ann=6)) == {"ann": 6}
         assert len(a.group(7).members) == 3
 
@@ -393,7 +393,7 @@ async def test_a_group_is_divided_and_made_one_again(
         assert said == "group 5 was split: group 6 has the rest\n"
         assert [await group.query("zoe"), await host.group(6).query("zoe")] == [0, 2]
         for _ in range(2):  # whoever is not sure says it again
-            assert await good(capsys, host, "merge", 5, 6) == "group 6 is in group 5 now\n"
+            assert await good(capsys, host, "merge", 5, 6) == "merged group 6 into group 5\n"
         assert [*host.groups] == [5]
         assert await group.query("zoe") == 2
 

@@ -239,7 +239,7 @@ def test_no_process_starts_where_another_store_has_a_port(
 def test_no_folder_is_made_beside_the_volume(tmp_path: Path) -> None:
     """In a container it would be lost with that, and the majority of each group with it."""
     (tmp_path / "data").symlink_to("/proc")  # another file system
-    with pytest.raises(ConfigError, match="data-2 would be made outside"):
+    with pytest.raises(ConfigError, match="data-2 would be created outside"):
         many.check_folders(2, f"{tmp_path}/data/")
     (tmp_path / "data-2").mkdir()
     many.check_folders(2, f"{tmp_path}/data/")

@@ -29,7 +29,7 @@ async def test_repair_of_a_damaged_log(capsys: pytest.CaptureFixture[str], tmp_p
     before = contents(wal)
     result = run(capsys, "wal", "repair", folder, "--yes")
     assert (result.status, result.error) == (0, "")
-    assert "the log is whole, nothing was changed" in result.out
+    assert "the log is intact, nothing was changed" in result.out
     assert contents(wal) == before
 
     _damage(next(wal.glob("*.wal")))
@@ -70,4 +70,4 @@ async def test_repair_is_refused_while_the_host_runs(
 def test_repair_of_a_folder_without_a_log(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     result = run(capsys, "wal", "repair", tmp_path)
     assert result.status != 0
-    assert "is no data folder of a host" in result.error
+    assert "is not a data directory" in result.error

@@ -170,5 +170,5 @@ def test_commands_in_processes_of_their_own(tmp_path: Path) -> None:
     assert f"multiraft: error: admin_token_file: cannot read {tmp_path / 'token'}" in done.error
     done = multiraft("transfer", 1, 2, "--host", "127.0.0.1:1")
     assert (done.status, done.out) == (1, "")
-    assert done.error.startswith("multiraft: error: nobody answers at 127.0.0.1:1")
+    assert done.error.startswith("multiraft: error: cannot connect to 127.0.0.1:1")
     assert "Traceback" not in done.error

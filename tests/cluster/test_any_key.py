@@ -210,7 +210,7 @@ def place(cluster: Cluster, group: int) -> tuple[tuple[int, ...], str | None]:
     """Where it is, and what a move waits for there. It is not over before the new copies have their votes."""
     found = next(each for each in cluster.status().groups if each.id == group)
     voters = sum(each.role is Role.VOTER for each in found.members)
-    without = None if voters == voters_for(len(found.hosts)) else "new copies have no vote yet"
+    without = None if voters == voters_for(len(found.hosts)) else "new replicas have no vote yet"
     return found.hosts, cluster.reconciler.waits.get(group, without)
 
 
@@ -280,7 +280,7 @@ async def test_what_cannot_go_to_other_hosts_is_a_type_error_wherever_the_group_
             await until(partial(are_at, [first, second], [2]))
             for cluster in (first, second):
                 for request in (None, object()):
-                    with pytest.raises(TypeError, match="cannot go to other hosts"):
+                    with pytest.raises(TypeError, match="cannot be encoded for other hosts"):
                         await cluster.query(b"a", request)
 
 
@@ -446,7 +446,7 @@ async def test_a_group_whose_only_copy_is_lost_is_not_said_to_be_well(tmp_path: 
             async with open_cluster(
                 attrs.evolve(given, host=config(tmp_path / "empty", listen=address)), words
             ) as empty:
-                await until(lambda: "its only copy was at" in (place(empty, 1)[1] or ""), 5)
+                await until(lambda: "its only replica was at" in (place(empty, 1)[1] or ""), 5)
 
 
 async def test_who_asks_to_join_once_more_is_in(tmp_path: Path) -> None:
@@ -555,5 +555,5 @@ async def test_a_folder_of_another_cluster_is_named(tmp_path: Path) -> None:
                     await until(lambda: any(line["log_level"] == "error" for line in lines))
                     assert one.host.address in {row.address for row in cluster.hosts.values()}
             (error,) = (line for line in lines if line["log_level"] == "error")
-            assert "its data folder belongs to another one" in error["event"]
+            assert "data directory belongs to another cluster" in error["event"]
             assert error["join"] == other.host.address

@@ -42,7 +42,7 @@ async def test_groups_are_led_where_the_hosts_of_all_copies_reach_their_leader(t
 
         async def is_told() -> bool:
             found = await command("cluster", "status", "--host", one.http)
-            return any("do not reach each other" in warning for warning in found["warnings"])
+            return any("cannot reach each other" in warning for warning in found["warnings"])
 
         await until(is_told)
 

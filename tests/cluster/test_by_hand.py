@@ -67,8 +67,8 @@ async def test_groups_are_split_and_merged_through_any_host(tmp_path: Path, refu
         said = await refused("split", new, "--at", "x", "--id", 1, "--host", b.http)
         assert "the cluster has or had a group 1" in said
 
-        assert "not those that follow" in await refused("merge", new, 1, *at_c)
-        assert "on their way to hosts 1" in await refused("merge", 1, new, "--timeout", 0.001, *at_c)
+        assert "does not start where" in await refused("merge", new, 1, *at_c)
+        assert "moving to hosts 1" in await refused("merge", 1, new, "--timeout", 0.001, *at_c)
         await command("merge", 1, new, "--timeout", 60, *at_c)
         await until(lambda: is_at(1, a.address))
         assert (await command("cluster", "status", "--host", a.http))["groups"][0]["id"] == 1
@@ -107,7 +107,7 @@ async def test_hosts_that_began_together_get_settings_without_a_further_host(
         for each in (a, b):
             each.start("--peers", f"{a.address},{b.address}")
         await write(client, a, "z", "kept")
-        assert "`multiraft cluster init` makes one" in await refused("cluster", "pause", "--host", a.http)
+        assert "`multiraft cluster init` to create one" in await refused("cluster", "pause", "--host", a.http)
         assert (await command("cluster", "init", "--host", a.http))["begun"]
         found = await command("cluster", "pause", "--host", a.http)
         assert (found["settings"]["paused"], len(found["hosts"]), found["total"]) == (True, 2, 1)

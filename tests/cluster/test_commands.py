@@ -154,8 +154,8 @@ def test_demo_verifies_every_acknowledged_write(disk: Path) -> None:
     assert last[1] == last[2]
     assert int(last[1]) > 30_000
     assert "SIGKILL" in result.out
-    assert "three copies of everything again" in result.out
-    assert "had nothing left, and was gone" in result.out
+    assert "fully replicated" in result.out
+    assert "was drained and removed" in result.out
     assert result.error == "", "silent in a pipe"
     assert list(disk.iterdir()) == []
     wait_gone(disk)

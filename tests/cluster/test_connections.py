@@ -99,7 +99,7 @@ async def test_three_under_mutual_tls_and_three_that_do_not_belong(tmp_path: Pat
             (expired, here + out, there + out),
             (
                 plain,
-                "it does not speak TLS, and this host nothing else; set tls on both, or on neither",
+                "it does not speak TLS, and this host requires it; set tls on both, or on neither",
                 "it speaks TLS, and this host does not; set tls on both, or on neither",
             ),
         ):
@@ -107,7 +107,7 @@ async def test_three_under_mutual_tls_and_three_that_do_not_belong(tmp_path: Pat
             await wait_reason(first, "connection refused", ours_says)
             await wait_reason(other, "lane closed", f"{first.address}: {other_says}")
             await wait_reason(other, "connection refused", other_says)
-        assert reasons(expired, "this host's own certificate will not do")
+        assert reasons(expired, "this host's own certificate is invalid")
         await until(lambda: written(good[2]))
         assert await until(lambda: first.value("key")) == good[2].name
 

@@ -46,7 +46,7 @@ async def test_an_old_copy_takes_no_writes_and_the_new_group_moves_on(tmp_path: 
             await move(first, 2)  # whose member knows nothing of that
             await move(first, 3)
             async with further(tmp_path / "old", address, first) as old:
-                await until(lambda: "from before the group went on alone" in (place(old, 1)[1] or ""))
+                await until(lambda: "predates a force-new" in (place(old, 1)[1] or ""))
                 assert await old.propose(b"a", b"word") == 2
                 assert await second.query(b"a", "word") == 2
 

@@ -23,7 +23,7 @@ from tests.cluster.joined import command, until
 from tests.cluster.test_joining import reads
 from tests.kv.hosts import config, free_addresses
 
-WAITS: Final = "knows this host by another data folder"
+WAITS: Final = "knows this host by another data directory"
 
 
 async def ask(served: Served, method: str, path: str) -> httpx.Response:
@@ -85,7 +85,7 @@ async def test_a_host_that_was_removed_serves_no_key(tmp_path: Path) -> None:
             for method, path in (("GET", "kv/key"), ("PUT", "kv/key"), ("GET", "kv")):
                 answer = await ask(second, method, path)
                 assert (answer.status_code, answer.json()["applied"]) == (503, "no")
-                assert "is of a host that was removed" in answer.text
+                assert "belongs to a host that was removed" in answer.text
 
 
 async def test_hosts_that_begin_together_are_not_kept_back(tmp_path: Path) -> None:

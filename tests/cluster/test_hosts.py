@@ -54,8 +54,8 @@ async def test_a_dead_host_is_named_and_replaced(capsys: pytest.CaptureFixture[s
         with trio.fail_after(30):
             while f"groups 1, 2: without {dead.address}" not in out:  # the group that it led elects first
                 out = await until_status(capsys, first, 3)
-        assert f"{dead.address} not heard" in out
-        assert "one more loss stops it" in out
+        assert f"{dead.address} unreachable" in out
+        assert "one more failure loses the quorum" in out
 
         new = joining(cluster, tmp_path)
         try:
@@ -74,7 +74,7 @@ async def test_a_dead_host_is_named_and_replaced(capsys: pytest.CaptureFixture[s
             leading, other = await who_notices(capsys, first, second)
             status, out = await command(capsys, "host", "leave", other.address, "--host", leading.url)
             assert status == 1
-            assert "the group would stop" in out
+            assert "the group would lose its quorum" in out
             new.go_on()
             await until_status(capsys, first, 0)
 
@@ -105,7 +105,7 @@ async def test_a_host_that_hangs_is_noticed_by_those_that_have_nothing_to_do_wit
             out = await until_status(capsys, other, 3)
         finally:
             hanging.go_on()
-        assert f"{hanging.address} not heard" in out
+        assert f"{hanging.address} unreachable" in out
         await until_status(capsys, other, 0)
 
 

@@ -135,7 +135,7 @@ async def test_a_host_that_began_the_cluster_and_lacks_its_volume_is_told_what_h
         async def waits() -> bool:
             answer = await client.get(f"http://{last.http}/kv/a")
             stopped = "2 groups stopped" in (await client.get(f"http://{last.http}/ready")).text
-            return stopped and answer.status_code == 503 and "Bring the right folder back" in answer.text
+            return stopped and answer.status_code == 503 and "Mount the original directory" in answer.text
 
         async def start_without_volume() -> None:
             await until(well)
@@ -364,7 +364,8 @@ async def test_a_host_that_was_given_up_before_it_knew_of_a_cluster_does_not_joi
         async def says_so() -> bool:
             answer = await client.get(f"http://{began[1].http}/ready")
             return (
-                answer.status_code == 503 and "a host that was removed: join with an empty one" in answer.text
+                answer.status_code == 503
+                and "a host that was removed: join with an empty data directory" in answer.text
             )
 
         await until(says_so)
@@ -423,7 +424,7 @@ async def test_commands_say_what_a_cluster_sees_to_itself(
         assert line.endswith("with `--listen 127.0.0.1:7`")
         drain = ["host", "drain", leaving.address, "--timeout", "5", "--host", first.http]
         assert await trio.to_thread.run_sync(main.run, drain) == 1
-        assert "is to leave, and there is no other host for it" in capsys.readouterr().err
+        assert "must move, and there is no other host for it" in capsys.readouterr().err
 
 
 async def test_a_host_from_before_gives_its_groups_away_and_never_makes_them_anew(

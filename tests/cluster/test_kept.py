@@ -85,7 +85,7 @@ async def test_what_comes_past_the_cluster_never_enters_a_log(tmp_path: Path) ->
     async with open_cluster(ClusterConfig(host=config(tmp_path)), words) as cluster:
         for group in cluster.host.groups.values():
             for raw in (b"", b"word", b"\x83", cbor2.dumps([2, b"a", b"word"])):
-                with pytest.raises(ProposalDropped, match="use `propose` of the `Cluster`"):
+                with pytest.raises(ProposalDropped, match="managed by a cluster; use `Cluster"):
                     await group.propose(raw)
         assert await cluster.propose(b"a", b"word") == 1
 
@@ -97,10 +97,10 @@ async def test_a_folder_is_opened_as_what_it_is(tmp_path: Path) -> None:
         await cluster.propose(b"a", b"word")
     async with open_host(own, words) as host:
         await (await host.create_group(1)).propose(b"word")
-    with pytest.raises(ConfigError, match="kept is of a cluster's host: use open_cluster"):
+    with pytest.raises(ConfigError, match="kept belongs to a cluster: use open_cluster"):
         async with open_host(kept, words):
             pass
-    with pytest.raises(ConfigError, match="own has groups of a program: use open_host"):
+    with pytest.raises(ConfigError, match="own has manually placed groups: use open_host"):
         async with open_cluster(ClusterConfig(host=own), words):
             pass
     async with open_host(own, words) as host, open_cluster(ClusterConfig(host=kept), words) as cluster:
@@ -186,7 +186,7 @@ async def test_members_are_changed_through_the_cluster_alone(tmp_path: Path) -> 
         answer = await client.post(f"{admin}/cluster/settings", json={"copies": 1})
         assert answer.json()["settings"]["copies"] == 1
         wrong: list[tuple[str, object, str]] = [
-            ("settings", {"copys": 1}, "copys: is no setting of a cluster"),
+            ("settings", {"copys": 1}, "copys: is not a cluster setting"),
             ("drain", {"host": 7}, "there is no host 7"),
             ("drain", {}, 'give a host by its number or address: {"host": 2}'),
             ("remove", {"host": 1}, "a host cannot remove itself"),

@@ -223,7 +223,7 @@ async def test_a_leader_that_is_to_drop_a_copy_does_not_say_that_it_hears_no_maj
     group.raft = SimpleNamespace(committed=9, progress={n: SimpleNamespace(match=9) for n in group.members})
     group.meta.former, group.membership.version = (), 1
     waits = await Reconciler(router, lambda _: None)._lead(router.table.groups[GROUP], group)
-    assert waits == "its copies have to stay caught up for an election timeout"
+    assert waits == "its replicas must stay caught up for an election timeout"
 
 
 @pytest.mark.parametrize(

@@ -127,7 +127,7 @@ async def test_one_of_three_goes_on_and_the_dead_are_told_when_they_are_back(
         await come_back(dead)
         told = await warned(dead, "generation")
         assert "generation" in told.log
-        await warned([last, *new], "shut out")
+        await warned([last, *new], "is ignored")
         expected[0] = "of the new generation"
         for host in (last, *new):
             assert await values(host) == expected

@@ -192,7 +192,7 @@ async def test_what_does_not_fit_is_refused_at_once_with_the_reason(tmp_path: Pa
             (f"member {own} is at", "add", {"id": 6, "address": learner.address}),
             (f"member {own} is at", "update", {"member": 1, "address": learner.address}),
             ("is a voter already", "promote", {"member": 1}),
-            ("is no voter", "demote", {"member": own}),
+            ("is not a voter", "demote", {"member": own}),
             ("without a voter", "change", {"remove": [1, 2], "demote": [3]}),
             ("named twice", "change", {"promote": [own], "remove": [own]}),
             ("nothing to change", "change", {}),

@@ -23,13 +23,13 @@ def places(given: list[Member]) -> dict[int, int]:
 def test_new_copies_vote_and_old_ones_go_in_one_change() -> None:
     four = members(VOTER, VOTER, VOTER, LEARNER)
     assert next_step(four, places(four), [2, 3, 4], {1, 2, 3, 4}) == Step(promote=(4,), remove=(1,))
-    assert next_step(four[:3], places(four), [2, 3, 4], {1, 2, 3}) == "host 4 has no copy yet"
-    assert next_step(four, places(four), [2, 3, 4], {1, 2, 3}) == "the copy on host 4 has not caught up"
+    assert next_step(four[:3], places(four), [2, 3, 4], {1, 2, 3}) == "host 4 has no replica yet"
+    assert next_step(four, places(four), [2, 3, 4], {1, 2, 3}) == "the replica on host 4 has not caught up"
 
 
 def test_no_voter_goes_unless_the_others_have_a_majority_that_is_heard() -> None:
     three = members(VOTER, VOTER, VOTER)
-    assert next_step(three, places(three), [2], {1, 3}) == "no majority of 1 voter is heard"
+    assert next_step(three, places(three), [2], {1, 3}) == "no majority of 1 voter is reachable"
     assert next_step(three, places(three), [2], {1, 2}) == Step(remove=(1, 3))
     dead_goes = members(VOTER, VOTER, VOTER, LEARNER)
     assert next_step(dead_goes, places(dead_goes), [1, 2, 4], {1, 2, 4}) == Step(promote=(4,), remove=(3,))
@@ -45,7 +45,7 @@ def test_a_learner_takes_the_vote_of_a_host_that_is_gone() -> None:
     four, target = members(VOTER, VOTER, VOTER, LEARNER), [1, 2, 3, 4]
     assert next_step(four, places(four), target, {1, 3, 4}) is None, "silence is not enough"
     assert next_step(four, places(four), target, {1, 3, 4}, {2}) == Step(promote=(4,), demote=(2,))
-    assert next_step(four, places(four), target, {1, 3}, {2}) == "the copy on host 4 has not caught up"
+    assert next_step(four, places(four), target, {1, 3}, {2}) == "the replica on host 4 has not caught up"
     assert next_step(four, places(four), target, {1, 3}, {2, 4}) is None
 
 
@@ -126,7 +126,7 @@ def test_a_learner_that_is_to_go_does_not_wait_for_better_voters() -> None:
 
     assert step({1, 2, 3, 5}) == Step(promote=(5,), demote=(2,), remove=(4,))
     assert step({1, 2, 3}) == Step(remove=(4,))
-    assert step({1}) == "the copy on host 5 has not caught up"
+    assert step({1}) == "the replica on host 5 has not caught up"
 
 
 def test_a_learner_that_is_gone_gets_no_vote_wherever_it_stands() -> None:

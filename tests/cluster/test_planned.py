@@ -92,7 +92,7 @@ async def is_complete(client: httpx.AsyncClient, host: Process, hosts: int) -> b
 async def is_dismissed(client: httpx.AsyncClient, host: Process) -> bool:
     """Whether nobody is to ask this host any more, as it runs on after it was removed."""
     answer = await client.get(f"http://{host.http}/ready")
-    return answer.status_code == 503 and "is of a host that was removed" in answer.text
+    return answer.status_code == 503 and "belongs to a host that was removed" in answer.text
 
 
 @pytest.mark.waits
@@ -122,7 +122,9 @@ async def test_hosts_come_die_and_leave_and_every_write_is_there(tmp_path: Path)
         await until(partial(is_dismissed, client, hosts[3]))
         hosts[3].kill()
         hosts[3].start("--join", first.address)
-        await until(lambda: said(hosts[3], "is of a host that was removed: join with an empty one"))
+        await until(
+            lambda: said(hosts[3], "belongs to a host that was removed: join with an empty data directory")
+        )
         assert (await command("cluster", "remove", hosts[1].address, "--host", first.http))["removed"]
         found = await status(client, first)
         assert {each["address"] for each in found["hosts"]} == {hosts[n].address for n in (0, 2, 4)}

@@ -436,11 +436,11 @@ def test_settings_that_make_no_sense_are_named() -> None:
     assert (settings.copies, settings.gone_after_s) == (5, 20)
     for changes, named in (
         ({"copies": 0}, "copies: 0 is not between 1 and 15"),
-        ({"copies": True}, "copies: True is no whole number"),
-        ({"copies": 2.5}, "copies: 2.5 is no whole number"),
-        ({"gone_after_s": "soon"}, "gone_after_s: 'soon' is no number"),
+        ({"copies": True}, "copies: True is not a whole number"),
+        ({"copies": 2.5}, "copies: 2.5 is not a whole number"),
+        ({"gone_after_s": "soon"}, "gone_after_s: 'soon' is not a number"),
         ({"paused": 1}, "paused: 1 is neither true nor false"),
-        ({"copys": 3}, "copys: is no setting of a cluster; there are copies, gone_after_s"),
+        ({"copys": 3}, "copys: is not a cluster setting; choose from copies, gone_after_s"),
     ):
         with pytest.raises(ConfigError, match=named.replace("(", "[(]")):
             settings.changed(changes)

@@ -112,9 +112,9 @@ def test_a_host_that_comes_and_goes_has_to_stay_longer_each_time_before_it_gets_
     assert clock.presence.not_ready(2, clock.now) is None, "a new host is ready as soon as it says so"
     for wait_s in (10, 20, 40):
         clock.run(30, 2)
-        assert "has not been heard for" in str(clock.presence.not_ready(2, clock.now))
+        assert "has been unreachable for" in str(clock.presence.not_ready(2, clock.now))
         clock.run(wait_s - 2)
-        assert "has to be heard for" in str(clock.presence.not_ready(2, clock.now)), wait_s
+        assert "must stay up for" in str(clock.presence.not_ready(2, clock.now)), wait_s
         clock.run(6)
         assert clock.presence.not_ready(2, clock.now) is None, wait_s
     clock.run(700)

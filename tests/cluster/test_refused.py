@@ -51,7 +51,7 @@ async def test_wrong_arguments_do_not_reach_the_directory(tmp_path: Path) -> Non
                     await cluster.move(group, to)
             with pytest.raises(MembershipRejected, match="there is no host True"):
                 await cluster.move(1, [True])
-            with pytest.raises(ConfigError, match="self: is no setting"):
+            with pytest.raises(ConfigError, match="self: is not a cluster setting"):
                 await cluster.configure(self=1)
             await cluster.move(1, [1])
 
@@ -64,5 +64,5 @@ async def test_a_directory_that_such_a_move_has_stopped_goes_on() -> None:
 
 def test_a_text_that_cannot_cross_hosts_is_refused_on_one_host_already() -> None:
     assert plain("\N{SNOWMAN}") == "\N{SNOWMAN}"
-    with pytest.raises(TypeError, match="cannot go to other hosts"):
+    with pytest.raises(TypeError, match="cannot be encoded for other hosts"):
         plain("\ud800")

@@ -120,7 +120,7 @@ async def test_an_old_state_never_answers_for_keys_that_another_group_has(
                     await trio.sleep(0.05)
             with pytest.raises(MembershipRejected, match="group 1 of this cluster has keys"):
                 await other.host.restore_group(1, snapshot=file)
-            with pytest.raises(MembershipRejected, match="keeps the members of group 1 itself"):
+            with pytest.raises(MembershipRejected, match="manages the members of group 1"):
                 await other.host.create_group(1)  # nor does an empty one
             del cluster.router.verbs[BARRIER]  # as on a host of an earlier version
             with pytest.raises(MembershipRejected, match=r"group 1 may be at work: .* upgrade it first"):

@@ -43,7 +43,7 @@ async def split(cluster: Cluster, at: str) -> int:
                 answer = await client.post(f"{host.url}/admin/groups/{group['id']}/split", json={"at": at})
                 if answer.status_code == 201:
                     return int(answer.json()["id"])
-                assert "is not between the keys" in answer.text, answer.text
+                assert "is not inside the group's key range" in answer.text, answer.text
     raise AssertionError(f"no group divides at {at}")
 
 

@@ -48,39 +48,47 @@ def test_a_group_that_is_well_waits_for_nothing() -> None:
 def test_what_a_group_waits_for_is_named() -> None:
     table = cluster(*APART[:3])
     table.mark(3, HostState.GONE)
-    assert waits(table) == "the copy on host 3 is lost, and there is no other host for it"
+    assert waits(table) == "the replica on host 3 is lost, and there is no other host for it"
     table.mark(3, HostState.DRAINING)
-    assert waits(table) == "the copy on host 3 is to leave, and there is no other host for it"
+    assert waits(table) == "the replica on host 3 must move, and there is no other host for it"
     table.register(4, "h4:1", "d", "d")
-    assert waits(table) == "the copy on host 3 is to leave; its turn comes"
+    assert waits(table) == "the replica on host 3 must move; scheduled"
     full = status_of(table, 1, {}, not_ready={4: "its disk is full"}).groups[0].waits
-    assert full == "the copy on host 3 is to leave, and host 4 gets no more: its disk is full"
+    assert full == "the replica on host 3 must move, and host 4 cannot take replicas: its disk is full"
     assert status_of(table, 1, {}, not_ready={2: "its disk is full"}).groups[0].waits == waits(table)
     table.configure({"paused": True})
-    assert waits(table) == "the copy on host 3 is to leave; the cluster is paused"
+    assert waits(table) == "the replica on host 3 must move; the cluster is paused"
     table.aim(1, [1, 2, 4])
-    assert waits(table, "host 4 has no copy yet") == "a copy is on its way to host 4: host 4 has no copy yet"
     assert (
-        waits(cluster(*APART[:2], on=(1, 2))) == "1 of 3 copies is missing, and there is no other host for it"
+        waits(table, "host 4 has no replica yet")
+        == "a replica is moving to host 4: host 4 has no replica yet"
     )
-    assert waits(cluster(*APART, on=(1, 2, 3, 4))) == "it has 1 copy more than wanted; its turn comes"
+    assert (
+        waits(cluster(*APART[:2], on=(1, 2)))
+        == "1 of 3 replicas is missing, and there is no other host for it"
+    )
+    assert waits(cluster(*APART, on=(1, 2, 3, 4))) == "it has 1 replica more than wanted; scheduled"
     crowded = cluster(("a", "a"), ("a", "a"), ("b", "b"), ("c", "c"))
-    assert waits(crowded) == "copies are closer together than the hosts allow; its turn comes"
+    assert waits(crowded) == "replicas could be spread over more failure domains; scheduled"
 
 
 def test_what_is_wrong_with_the_hosts_is_named() -> None:
     def warnings(*sites: tuple[str, str]) -> str:
         return "\n".join(status_of(cluster(*sites, on=(1,)), 1, {}).warnings)
 
-    assert "3 copies, and 2 hosts are up: add hosts, or lower `copies`" in warnings(*APART[:2])
-    assert "on 2 machines: one that fails takes several copies" in warnings(("", "x"), ("", "x"), ("", "y"))
+    assert "3 replicas, and 2 hosts are up: add hosts, or lower `copies`" in warnings(*APART[:2])
+    assert "on 2 machines: one machine failure loses several replicas" in warnings(
+        ("", "x"), ("", "x"), ("", "y")
+    )
     assert "host 2 named no zone, and others did" in warnings(("a", "a"), ("", "b"), ("c", "c"))
     two = cluster(*APART)
     two.configure({"copies": 2})
-    assert "a group stops when the host of the other one is lost" in status_of(two, 1, {}).warnings[0]
+    assert "a group stops when that host fails" in status_of(two, 1, {}).warnings[0]
     assert "there are 2 zones" in warnings(("a", "a"), ("a", "b"), ("c", "c"))
     uneven = warnings(("a", "1"), ("a", "2"), ("b", "3"), ("b", "4"), ("c", "5"))
-    assert uneven == "zone 'c' has as many copies as 'a', and less room: host 5 must carry 2.0 times as much"
+    assert (
+        uneven == "zone 'c' has as many replicas as 'a' but less capacity: host 5 must hold 2.0 times as much"
+    )
     misspelled = warnings(("eu-west", "1"), ("eu-west", "2"), ("eu-wset", "3"))
     assert "zone 'eu-wset' of host 3 looks like 'eu-west' misspelled" in misspelled
     later = warnings(("us-east-1a", "1"), ("us-east-1b", "2"), ("us-east1b", "3"))
@@ -136,18 +144,18 @@ def test_silent_hosts_that_stop_a_group_or_all_repairs_are_named() -> None:
     table = cluster(*APART)
     assert status_of(table, 1, {}, silent={3, 4}).groups[0].waits is None
     found = status_of(table, 1, {}, silent={2, 3}, cut_off=True)
-    assert (found.groups[0].waits or "").startswith("it has no majority without hosts 2, 3: start")
+    assert (found.groups[0].waits or "").startswith("it has no majority without hosts 2, 3: restart")
     assert "nothing is repaired" in found.warnings[0]
 
 
 @pytest.mark.parametrize(
     ("members", "said", "target"),
     [
-        ("1 2- 3-", "new copies have no vote yet", {1, 2, 3}),
+        ("1 2- 3-", "new replicas have no vote yet", {1, 2, 3}),
         ("1 2 3- 9", "a member is on no known host", {1, 2, 3}),
-        ("1 2 9", "1 of 3 copies is missing; its turn comes", {1, 2, 3}),
-        ("1 8 9", "2 of 3 copies are missing; its turn comes", {1, 2, 3}),
-        ("1 4 9", "the copy on host 4 is lost; its turn comes", {1, 2, 4}),
+        ("1 2 9", "1 of 3 replicas is missing; scheduled", {1, 2, 3}),
+        ("1 8 9", "2 of 3 replicas are missing; scheduled", {1, 2, 3}),
+        ("1 4 9", "the replica on host 4 is lost; scheduled", {1, 2, 4}),
         ("1 2 3", None, set()),
     ],
 )

@@ -231,7 +231,11 @@ def test_a_planner_that_saw_an_old_table_changes_nothing() -> None:
 def test_hosts_are_forgotten_once_nothing_is_on_them() -> None:
     table = with_hosts(2, 1)
     table.aim(1, [1, 2])
-    for number, reason in ((1, "host 1 still has copies of 1 group:"), (2, "host 2 still"), (5, "no host 5")):
+    for number, reason in (
+        (1, "host 1 still has replicas of 1 group:"),
+        (2, "host 2 still"),
+        (5, "no host 5"),
+    ):
         with pytest.raises(Refusal, match=reason):
             table.remove(number)
     table.aim(1, [1])
@@ -276,7 +280,7 @@ def test_a_move_is_not_over_before_the_new_copies_vote() -> None:
     table.report(GroupRow(1, KeyRange(b"", None), (0, 1), members))
     table.aim(1, [1, 2, 3])
     (place,) = status_of(table, 1, {}).groups
-    assert place.waits == "new copies have no vote yet"
+    assert place.waits == "new replicas have no vote yet"
     all_vote = tuple(attrs.evolve(each, role=Role.VOTER) for each in members)
     table.report(GroupRow(1, KeyRange(b"", None), (0, 2), all_vote))
     (place,) = status_of(table, 1, {}).groups

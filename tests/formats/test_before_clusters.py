@@ -101,7 +101,7 @@ async def test_a_store_that_began_with_a_sample_says_so_and_guesses_nothing(
     addresses, begun = free_addresses(3), KvTable(sample="keys.txt").ranges(str(folder))
     one, two = (config(folder / "sampled" / str(place), listen=addresses[place]) for place in (0, 1))
     async with open_kv(one, members=members_of(addresses), ranges=begun):
-        with trio.fail_after(20), pytest.raises(ConfigError, match="its --sample or `boundaries`"):
+        with trio.fail_after(20), pytest.raises(ConfigError, match="--sample or `boundaries`"):
             async with open_kv(two, members=members_of(addresses), ranges=ranges):
                 await trio.sleep_forever()
 

@@ -224,7 +224,7 @@ async def test_a_damaged_snapshot_stops_only_its_group(old):
     damage(next(old.glob("library/snapshots/1/*.snap")), 1000)
     damage(old / "store.snap", -80)
     async with open_host(library_config(old / "library"), machines) as host:
-        assert "no whole snapshot" in host.group(1).status().failed
+        assert "needs an intact snapshot" in host.group(1).status().failed
         assert await host.group(2).query(None) == ITEMS
         with pytest.raises(SnapshotInvalid, match="damaged"):
             await host.restore_group(9, snapshot=old / "store.snap")

@@ -52,7 +52,7 @@ def test_a_key_that_divides_nothing_is_refused(at: bytes | None) -> None:
 
 
 def test_a_group_without_keys_has_none_to_divide() -> None:
-    with pytest.raises(MembershipRejected, match="not made for a range"):
+    with pytest.raises(MembershipRejected, match="has no key range"):
         split(THREE, at=b"m")
 
 

@@ -165,7 +165,7 @@ def test_an_address_that_is_freed_may_be_used_in_the_same_change() -> None:
         ([Step(Verb.ADD, 4, "h:4"), Step(Verb.ADD, 5, "h:4")], "member 4 is at h:4"),
         ([Step(Verb.ADD, 4, "h:4", Role.REMOVED)], "added as removed"),
         ([Step(Verb.PROMOTE, 1)], "voter already"),
-        ([Step(Verb.DEMOTE, 3)], "no voter"),
+        ([Step(Verb.DEMOTE, 3)], "not a voter"),
         ([Step(Verb.REMOVE, 1), Step(Verb.DEMOTE, 2)], "without a voter"),
         ([Step(Verb.REMOVE, 1), Step(Verb.UPDATE, 1, "h:9")], "twice"),
     ],

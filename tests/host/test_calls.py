@@ -56,7 +56,7 @@ async def test_a_body_that_is_no_bytes_is_refused_wherever_it_is_to_go(tmp_path:
         a.answer("upper", upper)
         b.answer("upper", upper)
         for host in (a, b):
-            with trio.fail_after(10), pytest.raises(TypeError, match="a body is bytes, not str"):
+            with trio.fail_after(10), pytest.raises(TypeError, match="a body must be bytes, not str"):
                 await a.call(host.address, "upper", "word")  # type: ignore[arg-type]  # as programs do
 
 
@@ -95,7 +95,7 @@ async def test_what_was_not_delivered_is_told_apart(tmp_path: Path) -> None:
         with pytest.raises(ConfigError, match="address"):
             await a.call("nowhere", "upper", b"")
         a.answer("upper", upper)
-        with pytest.raises(ConfigError, match="answered already"):
+        with pytest.raises(ConfigError, match="already registered"):
             a.answer("upper", upper)
     with pytest.raises(HostClosed):
         await a.call(b.address, "upper", b"")
@@ -119,7 +119,7 @@ async def test_a_handler_that_returns_text_is_told_what_to_return(tmp_path: Path
 
     async with cluster(tmp_path, 1) as (a,):
         a.answer("greets", greets)
-        with trio.fail_after(10), pytest.raises(OutcomeUnknown, match="a handler returns bytes, not str"):
+        with trio.fail_after(10), pytest.raises(OutcomeUnknown, match="a handler must return bytes, not str"):
             await a.call(a.address, "greets", b"")
 
 

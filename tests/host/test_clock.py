@@ -77,4 +77,4 @@ async def test_a_host_that_stood_still_says_so(monkeypatch: pytest.MonkeyPatch, 
     with structlog.testing.capture_logs() as lines:
         async with open_host(host_config(tmp_path, "a"), lambda _: Ledger()):
             time.sleep(0.2)  # noqa: ASYNC251 - that is what it stands still for
-            await until(lambda: any("stood still" in line["event"] for line in lines))
+            await until(lambda: any("event loop was blocked" in line["event"] for line in lines))

@@ -136,7 +136,7 @@ async def test_an_older_log_beside_newer_files_is_refused(tmp_path: Path) -> Non
         await fill(host)
     shutil.rmtree(folder / "wal")
     shutil.copytree(tmp_path / "backup", folder / "wal")
-    with pytest.raises(StorageFailed, match=r"has lost its end.*an older copy put back"):
+    with pytest.raises(StorageFailed, match=r"has lost its end.*replaced by an older copy"):
         async with open_one(folder):
             pass
 
@@ -167,7 +167,10 @@ async def test_a_group_whose_snapshots_are_missing_is_stopped_alone(tmp_path: Pa
         await (await host.create_group(8)).propose(b"x")
     shutil.rmtree(folder / "snapshots")
     async with open_one(folder) as host:
-        with pytest.raises(MultiraftError, match=r"group 7: no whole snapshot file.*`snapshots` folder back"):
+        with pytest.raises(
+            MultiraftError,
+            match=r"group 7: the log needs an intact snapshot file.*Restore the `snapshots` directory",
+        ):
             await host.group(7).query(None)
         assert await host.group(8).query(None) == [b"x"]
 
@@ -187,7 +190,7 @@ async def test_snapshots_without_their_log_are_not_thrown_away(tmp_path: Path) -
                     await host.create_group(7)
                 if 8 not in host.groups:  # that one was removed, and may be made anew
                     await host.create_group(8)
-    assert [line["data_dir"] for line in logs if "is gone" in line["event"]] == [str(folder)]
+    assert [line["data_dir"] for line in logs if "is missing" in line["event"]] == [str(folder)]
     (file,) = (folder / "snapshots/7").glob("*.snap")
     async with open_one(folder) as host:
         group = await host.restore_group(7, snapshot=file)
@@ -231,7 +234,7 @@ async def test_a_host_without_its_identity_is_refused_where_others_know_it(tmp_p
     identity = folder / "host.json"
     identity.rename(tmp_path / "aside")
     for _ in range(2):
-        with pytest.raises(StorageFailed, match=r"host\.json is missing.*Bring the file back"):
+        with pytest.raises(StorageFailed, match=r"host\.json is missing.*Restore the file"):
             async with open_one(folder):
                 pass
     (tmp_path / "aside").rename(identity)
@@ -250,7 +253,10 @@ async def test_a_host_without_its_identity_is_refused_where_others_know_it(tmp_p
 
 async def test_an_open_host_names_its_folder_and_says_when_that_is_new(tmp_path: Path) -> None:
     """A volume that is not mounted, and another working directory, look like a first start."""
-    for events in (["the data folder is new: if this host had data before, it is not here"], []):
+    for events in (
+        ["the data directory is new: if this host had data before, check the path and the mount"],
+        [],
+    ):
         with capture_logs() as logs:
             async with open_one(tmp_path / "a"):
                 pass

@@ -103,7 +103,7 @@ def test_returning_members_and_the_one_that_went_on_never_mix(seed: int) -> None
     assert (forced.raft.last_index, forced.raft.term) == (last, term)
     assert forced.status().role == "leader"
     assert data_of(forced) == [*before, b"new"]
-    assert any("shut out" in warning for warning in forced.status().warnings)
+    assert any("is ignored" in warning for warning in forced.status().warnings)
     for number in (2, 3):
         old = hosts.group(number)
         assert data_of(old) == [*before, b"old"]

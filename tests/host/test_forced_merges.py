@@ -86,7 +86,7 @@ def test_a_union_whose_right_group_went_on_is_not_taken_for_committed() -> None:
     hear(host, left, unite, committed=False)
     hear(host, right, Thaw())
     hear(host, right, b"more")
-    with pytest.raises(GroupFailed, match="has gone on by itself"):
+    with pytest.raises(GroupFailed, match="has since continued separately"):
         host.scheduler.splits.merges.check_forced(left)
 
 
@@ -107,7 +107,7 @@ def test_a_forced_right_group_waits_for_the_left_one() -> None:
 
 def test_a_forced_right_group_goes_on_where_the_left_one_is_not() -> None:
     host, left, right, _ = frozen_pair()
-    with pytest.raises(MembershipRejected, match="needs what is here"):
+    with pytest.raises(MembershipRejected, match="needs this replica"):
         host.scheduler.splits.merges.check_may_go(right)
     host.registry.remove_group(left.id, _Nobody())
     host.settle()

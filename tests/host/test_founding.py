@@ -49,8 +49,8 @@ def test_all_others_are_about_to_begin_the_same() -> None:
     ("answer", "reason"),
     [
         (None, "b:1 does not answer"),
-        (told(None), "b:1 was not told to begin"),
-        (told(plan(B)), r"b:1 was told of other hosts \(b:1\) than this one \(a:1, b:1, c:1\)"),
+        (told(None), "b:1 is not configured to bootstrap"),
+        (told(plan(B)), "b:1 is configured with other hosts \\(b:1\\) than this one \\(a:1, b:1, c:1\\)"),
         (told(plan(A, B, D)), "other hosts"),
         (told(plan(A, B, C, D)), "other hosts"),
         (told(plan(B, A, C)), "other member ids"),

@@ -294,7 +294,7 @@ async def test_wrong_calls_are_refused_with_a_reason(tmp_path: Path) -> None:
             await host.create_group(9, [Member(1, "127.0.0.1:1")])
         with pytest.raises(ConfigError, match="group_id"):
             await host.create_group(0)
-        with pytest.raises(ConfigError, match="is no limit of a group"):
+        with pytest.raises(ConfigError, match="is not a per-group limit"):
             await host.create_group(9, tick_interval_s=1)
         with pytest.raises(ConfigError, match="max_proposal_bytes"):
             await host.create_group(9, max_proposal_bytes=0)
@@ -348,7 +348,7 @@ async def test_a_removed_member_never_comes_back_under_its_id(tmp_path: Path) ->
         await groups[0].propose(b"y")
     async with cluster(tmp_path) as hosts:
         listed = [Member(number, host.address) for number, host in enumerate(hosts, 1)]
-        with pytest.raises(MembershipRejected, match="needs a new id"):
+        with pytest.raises(MembershipRejected, match="rejoin under a new id"):
             await hosts[2].create_group(7, listed)
 
 

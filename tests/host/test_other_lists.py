@@ -34,7 +34,7 @@ async def test_a_group_of_one_is_not_taken_over_by_a_majority_of_another_list(tm
             await until(lambda: bool(alone.status().warnings and leader_of(others).status().warnings))
             assert len({alone.generation, *(group.generation for group in others)}) == 2
             for group in (alone, leader_of(others)):
-                assert "made from another list of members" in group.status().warnings[0]
+                assert "created with other members" in group.status().warnings[0]
             await still_itself(alone)
     async with open_host(configs[0], journals) as first:
         await still_itself(first.group(7))
@@ -71,7 +71,7 @@ async def test_hosts_begin_together_and_one_that_comes_later_takes_its_place(tmp
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(begin, late)
-            await until(lambda: any("was not told to begin" in text for text in waits))
+            await until(lambda: any("is not configured to bootstrap" in text for text in waits))
             for host in (first, second):
                 nursery.start_soon(begin, host)
         assert waits[-1] == ""
@@ -98,10 +98,10 @@ async def test_a_wiped_host_that_asks_is_stopped_and_stays_so(tmp_path: Path) ->
         async with open_host(wiped, journals) as third:
             with trio.fail_after(20):
                 await third.found_groups([7], everyone)
-            with pytest.raises(MemberForgotten, match="another data folder"):
+            with pytest.raises(MemberForgotten, match="another data directory"):
                 await third.group(7).propose(b"by one that forgot")
             warnings = [text for group in groups[:2] for text in group.status().warnings]
-            assert any("has forgotten what it promised" in text for text in warnings)
+            assert any("has lost its Raft state" in text for text in warnings)
     async with open_host(wiped, journals) as third:
         with pytest.raises(MemberForgotten):
             await third.group(7).propose(b"again")

@@ -283,7 +283,7 @@ def test_old_members_are_not_heard_and_are_told(kind: MessageType) -> None:
     assert [(each.to, each.heard) for each in notices(host)] == [(2, 0)], "told, and not three times"
     assert [item[1] for _, _, item in host.wires.sent] == [NEW]
     (warning,) = new.status().warnings
-    assert "shut out" in warning
+    assert "is ignored" in warning
     assert_alone(new)
 
 
@@ -305,7 +305,7 @@ def test_an_old_leader_that_is_told_goes_on_and_says_so() -> None:
         host.scheduler.receive(Hello("c", 3, 1, "h3:1"), Lane.BULK, [(7, at, notice)])
         host.settle()
         assert len(group.status().warnings) == warnings
-    assert "h3:1 carries group 7 at generation 4d, this one at 0" in group.status().warnings[0]
+    assert "h3:1 has group 7 at generation 4d, this one at 0" in group.status().warnings[0]
     assert group.failed is None
 
 

@@ -131,7 +131,7 @@ async def test_a_learner_gets_everything_and_has_no_vote(tmp_path: Path) -> None
 
 async def test_joining_says_what_is_wrong_and_leaves_nothing(tmp_path: Path) -> None:
     async with cluster(tmp_path, 2) as hosts:
-        with pytest.raises(MembershipRejected, match="carries no group 9"), trio.fail_after(5):
+        with pytest.raises(MembershipRejected, match="has no replica of group 9"), trio.fail_after(5):
             await hosts[1].join_group(9, hosts[0].address)
         with pytest.raises(ConfigError):
             await hosts[1].join_group(9, hosts[0].address, role=Role.REMOVED)
@@ -166,7 +166,7 @@ async def test_what_does_not_fit_is_refused_at_once_from_any_member(tmp_path: Pa
                     ("member 4 is at", group.add_member(Member(6, "127.0.0.1:1"))),
                     ("member 4 is at", group.update_member(1, address="127.0.0.1:1")),
                     ("is a voter already", group.promote_member(1)),
-                    ("is no voter", group.demote_member(4)),
+                    ("is not a voter", group.demote_member(4)),
                     ("without a voter", group.change_membership(remove=[1, 2], demote=[3])),
                     ("named twice", group.change_membership(promote=[4], remove=[4])),
                     ("nothing to change", group.change_membership()),
@@ -577,7 +577,7 @@ async def test_who_was_refused_after_a_lost_answer_keeps_its_copy(tmp_path: Path
         async with trio.open_nursery() as nursery:
 
             async def join() -> None:
-                with pytest.raises(MembershipRejected, match="carries no group 7"):
+                with pytest.raises(MembershipRejected, match="has no replica of group 7"):
                     await second.join_group(7, first.address, role=Role.LEARNER)
 
             nursery.start_soon(join)

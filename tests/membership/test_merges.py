@@ -50,7 +50,7 @@ def refusal(*change: Callable[[Group, Group], None], version: int = 0, answering
 
 def test_a_group_is_frozen_for_a_neighbour_on_hosts_that_answer() -> None:
     assert refusal() is None
-    assert refusal(answering=False) == "member 3 of group 8 does not answer: all hosts have to be there"
+    assert refusal(answering=False) == "member 3 of group 8 does not answer: a merge needs all replicas"
 
 
 def test_hosts_of_an_earlier_version_prevent_merges() -> None:

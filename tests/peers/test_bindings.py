@@ -96,7 +96,7 @@ def test_another_host_cannot_speak_for_a_member(restarted: bool, kind: MessageTy
         host.settle()
     assert group.raft.term == 2
     assert refused(host) == [("h2:1", 2, WIPED)], "told, and not at every word"
-    assert "h2:1 speaks as member 2" in group.status().warnings[0]
+    assert "h2:1 claims to be member 2" in group.status().warnings[0]
     host.hear(group, 2, MessageType.HEARTBEAT, term=3, commit=1)
     host.settle()
     assert group.raft.term == 3, "the member itself is heard"
@@ -131,7 +131,7 @@ def test_nor_by_a_snapshot() -> None:
     group = met(host)
     point = group.log.snapshot_point
     snapshot = Snapshot(100, 9, point.conf_state, point.data)
-    with pytest.raises(NotMember, match="at home on another host"):
+    with pytest.raises(NotMember, match="belongs to another host"):
         host.scheduler.snapshot_sink(
             Hello("c", WIPED, 1, "h2:1"), SnapshotOffer(7, 0, 2, 1, 9, snapshot, 10, b"d")
         )
@@ -196,7 +196,7 @@ def test_whoever_is_disowned_stops_and_says_what_to_do() -> None:
     host.settle()
     assert isinstance(group.failed, MemberForgotten)
     assert isinstance(waiting.error, MemberForgotten)
-    assert "the host at h2:1 knows it by another data folder" in str(group.failed)
+    assert "the host at h2:1 knows it by another data directory" in str(group.failed)
     assert "remove the member" in str(group.failed)
     assert later.status().failed is None
 

@@ -91,7 +91,9 @@ def the_left_group_is_elsewhere_when_the_thaw_is_due() -> None:
         _delete_left(cast)
         stage.run((STUCK_TIMEOUTS + 1) * stage.election_s)
         warnings = stage.group(cast.other, RIGHT).warnings.values()
-        _require(any("waits to be taken into group 1" in each for each in warnings), "people are told")
+        _require(
+            any("is frozen until it merges into group 1" in each for each in warnings), "people are told"
+        )
         for host in cast.all:
             host.stop(power_lost=True)
     for host in cast.all:

@@ -33,7 +33,7 @@ def test_a_copy_stays_one_however_often_it_is_started() -> None:
     assert known.refusal(started(ORIGINAL, 44)) is None
     copy = started(ORIGINAL, 45, "b:1")
     for number in range(20):
-        assert "copies of one folder" in (known.refusal(copy) or "")
+        assert "copies of one directory" in (known.refusal(copy) or "")
         copy = started(copy, 100 + number)
 
 
@@ -50,7 +50,7 @@ async def test_a_copy_that_starts_beside_its_original_is_refused_by_name() -> No
         await a.until(lambda r: r.count(LIVENESS) == 1)
         copy.connect(one.address)
         await c.until(lambda r: bool(r.downs))
-        assert f"{two.address} still runs on the data folder" in c.downs[0][2]
+        assert f"{two.address} still runs on the data directory" in c.downs[0][2]
         assert two.send(one.address, LIVENESS, [beat(2)])
         await a.until(lambda r: r.count(LIVENESS) == 2)
 

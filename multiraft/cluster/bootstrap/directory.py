@@ -179,7 +179,7 @@ class DirectoryFounding:
             return
         if any(group.meta.forgotten for group in self._host.groups.values()):
             # Its volume may not be mounted. To join would remove the host that is on it.
-            raise MultiraftError("this one has lost its data folder")
+            raise MultiraftError("this host has lost its data directory")
         others = [address for _, address, _ in rows]
         if await was_given_up(self._host, others):
             dismiss(self._host)

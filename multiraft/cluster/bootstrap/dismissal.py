@@ -34,7 +34,7 @@ def _removal(host: Host) -> str | None:
 
 
 def _removed(host: Host) -> str:
-    return f"{host.config.data_dir} is of a host that was removed: join with an empty one"
+    return f"{host.config.data_dir} belongs to a host that was removed: join with an empty data directory"
 
 
 async def tell_of_removal(host: Host) -> None:

@@ -38,8 +38,8 @@ LISTEN_S: Final = 2.0
 and knows better has called by then."""
 
 STRANGE: Final = (
-    "the host that wants to join has groups of its own in its data folder, and none of this cluster's: start "
-    "it with an empty folder; or, to have it go on with what it has, without --join"
+    "the joining host has groups of its own that do not belong to this cluster: start it with an empty data "
+    "directory, or without --join to keep its data"
 )
 
 log = get_logger("multiraft.cluster")
@@ -68,24 +68,24 @@ class Home:
         if not self.taken:
             data_dir = self._host.config.data_dir
             reason = (
-                f"the cluster of {by} knows this host by another data folder, and {data_dir} was empty, so "
-                "no new store is begun here. Bring the right folder back. If it is lost, start this host "
-                f"with --join {by}: it takes its old place. For a new store at this address, have that "
-                "cluster forget the host first (multiraft cluster remove)"
+                f"the cluster of {by} knows this host by another data directory, and {data_dir} was empty, "
+                "so no new store is created. Mount the original directory. If it is lost, start this host "
+                f"with --join {by} to rebuild it. To create a new store at this address, first run "
+                "`multiraft cluster remove` on that cluster"
             )
             if not self._host.groups:
                 self.taken = reason
             elif not await self._undo(reason):
                 log.error(
-                    "another cluster knows this host by another data folder: if it belongs there, bring the "
-                    "right folder back, or have it join with an empty one; else have that cluster forget it",
+                    "another cluster knows this host by another data directory: mount the original, rejoin "
+                    "with an empty one, or remove the host from that cluster",
                     cluster_of=by,
                     data_dir=data_dir,
                 )
                 return cbor2.dumps("it has a cluster of its own")
             log.error(reason)
             self._told.set()
-        return cbor2.dumps("it was started with an empty folder, and waits")
+        return cbor2.dumps("it was started with an empty data directory and is waiting")
 
     async def _undo(self, reason: str) -> bool:
         """Delete the groups that this process created, if no host has joined and nothing was written."""
@@ -149,7 +149,7 @@ async def tell_strangers(router: Router) -> None:
                     continue  # its link broke, or it runs an earlier version
                 told.add((row.address, found))
                 log.warning(
-                    "another data folder answers at the address of a host",
+                    "a host came back with a different data directory",
                     number=row.number,
                     address=row.address,
                     answer=answer,

@@ -32,13 +32,12 @@ ALONE: Final = -1
 """The cluster of a host that has groups, no directory, and nothing in common with who asks."""
 
 OTHER: Final = (
-    "this host is to join a cluster, and its data folder belongs to another one: it stays in that. To have "
-    "it join, give it an empty folder; or else the addresses of its own hosts"
+    "this host's data directory belongs to another cluster than the one in `join`, and it stays there. Use "
+    "an empty data directory to join, or correct the addresses"
 )
 FORCED: Final = (
-    "this host was in a cluster with the one that it is to join, and the directory was forced there to go "
-    "on alone. Keep the data folder. On each host that has the old one: "
-    f"`multiraft remove {DIRECTORY}`, and start it again with --join"
+    "the directory group was recovered with force-new on the host in `join`. Keep the data directory. On "
+    f"each host with the old group, run `multiraft remove {DIRECTORY}` and restart with --join"
 )
 
 log = get_logger("multiraft.cluster")

@@ -33,7 +33,7 @@ from multiraft.logs import get_logger
 from multiraft.types import GroupId, Role
 
 JOIN: Final = "cluster-join"
-TOLD: Final = "it was told to begin a cluster, and is about to"
+TOLD: Final = "it is about to bootstrap a cluster"
 JOIN_S: Final = 5.0
 """How long one address may take to let a host in, before the next is asked."""
 PAUSE_S: Final = 0.25
@@ -69,7 +69,7 @@ class Joining:
         request = self.directory_request
         if request is None or request.waits is None:
             how = "`multiraft cluster init`" if request is None else "--peers"
-            return f"this host is not in a cluster itself yet; a new one begins with {how}"
+            return f"this host is not in a cluster itself yet; bootstrap one with {how}"
         request.made.set()
         return f"the hosts of this cluster have to agree to that, once: {request.waits}"
 

@@ -100,7 +100,7 @@ async def tell_keys(host: Host, state: BootstrapState, ranges: Ranges) -> None:
     while waiting := [group for group in keyless(host) if group.id in spans]:
         if reasons and reasons[-1] != logged:
             logged = reasons[-1]
-            log.info("groups of an earlier version cannot divide yet", groups=len(waiting), reason=logged)
+            log.info("groups of an earlier version cannot split yet", groups=len(waiting), reason=logged)
         reasons.clear()
         async with trio.open_nursery() as nursery:
             for group in waiting:
@@ -108,4 +108,4 @@ async def tell_keys(host: Host, state: BootstrapState, ranges: Ranges) -> None:
                 nursery.start_soon(tell, group, spans[group.id])
         await trio.sleep(AGAIN_S if reasons else POLL_S)
     if not keyless(host):
-        log.info("the groups of an earlier version know their keys now, and divide and merge like all others")
+        log.info("groups of an earlier version now have key ranges and can split and merge")

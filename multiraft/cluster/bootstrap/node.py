@@ -109,7 +109,7 @@ class Node:
         if isinstance(config, PeersConfig):
             await cluster.enter(join, config.site, self._report)
         elif any(key_range(each) is None for each in host.groups.values() if not is_blank(each)):
-            raise ConfigError("data_dir", f"{host.config.data_dir} has groups of a program: use open_host")
+            raise ConfigError("data_dir", f"{host.config.data_dir} has manually placed groups: use open_host")
         elif not (join and await cluster.enter(join, config.site, self._report)):
             if not (join or host.groups):
                 await cluster.home.listen(self._report)

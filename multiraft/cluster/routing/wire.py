@@ -79,7 +79,7 @@ def plain(value: object) -> Any:
 
 
 def _stays(error: Exception) -> str:
-    return f"it cannot go to other hosts: {error}"
+    return f"it cannot be encoded for other hosts: {error}"
 
 
 def encode_value(value: object, leader: str | None) -> bytes:

@@ -35,7 +35,7 @@ def _all_have_it(hosts: list[Host]) -> None:
 
 def _waits(first: Host) -> None:
     """It denies nothing, and says whom to join."""
-    reason(first, "another data folder", "--join")
+    reason(first, "another data directory", "--join")
     not_denied([first], 2)
     status, why = first.ask("GET", "/ready")
     if status != 503 or b"--join" not in why:
@@ -95,13 +95,15 @@ def another_store_at_the_address(lab: Lab) -> str:
     own.listen = first.listen
     own.start()
     until(
-        lambda: "knows this host by another data folder" in own.child.log.read_text(), 30, "it says nothing"
+        lambda: "knows this host by another data directory" in own.child.log.read_text(),
+        30,
+        "it says nothing",
     )
     until(lambda: own.get("own") == b"1", 10, lambda: f"it lost its keys: {own.ask('GET', '/kv/own')}")
     own.put("own", b"2")
     for host in others:
         serves(host)
-    if not any("another data folder answers" in host.child.log.read_text() for host in others):
+    if not any("came back with a different data directory" in host.child.log.read_text() for host in others):
         raise Wrong("the cluster does not say who is there")
     return "both serve their own keys, and their logs say what is wrong"
 

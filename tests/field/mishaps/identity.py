@@ -65,11 +65,11 @@ def one_host_is_to_become_three(lab: Lab) -> str:
     not_denied(new, 2)
     old.start("--groups", 1, peers=hosts)
     for host in new:
-        reason(host, old.listen, "has to join")
+        reason(host, old.listen, "must join")
     not_denied(hosts, 2)
     serves(old)
     old.put("new", b"1")
-    if not any("would begin" in warning for warning in old.look("groups/1")["warnings"]):
+    if not any("tried to bootstrap" in warning for warning in old.look("groups/1")["warnings"]):
         raise Wrong("the old host does not say what is wrong")
     for host in new:
         host.stop()
@@ -108,7 +108,7 @@ def a_list_without_a_host(lab: Lab) -> str:
     serve(hosts[:2], peers=hosts)
     hosts[2].start("--groups", 1, peers=hosts[1:])
     for host in hosts:
-        reason(host, "was told of other hosts")
+        reason(host, "is configured with other hosts")
     hosts[2].stop()
     hosts[2].start("--groups", 1, peers=hosts)
     for host in hosts:

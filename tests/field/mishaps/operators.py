@@ -36,7 +36,7 @@ def first_host_gets_a_disk_after_it_was_given_up(lab: Lab) -> str:
     until(is_gone, 60, lambda: f"it is not given up: {others[0].look('cluster')['hosts']}")
     time.sleep(3)  # the others dial it seldom by now
     first.start()
-    reason(first, "another data folder", "--join")
+    reason(first, "another data directory", "--join")
     not_denied([first], 2)
     for host in others:
         serves(host)
