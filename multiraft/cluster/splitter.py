@@ -12,7 +12,8 @@ help. The log and the cluster's status name that key.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
 from typing import Final
 
 import attrs
@@ -47,6 +48,8 @@ HOT_MAX: Final = 8
 """Hot keys that a host reports: those of its busiest groups."""
 HOT_BYTES: Final = 100
 """Of a longer one the beginning is reported."""
+TRAIL_MIN, TRAIL_MAX = 3, 6
+"""Checks over which a busy range's keys are compared."""
 
 log = get_logger("multiraft.cluster")
 
@@ -55,6 +58,16 @@ def _after_pause(began: float) -> float:
     """When work that began then, and is done now, may go on."""
     now = trio.current_time()
     return now + min(PAUSE_S_MAX, PAUSE_TIMES * (now - began))
+
+
+def is_moving(trail: Sequence[Sequence[bytes]]) -> bool:
+    """Whether a load moves steadily up or down the keys, given their three quartiles at each check.
+
+    A split does not help then: one half would get all of it.
+    """
+    return len(trail) >= TRAIL_MIN and any(
+        way[0][2] < way[-1][0] and all(a[1] <= b[1] for a, b in pairwise(way)) for way in (trail, trail[::-1])
+    )
 
 
 class Splitter:
@@ -76,6 +89,7 @@ class Splitter:
         """How long a group waits that was refused again."""
         self._hot: dict[GroupId, bytes] = {}
         """The key that had most requests, of groups that were left alone for that and are still busy."""
+        self._trails: dict[GroupId, list[list[bytes]]] = {}
         self._paused_until = 0.0
         self._share_bytes = 0
         """What `share_limit` said last."""
@@ -164,6 +178,7 @@ class Splitter:
         least = max(settings.split_operations, settings.split_load_share * sum(load.values()))
         found = {group for group, rate in load.items() if settings.split_operations and rate > least}
         self._hot = {group: key for group, key in self._hot.items() if group in found}
+        self._trails = {group: self._trail(group) for group in found}
         if settings.paused:
             return []
         self._since = {group: self._since.get(group, now) for group in found | self._large.keys()}
@@ -172,8 +187,19 @@ class Splitter:
             for group, since in self._since.items()
             if now - since >= settings.split_after_s + (AGAIN_S if self._moves(group) else 0.0)
             and now >= self._not_before.get(group, 0.0)
+            and (group in self._large or not is_moving(self._trails[group]))
         ]
         return [self.led[group][0] for group in sorted(due, key=lambda group: -load.get(group, 0.0))]
+
+    def _sample(self, group: GroupId, machine: Divisible) -> list[bytes]:
+        """The keys of recent reads or writes, whichever are more, oldest first."""
+        is_read = 2 * self.loads.reads.get(group, 0.0) > self.loads.rates.get(group, 0.0)
+        return [*(machine.read if is_read else machine.written)]  # a copy: a worker may add to them
+
+    def _trail(self, group: GroupId) -> list[list[bytes]]:
+        keys = sorted(self._sample(group, self.led[group][1])[-JUDGED_KEYS:])
+        latest = [[keys[len(keys) * quarter // 4] for quarter in (1, 2, 3)]] if keys else []
+        return [*self._trails.get(group, ()), *latest][-TRAIL_MAX:]
 
     def _moves(self, group: GroupId) -> bool:
         """Whether it has a copy more than it is to have. Its new half would get that one too, and no move
@@ -224,9 +250,7 @@ class Splitter:
         self._hot.pop(group.id, None)
         middle = self._large.get(group.id)
         if middle is None:
-            is_read = 2 * self.loads.reads.get(group.id, 0.0) > self.loads.rates.get(group.id, 0.0)
-            asked = [*(machine.read if is_read else machine.written)]  # a copy: a worker may add to them
-            last = sorted(key for key in asked if key in keys)
+            last = sorted(key for key in self._sample(group.id, machine) if key in keys)
             if len(last) < JUDGED_KEYS:
                 measure = machine.measure()
                 _, middle = (0, None) if measure is None else await run_in_thread(measure)
