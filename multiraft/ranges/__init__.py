@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
     from multiraft.ranges.errors import (
         Abort,
+        Compacted,
         Conflict,
         FunctionFailed,
         IdempotencyError,
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
         UpgradeInProgress,
         WatchConflict,
     )
+    from multiraft.ranges.feeds.reader import Change, ChangePage
     from multiraft.ranges.functions import Function, function
     from multiraft.ranges.item import Fields, Item
     from multiraft.ranges.limits import KEY_BYTES_MAX, check_key
@@ -31,6 +33,9 @@ if TYPE_CHECKING:
 __all__ = [
     "KEY_BYTES_MAX",
     "Abort",
+    "Change",
+    "ChangePage",
+    "Compacted",
     "Conflict",
     "Database",
     "DatabaseStatistics",
@@ -58,6 +63,7 @@ _EXPORTS = {
     "database": ("Database", "DatabaseStatistics", "Pipeline"),
     "errors": (
         "Abort",
+        "Compacted",
         "Conflict",
         "FunctionFailed",
         "IdempotencyError",
@@ -66,6 +72,7 @@ _EXPORTS = {
         "UpgradeInProgress",
         "WatchConflict",
     ),
+    "feeds.reader": ("Change", "ChangePage"),
     "functions": ("Function", "function"),
     "item": ("Fields", "Item"),
     "limits": ("KEY_BYTES_MAX", "check_key"),

@@ -19,12 +19,13 @@ from multiraft.ranges.commands import (
     with_locks,
 )
 from multiraft.ranges.execution import effects_of, run_calls, validate
+from multiraft.ranges.feeds.history import History, Retention
 from multiraft.ranges.functions import PUT, AnyFunction
 from multiraft.ranges.idempotency import Token
 from multiraft.ranges.item import Effect, Item
-from multiraft.ranges.limits import BYTES_MAX
+from multiraft.ranges.limits import BYTES_MAX, RETAINED_SPANS_MAX
 from multiraft.ranges.receipts import Pending
-from multiraft.ranges.transactions.locks import Footprint, Lock, Span, outside
+from multiraft.ranges.transactions.locks import Footprint, Lock, Span, lower, outside
 from multiraft.ranges.values import dumps, loads
 
 if TYPE_CHECKING:
@@ -235,6 +236,35 @@ def sweep(machine: RangeMachine, _: Pending, _key: bytes, now: int, expired: Seq
             machine.keys.sweep(key)
 
 
+def retain(
+    machine: RangeMachine,
+    pending: Pending,
+    start: bytes,
+    end: bytes | None,
+    id_: bytes,
+    epoch: bytes,
+    ms: int,
+) -> list[Any]:
+    """Set the retention of a span's keys in this range. The one outcome is where they end."""
+    if not pending.admits(id_):
+        return [[BARRED, pending.horizon]]
+    keys, end = machine.keys, lower(end, machine.span.end)
+    history = keys.history or History(keys.state, machine.group)
+    others = outside(((first, last) for first, last, _ in history.spans()), start, end)
+    if ms and len(others) >= max(RETAINED_SPANS_MAX, len(history.spans())):
+        return [[commands.TOO_LARGE, f"a range can have at most {RETAINED_SPANS_MAX} retained spans"]]
+    history.retain(start, end, Retention(epoch, ms))
+    keys.history = history.save()
+    machine.machines.retaining[machine.group] = machine
+    return [end]
+
+
+def trim(machine: RangeMachine, _: Pending, _key: bytes, now: int, mark: int) -> None:
+    if (history := machine.keys.history) is not None:
+        history.trim(now, mark)
+        history.save()
+
+
 KINDS: Final[dict[int, Callable[..., object]]] = {
     commands.WRITE: write,
     commands.PREPARE: prepare,
@@ -244,6 +274,8 @@ KINDS: Final[dict[int, Callable[..., object]]] = {
     commands.EXPIRE: expire,
     commands.REWIND: rewind,
     commands.SWEEP: sweep,
+    commands.RETAIN: retain,
+    commands.TRIM: trim,
 }
 
 

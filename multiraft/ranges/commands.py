@@ -10,6 +10,8 @@ An entry is a CBOR array `[2, kind, key, ...]`. A range that does not have `key`
     EXPIRE    now, ids of receipts, idempotency rows
     REWIND    now
     SWEEP     now, keys to delete if they have expired
+    RETAIN    end, id, epoch, milliseconds                 `key` starts the span
+    TRIM      now, the range's mark at that time
 
 The requests in a WRITE are independent, and each is atomic. A request is `[key, value]`, where null deletes;
 `[key]`, which clears the range; or the CBOR bytes of `[calls, checks, idempotency]`. `streams` numbers the
@@ -33,7 +35,7 @@ from multiraft.ranges.transactions.locks import Footprint
 from multiraft.ranges.values import loads
 
 FORMAT: Final = 2
-WRITE, PREPARE, SETTLE, RESOLVE, CLOSE, EXPIRE, REWIND, SWEEP = range(8)
+WRITE, PREPARE, SETTLE, RESOLVE, CLOSE, EXPIRE, REWIND, SWEEP, RETAIN, TRIM = range(10)
 
 # Rejections after which the sender tries again.
 MOVED: Final = 0

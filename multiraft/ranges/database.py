@@ -11,12 +11,15 @@ import trio
 from multiraft.cluster import Cluster
 from multiraft.cluster.routing.batching import Order, Waiter
 from multiraft.ranges.commands import Call, code_of, error_of
+from multiraft.ranges.feeds.reader import ChangePage, Feed
+from multiraft.ranges.feeds.service import Feeds
 from multiraft.ranges.functions import GET, PUT, VERSION
 from multiraft.ranges.housekeeping import Housekeeping
 from multiraft.ranges.idempotency import IdempotencyKey, Token, make_token
 from multiraft.ranges.item import Item, Pair
 from multiraft.ranges.limits import check_bytes, check_key
 from multiraft.ranges.listing import Listing
+from multiraft.ranges.long_polls import LongPolls
 from multiraft.ranges.replica import READ_ONE
 from multiraft.ranges.requests import Invocation, Request, Seen, check_seen
 from multiraft.ranges.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span, read_page
@@ -71,7 +74,8 @@ class Database:
         self._sender, self._recovery, self._housekeeping = sender, recovery, housekeeping
         self._peers = sender.peers
         self._listing = Listing(sender)
-        self._waiting = Waiting(sender)
+        polls = LongPolls(sender.replicas)
+        self._waiting, self._feeds = Waiting(sender, polls), Feeds(sender, polls)
 
     # --- single keys ------------------------------------------------------------------------------
 
@@ -252,6 +256,35 @@ class Database:
             OutcomeUnknown: Some items may remain.
         """
         await self._listing.clear()
+
+    # --- change feeds -----------------------------------------------------------------------------
+
+    async def retain_changes(self, start: bytes, end: bytes | None, seconds: float) -> None:
+        """Keep the changes of `start <= key < end` for at least `seconds`. 0 stops that, and drops them.
+
+        The setting is stored with the data. Repeating it, or changing the time, keeps cursors valid.
+
+        Raises:
+            OutcomeUnknown: It may be set for only a part of the span. Call it again.
+        """
+        await self._feeds.retain(check_span(start, end), end, seconds)
+
+    def changes(
+        self, start: bytes = b"", end: bytes | None = None, *, after: bytes | None = None, follow: bool = True
+    ) -> AsyncIterator[ChangePage]:
+        """Iterate over the changes of a retained span. Each comes once, and in order for its key.
+
+        Args:
+            start, end: The keys with `start <= key < end`.
+            after: A page's cursor. Without it, the feed starts with the present items.
+            follow: Wait for new changes. If False, the feed ends once it has delivered all that was
+                acknowledged before the call, in at least one page.
+
+        Raises:
+            Compacted: Changes after the cursor are gone, or it is from another cluster.
+            ValueError: The span is not retained, or `after` is not a cursor that covers it.
+        """
+        return Feed(self._feeds, check_span(start, end), end, after, follow)
 
     # --- for servers ------------------------------------------------------------------------------
 

@@ -26,6 +26,10 @@ class UnknownFunction(MultiraftError):
     """This host, or another host of the cluster, was started without the function."""
 
 
+class Compacted(MultiraftError):
+    """A change feed cannot continue from its cursor without a gap. Start it again without one."""
+
+
 class Conflict(MultiraftError):
     """A watched key has changed, or other transactions kept the request from finishing."""
 

@@ -19,6 +19,7 @@ from multiraft.ranges.replica import NotHere, machine_of
 from multiraft.ranges.sender import Sender
 from multiraft.ranges.state.keyspace import NO_PARTS
 from multiraft.ranges.state.rows import KEY_AT, NUMBER
+from multiraft.ranges.tasks import gather
 from multiraft.ranges.transactions.queue import LockQueue
 from multiraft.ranges.transactions.recovery import Recovery
 
@@ -110,6 +111,30 @@ class Housekeeping:
                             await self._expire_items(group, now)
                         if tokens_due:
                             await self._expire_tokens(group, now)
+
+    async def _trim_history(self, machine: RangeMachine) -> None:
+        with suppress(MultiraftError):
+            await self._proposer.repeatable(
+                commands.TRIM, machine.span.start, self._host.now_ms(), machine.mark
+            )
+
+    async def watch_history(self) -> None:
+        while True:
+            await trio.sleep(INTERVAL_S)
+            now, due = self._host.now_ms(), []
+            for group_id, machine in [*self._machines.retaining.items()]:
+                history = machine.keys.history
+                if history is None or not history.segments:
+                    continue
+                group = self._host.groups.get(group_id)
+                if (
+                    group is not None
+                    and leads(group)
+                    and any(history.is_due(s, now) for s in history.segments)
+                ):
+                    due.append(machine)
+            if due:
+                await gather(self._trim_history, due)
 
     async def _expire_items(self, group: Group, now: int) -> None:
         keys = machine_of(group).keys

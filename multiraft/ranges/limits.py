@@ -12,6 +12,8 @@ BYTES_MAX: Final = 8 << 20
 """Bytes that one call writes, and bytes of arguments in one batch or transaction."""
 FIELDS_MAX: Final = 10_000
 """Fields that one call touches, unless its function sets another limit."""
+RETAINED_SPANS_MAX: Final = 256
+"""Separate spans that `retain_changes` adds to one range."""
 TIME_MAX: Final = (1 << 63) - 1
 """The latest expiry time, in milliseconds since 1970."""
 FIRST_KEY: Final = b"\0"

@@ -7,6 +7,7 @@ and `discard` are called in workers.
 from __future__ import annotations
 
 import struct
+from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -21,6 +22,7 @@ from multiraft.cluster.machines import ASKED_KEYS, NOT_MINE, Divisible, Measure,
 from multiraft.interfaces import StateMachine
 from multiraft.ranges.apply import KINDS, frees_space
 from multiraft.ranges.commands import FORMAT, MOVED, Rejected, UnknownCommand
+from multiraft.ranges.feeds.history import History, receive_history
 from multiraft.ranges.functions import AnyFunction
 from multiraft.ranges.legacy import apply as legacy
 from multiraft.ranges.receipts import HORIZONS_SLOT, Pending
@@ -28,6 +30,7 @@ from multiraft.ranges.state import received
 from multiraft.ranges.state.keyspace import NO_PARTS, Keyspace
 from multiraft.ranges.state.parts import NOWHERE, Parts
 from multiraft.ranges.state.rows import (
+    CHANGES,
     DELETED,
     FORMAT_RECEIPTS,
     FORMAT_SHARED,
@@ -39,12 +42,14 @@ from multiraft.ranges.state.rows import (
     Space,
     after,
     applied_row,
+    history_row,
     part_row,
     pending_rows,
     side_row,
 )
 from multiraft.ranges.state.shared import Changes, SharedState
 from multiraft.ranges.state.sizes import Size, pieces
+from multiraft.ranges.state.spaces import history_parts
 from multiraft.ranges.state.stream import Standing, pack_standing, read_stream, write_stream
 from multiraft.ranges.transactions.locks import Footprint
 from multiraft.ranges.values import Refused
@@ -53,7 +58,7 @@ from multiraft.types import Entry, GroupId, KeyRange
 ALL_KEYS: Final = KeyRange()
 MALFORMED: Final = (TypeError, ValueError, LookupError, AttributeError, struct.error)
 """What a malformed entry raises, on every replica alike. It must not stop the range."""
-_ITEMS, _SIDE, _PENDING = range(3)
+_ITEMS, _SIDE, _HISTORY, _PENDING = range(4)
 """The sections of a snapshot, in order."""
 
 
@@ -66,6 +71,7 @@ class RangeMachines:
     Attributes:
         expiring: Ranges that may have items or idempotency keys that expire.
         unresolved: Ranges that may have locks or commit records.
+        retaining: Ranges that may have retained spans.
         requests: For each range with recent writes, how many more requests than entries it applied.
         upgraded: All hosts read the current formats.
     """
@@ -75,6 +81,7 @@ class RangeMachines:
         self.functions = functions
         self.expiring: dict[GroupId, RangeMachine] = {}
         self.unresolved: dict[GroupId, RangeMachine] = {}
+        self.retaining: dict[GroupId, RangeMachine] = {}
         self.requests = defaultdict[GroupId, int](int)
         self.upgraded = False
 
@@ -135,6 +142,8 @@ class RangeMachine(Divisible):
             keys.pending = Pending(state, group, database.iterate(prefix, after(prefix)))
             if (side := database.get(side_row(group))) is not None:
                 keys.side = Parts.decode(side)
+            if (history := database.get(history_row(group))) is not None:
+                keys.history = History(state, group, history)
         self.keys = keys
         self.key_range = self._key_range
         self._register()
@@ -149,6 +158,8 @@ class RangeMachine(Divisible):
             self.machines.expiring[self.group] = self
         if keys.pending is not None:
             self.machines.unresolved[self.group] = self
+        if keys.history is not None:
+            self.machines.retaining[self.group] = self
 
     @property
     def mark(self) -> int:
@@ -188,7 +199,7 @@ class RangeMachine(Divisible):
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
         assert entries[0].index > self.seen, "the log is applied once, in order"
         keys, state = self.keys, self.keys.state
-        before = self.seen, keys.time, keys.mixed, keys.side, keys.parts
+        before = self.seen, keys.time, keys.mixed, keys.side, keys.history, keys.parts
         try:
             if keys.space is NOWHERE:
                 keys.allocate()
@@ -197,7 +208,7 @@ class RangeMachine(Divisible):
             self._applied(entries[-1].index)
             state.stage(self)
         except BaseException:
-            self.seen, keys.time, keys.mixed, keys.side, parts = before
+            self.seen, keys.time, keys.mixed, keys.side, keys.history, parts = before
             keys.lie_in(parts)
             state.roll_back()
             raise
@@ -255,7 +266,8 @@ class RangeMachine(Divisible):
         if keys.pending is not None:
             slots = keys.state.iterate(prefix, after(prefix))
             pending = ((bytes(NUMBER.size) + PENDING + row[len(prefix) :], value) for row, value in slots)
-            rows = chain(rows, keys.side.by_anchor(keys.state.iterate), pending)
+            history = () if keys.history is None else keys.history.snapshot()
+            rows = chain(rows, keys.side.by_anchor(keys.state.iterate), history, pending)
         return write_stream(standing, rows, receipts=keys.pending is not None)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
@@ -271,17 +283,26 @@ class RangeMachine(Divisible):
         changes: Changes = {self._standing_row: standing.encode()}
         spaces: list[Space] = []
         is_large = False
+
+        def store(some: Iterator[Row]) -> Space:
+            nonlocal is_large
+            spaces.append(space := state.spaces.new())
+            state.database.write({DELETED + space.start: b""})  # cleaned up if the host stops here
+            is_large |= received.take_in(state.database, space, some)
+            changes[DELETED + space.start] = None
+            return space
+
         try:
             for section, some in groupby(rows, _section):
                 if section == _PENDING:
                     state.require_format(FORMAT_RECEIPTS)
                     changes |= {pending_rows(group) + row[len(PENDING) :]: value for row, value in some}
-                    continue
-                spaces.append(space := state.spaces.new())
-                state.database.write({DELETED + space.start: b""})  # cleaned up if the host stops here
-                is_large |= received.take_in(state.database, space, some)
-                changes[DELETED + space.start] = None
-                changes[(side_row if section == _SIDE else part_row)(group)] = Parts((space,)).encode()
+                elif section == _HISTORY:
+                    changes[history_row(group)] = receive_history(some, store)
+                else:
+                    changes[(side_row if section == _SIDE else part_row)(group)] = Parts(
+                        (store(some),)
+                    ).encode()
         except BaseException:
             for space in spaces:
                 state.cleaner.delete(space)
@@ -295,18 +316,23 @@ class RangeMachine(Divisible):
         keys, state = self.keys, self.keys.state
         self.machines.expiring.pop(self.group, None)
         self.machines.unresolved.pop(self.group, None)
+        self.machines.retaining.pop(self.group, None)
+        stored = None if keys.history is None else state.database.get(history_row(self.group))
+        history, delete_history = state.spaces.leave(history_parts(stored))
         items, delete_items = state.spaces.leave(keys.parts)
         side, delete_side = state.spaces.leave(keys.side)
         own = [self._standing_row, part_row(self.group)]
         if keys.pending is not None:
+            own.append(history_row(self.group))
             prefix = pending_rows(self.group)
             own += [side_row(self.group), *(row for row, _ in state.database.iterate(prefix, after(prefix)))]
-        state.database.write(dict.fromkeys(own) | items | side | changes)
+        state.database.write(dict.fromkeys(own) | items | side | history | changes)
         self._load()
         if sync:
             self.sync()
         delete_items()
         delete_side()
+        delete_history()
 
     def sync(self) -> None:
         """Return when all that this range has applied is on disk. Any thread may call it."""
@@ -340,6 +366,7 @@ class RangeMachine(Divisible):
         side, given_side = self._cut(keys.side, at, right)
         if keys.pending is not None:
             keys.pending.hand_over(at, None if right is None else right._pending())
+        self._hand_over_history(at, right)
         self._reshape(entry, parts, side)
         if right is None:
             keys.state.stage(self)
@@ -347,6 +374,18 @@ class RangeMachine(Divisible):
         right._ahead, right.keys.time, right.keys.mixed = self._ahead, keys.time, keys.mixed
         right._reshape(entry, given, given_side)
         keys.state.stage(self, right)
+
+    def _hand_over_history(self, start: bytes, other: RangeMachine | None) -> None:
+        keys = self.keys
+        if keys.history is None:
+            return
+        if other is None:
+            keys.history.hand_over(start, None)
+        else:
+            taken = other.keys.history or History(keys.state, other.group)
+            keys.history.hand_over(start, taken)
+            other.keys.history = taken.save()
+        keys.history = keys.history.save()
 
     def _cut(self, parts: Parts, at: bytes, right: RangeMachine | None) -> tuple[Parts, Parts]:
         if parts is NO_PARTS:
@@ -399,6 +438,7 @@ class RangeMachine(Divisible):
             side = join(keys.side, other.side)
         if other.pending is not None:
             other.pending.hand_over(b"", self._pending())
+        right._hand_over_history(right.span.start, self)
         # Later marks must be above those of both ranges.
         self._ahead = max(self._ahead + entry.index, right.mark) - entry.index
         keys.time, keys.mixed = max(keys.time, other.time), keys.mixed or other.mixed
@@ -425,4 +465,4 @@ def _decode(data: bytes) -> list[Any] | None:
 
 
 def _section(row: Row) -> int:
-    return _ITEMS if row[0] < IDEMPOTENCY else _SIDE if row[0] < PENDING else _PENDING
+    return bisect_right((IDEMPOTENCY, CHANGES, PENDING), row[0])

@@ -101,6 +101,7 @@ async def running(
         database = Database(node.cluster, sender, recovery, housekeeping)
         for job in (sender.run, peers.run, housekeeping.watch_requests, housekeeping.watch_expiry):
             nursery.start_soon(job)
+        nursery.start_soon(housekeeping.watch_history)
         await peers.refresh()
         yield database
         with trio.move_on_after(CLEANUP_S):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 import attrs
@@ -11,17 +12,11 @@ import trio
 from multiraft.errors import MultiraftError, fresh
 from multiraft.groups.group import Group
 from multiraft.ranges.functions import VERSION
-from multiraft.ranges.replica import NotHere, reachable
+from multiraft.ranges.long_polls import LongPolls
 from multiraft.ranges.requests import Seen
 from multiraft.ranges.sender import Sender
 
 WAIT: Final = "ranges-wait"
-POLL_S: Final = 10.0
-"""The length of one poll. A replica does not learn that a remote caller has left."""
-CHECK_S: Final = 1.0
-"""Between two checks for what `apply` does not signal: a snapshot, a move, a partition."""
-REMOTE_MAX: Final = 1024
-"""Long polls on other hosts, which count against a host's limit on calls. Further keys get short polls."""
 
 
 @attrs.define
@@ -34,10 +29,9 @@ class _Poll:
 
 
 class Waiting:
-    def __init__(self, sender: Sender) -> None:
-        self._sender, self._router = sender, sender.router
+    def __init__(self, sender: Sender, long_polls: LongPolls) -> None:
+        self._sender, self._long_polls = sender, long_polls
         self._polls: dict[Seen, _Poll] = {}
-        self._remote = self._served = 0
         sender.replicas.register(WAIT, self._serve)
 
     async def wait(self, seen: Sequence[Seen]) -> None:
@@ -57,7 +51,6 @@ class Waiting:
                 del poll.callers[woken]
                 if not poll.callers:
                     self._end(each, poll)
-        await self._sender.peers.require_upgrade("waiting for a key")
         self._sender.tasks.check_open()
         for poll in polls.values():
             if poll.error is not None:
@@ -75,43 +68,19 @@ class Waiting:
             with poll.scope:
                 # Only a linearizable read decides. The poll asks without a barrier, so idle ranges stay idle.
                 while max(0, *await self._sender.request([(VERSION, seen.key)], False)) == seen.version:
-                    while not await self._may_have_changed(seen):
+                    while not (await self._long_polls.ask(seen.key, WAIT, seen.encode()))[0]:
                         pass
         except MultiraftError as error:
             poll.error = error
         finally:
             self._end(seen, poll)
 
-    async def _may_have_changed(self, seen: Seen) -> bool:
-        router = self._router
-        is_remote = router.local(router.ranges.find(seen.key), may_write=False) is None
-        earliest = trio.current_time() + CHECK_S
-        seconds = 0 if is_remote and self._remote >= REMOTE_MAX else POLL_S
-        self._remote += is_remote
-        try:
-            changed = await router.at_key(
-                seen.key, WAIT, [seen.key, seen.version, seconds, is_remote], again=True
-            )
-        finally:
-            self._remote -= is_remote
-        if not changed:
-            await trio.sleep_until(earliest)
-        return bool(changed)
-
-    async def _serve(self, group: Group, key: bytes, version: int, seconds: float, is_remote: bool) -> bool:
-        deadline = trio.current_time() + (0 if is_remote and self._served >= REMOTE_MAX else seconds)
-        self._served += is_remote
-        try:
-            while True:
-                keys = self._sender.replicas.machine(reachable(group), key).keys
-                if keys.version(key) != version:
-                    return True
-                if trio.current_time() >= deadline or self._router.host.is_closing:
-                    return False
-                if not self._router.serves(group):
-                    raise NotHere
-                written = trio.Event()
-                with keys.state.written.listening(key, written.set), trio.move_on_after(CHECK_S):
-                    await written.wait()
-        finally:
-            self._served -= is_remote
+    async def _serve(
+        self, group: Group, key: bytes, version: int, seconds: float, is_remote: bool
+    ) -> list[bool]:
+        machine = partial(self._sender.replicas.machine, group, key)
+        if machine().keys.version(key) == version:
+            written = trio.Event()
+            with machine().keys.state.written.listening(key, written.set):
+                await self._long_polls.hold(group, written, seconds, is_remote)
+        return [machine().keys.version(key) != version]

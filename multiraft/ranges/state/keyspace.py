@@ -15,6 +15,7 @@ import attrs
 
 from multiraft.errors import StorageFailed
 from multiraft.ranges.commands import SLOW, Rejected
+from multiraft.ranges.feeds.history import History
 from multiraft.ranges.item import Effect, Item, Pair
 from multiraft.ranges.receipts import Pending
 from multiraft.ranges.state.parts import NOWHERE, Parts
@@ -88,6 +89,7 @@ class Keyspace:
         parts: Where its items are.
         side: Where its idempotency rows are. They outlive `clear`, which replaces `parts`.
         pending: None until the range has applied an entry of the current format.
+        history: None unless it has a retained span.
         mark: Of the latest entry. It grows for every key, also through splits and merges.
         deleted: No item was deleted after this mark. In memory only, so it starts at `mark`.
         mixed: False while all items are plain values. A put then need not read what it replaces.
@@ -99,6 +101,7 @@ class Keyspace:
         "_pinned_locks",
         "deleted",
         "group",
+        "history",
         "mark",
         "mixed",
         "next_moment",
@@ -119,6 +122,7 @@ class Keyspace:
         self.lie_in(parts)
         self.side = NO_PARTS
         self.pending: Pending | None = None
+        self.history: History | None = None
         self._pinned_locks: tuple[Footprint, ...] = ()
         self.mark = self.deleted = mark
         self.time = time
@@ -202,7 +206,7 @@ class Keyspace:
 
     # --- writing ----------------------------------------------------------------------------------
 
-    def put(self, key: bytes, value: bytes) -> None:
+    def put(self, key: bytes, value: bytes, effect: Effect | None = None) -> None:
         """Replace an item by a plain value."""
         space, state = self.space or self.parts.of(key), self.state
         row, head = space.keys + key, STRING_HEAD + NUMBER.pack(self.mark) + value
@@ -212,6 +216,8 @@ class Keyspace:
         if row not in state.ordered:
             state.writes[space.order_row(key)] = b""
             state.ordered.add(row)
+        if self.history is not None:
+            self.history.record(self.mark, key, value, effect)
 
     def delete(self, key: bytes) -> None:
         if self._unlink(key) is not None:
@@ -220,6 +226,8 @@ class Keyspace:
             state.writes[row] = state.writes[space.order_row(key)] = None
             state.ordered.discard(row)
             self.deleted = self.mark
+            if self.history is not None:
+                self.history.record(self.mark, key, None)
 
     def store(self, effect: Effect) -> None:
         """Write what a request did to an item."""
@@ -228,7 +236,7 @@ class Keyspace:
             self.delete(key)
             return
         if not (tag or expires or count):
-            self.put(key, value)
+            self.put(key, value, effect)
             return
         space, writes = self.space or self.parts.of(key), self.state.writes
         birth = self._unlink(key, keep_fields=count > 0 and not replaced)
@@ -247,6 +255,8 @@ class Keyspace:
             writes.update(rows)
             self.state.field_writes.setdefault(prefix, {}).update(rows)
         self.mixed = True
+        if self.history is not None:
+            self.history.record(self.mark, key, value, effect)
 
     def _unlink(self, key: bytes, *, keep_fields: bool = False) -> bytes | None:
         """Delete the rows that hang on a key's head. Returns None without a head, else the kept birth."""
@@ -290,6 +300,8 @@ class Keyspace:
         state, before = self.state, self.parts
         state.flush()
         self.deleted = self.mark
+        if self.history is not None:
+            self.history.clear(self.mark)
         if not any(row[NUMBER.size : KEY_AT] == b"k" for row in state.writes) and not state.spaces.has_keys(
             before
         ):

@@ -9,6 +9,7 @@ unite, and be received anew without a row being written again: that changes "p" 
       "s"                          the highest space that was ever given out
       "a" group                    how far the group has applied, its time, whether it is mixed, and by how
                                    much it is ahead of its log, if it is
+      "o" group                    its retained spans and their history (feeds/history.py)
       "p" group                    the space where the group's keys are; then SHARED if others may be there,
                                    and, as CBOR, its first key, its end, and further first keys and the spaces
                                    from there on (parts.py)
@@ -24,6 +25,7 @@ unite, and be received anew without a row being written again: that changes "p" 
                                    a field of a hash; key' is `ended(key)`
       "g" key' birth               nothing: a hash that is no more, whose fields are still to be deleted
       "y" anchor' key              an idempotency key: when it expires, and its result (idempotency.py)
+      "z" position key             a change (feeds/history.py)
 
 What the entry at index i writes is marked with i plus the number by which the group is *ahead* of its log: it
 took in another one that had written higher marks, and no key ever gets a mark twice.
@@ -48,7 +50,7 @@ FORMAT: Final = b"multiraft kv 2"
 FORMAT_SHARED: Final = b"multiraft kv 5"
 """Since groups have divided or united: they may share spaces, have several, and be ahead of their logs."""
 FORMAT_RECEIPTS: Final = b"multiraft kv 6"
-"""Of databases: with the kind ITEM, and "q", "r" and "y" rows."""
+"""Of databases: with the kind ITEM, and "o", "q", "r", "y" and "z" rows."""
 FORMATS: Final = (FORMAT, b"multiraft kv 3", b"multiraft kv 4", FORMAT_SHARED)
 """3 and 4 have `SHARED_UNSAID`."""
 
@@ -68,6 +70,8 @@ DELETED: Final = _OWN + b"d"
 _APPLIED: Final = _OWN + b"a"
 PARTS: Final = _OWN + b"p"
 IDEMPOTENCY: Final = b"y"
+CHANGES: Final = b"z"
+HISTORIES: Final = _OWN + b"o"
 PENDING: Final = b"~"
 """The table under which a snapshot has the group's "r" rows."""
 SIDES: Final = _OWN + b"q"
@@ -215,6 +219,10 @@ def after(prefix: bytes) -> bytes:
 
 def applied_row(group: GroupId) -> bytes:
     return _APPLIED + NUMBER.pack(group)
+
+
+def history_row(group: GroupId) -> bytes:
+    return HISTORIES + NUMBER.pack(group)
 
 
 def side_row(group: GroupId) -> bytes:

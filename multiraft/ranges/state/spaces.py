@@ -8,15 +8,22 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
+import cbor2
+
 from multiraft.errors import StorageFailed
 from multiraft.ranges.state.cleaner import Cleaner
 from multiraft.ranges.state.parts import NOWHERE, Parts
 from multiraft.ranges.state.rocks import Database
-from multiraft.ranges.state.rows import DELETED, NUMBER, PARTS, SIDES, SPACES_ROW, Space, after
+from multiraft.ranges.state.rows import DELETED, HISTORIES, NUMBER, PARTS, SIDES, SPACES_ROW, Space, after
 from multiraft.ranges.state.shares import deleted_share
 
 DELETED_MAX: Final = 10_000
 """Deleted keys that are passed over to learn whether there are others: a few milliseconds."""
+
+
+def history_parts(row: bytes | None) -> Parts:
+    """The spaces that an "o" row refers to."""
+    return Parts(() if row is None else tuple(map(Space.of, cbor2.loads(row)[0])))
 
 
 class Spaces:
@@ -30,6 +37,8 @@ class Spaces:
         rows = database.iterate(PARTS, after(SIDES))
         self._uses = Counter(space.number for _, row in rows for space in Parts.decode(row).spaces)
         """How many parts of groups are in a space, by its number."""
+        for _, row in database.iterate(HISTORIES, after(HISTORIES)):
+            self._uses.update(space.number for space in history_parts(row).spaces)
 
     def new(self) -> Space:
         """A space that nothing was ever in. It has a part already."""

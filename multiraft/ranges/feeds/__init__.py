@@ -1,0 +1,1 @@
+"""Change feeds: the history that ranges keep, cursors into it, and its readers."""
