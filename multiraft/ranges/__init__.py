@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
     from multiraft.ranges.errors import (
         Abort,
+        Compacted,
         Conflict,
         FunctionFailed,
         IdempotencyError,
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
         UpgradeInProgress,
         WatchConflict,
     )
+    from multiraft.ranges.feeds.reader import Change, ChangePage
     from multiraft.ranges.functions import Function, function
     from multiraft.ranges.item import Fields, Item
     from multiraft.ranges.legacy.claims import StoreState
@@ -33,6 +35,9 @@ __all__ = [
     "KEYS_MAX",
     "KEY_BYTES_MAX",
     "Abort",
+    "Change",
+    "ChangePage",
+    "Compacted",
     "Conflict",
     "Database",
     "DatabaseStatistics",
@@ -61,6 +66,7 @@ _EXPORTS = {
     "database": ("Database", "DatabaseStatistics", "Pipeline"),
     "errors": (
         "Abort",
+        "Compacted",
         "Conflict",
         "FunctionFailed",
         "IdempotencyError",
@@ -69,6 +75,7 @@ _EXPORTS = {
         "UpgradeInProgress",
         "WatchConflict",
     ),
+    "feeds.reader": ("Change", "ChangePage"),
     "functions": ("Function", "function"),
     "item": ("Fields", "Item"),
     "legacy.claims": ("StoreState",),
