@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -115,6 +116,8 @@ async def test_both_ways_give_the_same_answers(tmp_path: Path) -> None:
                     answers.append(await fresh.answer())
                 await lasting.stream.send_all(words)
                 answers.append(await lasting.answer())
+            # An entry's size depends on the receipts that it drops.
+            answers = [(*head, re.sub(rb"proposal of \d+", b"", text)) for *head, text in answers]
             assert all(each == answers[0] for each in answers), (method, path, answers)
         await one.stream.aclose()
         await other.stream.aclose()

@@ -266,7 +266,7 @@ def test_a_bad_snapshot_leaves_the_state_alone(machines: RangeMachines) -> None:
     wanted = fill(target, 3)
     whole = b"".join(source.snapshot())
     bad = [b"", b"x", b"x" * 100, whole[:20], whole[:-1], whole[:-13], whole[: len(whole) // 2]]
-    bad += [whole[:33] + b"\xff\xff\xff" + whole[36:], whole[:-1] + b"\0"]
+    bad += [whole[:41] + b"\xff\xff\xff" + whole[44:], whole[:-1] + b"\0"]
     for each in bad:
         with pytest.raises(SnapshotInvalid):
             target.restore([each])

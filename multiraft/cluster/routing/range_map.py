@@ -62,6 +62,11 @@ class RangeMap:
         self._ranges.insert(at, found)
         return found
 
+    def cached(self, key: bytes) -> GroupId:
+        """The group of the last known range that starts at or before the key. The source is not asked."""
+        at = bisect_right(self._starts, key)
+        return self._ranges[at - 1].group if at else UNKNOWN
+
     def update(self, found: Range) -> None:
         """Replace the ranges that overlap one that a group has confirmed."""
         first = bisect_right(self._starts, found.start)

@@ -93,6 +93,7 @@ class Router:
         """Not all verbs are registered yet. A host that asks for a missing one is sent to another replica."""
         self.ranges = RangeMap(self)
         self.key_ranges = key_ranges
+        self._expected: Mapping[GroupId, KeyRange] = {}
         self._learned: dict[GroupId, GroupRow] = {}
         self._leaders: dict[GroupId, str] = {}
         self._direct: dict[GroupId, str] = {}
@@ -156,8 +157,13 @@ class Router:
         if row is not None and self._may_have(row.id, key):
             return row
         # The groups here know their own keys, and need no table.
-        here = (group for group in self.host.groups.values() if self._has(group, key))
-        group = next(here, None)
+        groups = self.host.groups
+        group = groups.get(self.ranges.cached(key))
+        if group is None or not self._has(group, key):
+            group = next((each for each in groups.values() if self._has(each, key)), None)
+        if group is None and row is None and not self.has_table:
+            # A replica that has failed or was removed still knows where the others are.
+            group = next((each for each in groups.values() if key in (self.key_ranges(each) or ())), None)
         keys = None if group is None else self.key_ranges(group)
         if group is None or keys is None:
             return row
@@ -297,6 +303,7 @@ class Router:
         while True:
             row = find()
             if row is None and key is not None:
+                self._check_expected(key)
                 row = await self.ask_around(key, None)
             for _ in range(WAYS_MAX):
                 if row is None:
@@ -317,6 +324,18 @@ class Router:
                 raise NoLeader(f"{'a group' if key is None else f'key {key!r}'} was not found: {tried}")
             await trio.sleep(pause)
             pause = min(2 * pause, PAUSE_S_MAX)
+
+    def expect(self, spans: Mapping[GroupId, KeyRange]) -> None:
+        """Start from these ranges. Without a directory, finding each one would read all local groups."""
+        self._expected = spans
+        for group, keys in spans.items():
+            self.ranges.update(Range(group, keys.start, keys.end))
+
+    def _check_expected(self, key: bytes) -> None:
+        """Raises: GroupNotFound if the key's group is missing here, and no directory says where it is."""
+        group = self.ranges.cached(key)
+        if not self.has_table and group in self._expected and self.host.taken_into(group) is None:
+            self.host.group(group)
 
     async def ask_around(self, key: bytes, wrong: GroupId | None) -> GroupRow | None:
         """Which group has `key`, by what others know. The table here said nothing, or `wrong`."""
