@@ -44,6 +44,7 @@ class Node:
     ) -> None:
         self._host, self._config, self._listener = host, config, report
         self._starting: str | None = "it is not in the cluster yet"
+        self._ranges: tuple[object, Ranges] | None = None
         self.initial_spans = spans = dict[GroupId, KeyRange]()
         """Key ranges of the groups at startup, with a `PeersConfig`. Complete once the node is ready."""
         peers = config if isinstance(config, PeersConfig) else None
@@ -63,14 +64,20 @@ class Node:
         return self.not_ready() or (self._peers.unreachable() if self._peers else None)
 
     def ranges(self) -> Ranges:
-        """All ranges, as far as this host knows them. It reads every group, so it is not for routing."""
+        """All ranges, as far as this host knows them. For display, not for routing."""
         host, table = self._host, self.cluster.router.table
+        version = table.divisions, len(table.groups), tuple(host.groups)
+        if self._ranges is not None and self._ranges[0] == version:
+            return self._ranges[1]
         known = self.initial_spans | {row.id: row.key_range for row in table.groups.values()}
         known = {id_: keys for id_, keys in known.items() if host.taken_into(id_) is None}
         for group in host.groups.values():
             if is_member(group) and (keys := key_range(group)) is not None:
                 known[group.id] = keys
-        return Ranges.of({id_: keys for id_, keys in known.items() if id_ not in table.united}) or Ranges()
+        ranges = Ranges.of({id_: keys for id_, keys in known.items() if id_ not in table.united}) or Ranges()
+        is_settled = len(ranges.groups) == len(table.groups or host.groups)
+        self._ranges = (version, ranges) if is_settled else None
+        return ranges
 
     def _report(self, reason: str) -> None:
         self._starting = reason

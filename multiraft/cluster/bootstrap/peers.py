@@ -144,6 +144,8 @@ class Peers:
     def _use(self, ranges: Ranges) -> None:
         self._ranges = ranges
         self._spans.update(ranges.spans())
+        if not self._cluster.router.has_table:
+            self._cluster.router.expect(self._spans)
 
     def _local(self) -> dict[GroupId, KeyRange | None]:
         return {id_: key_range(group) for id_, group in self._host.groups.items() if id_ != DIRECTORY}

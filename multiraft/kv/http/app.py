@@ -36,6 +36,7 @@ from multiraft.kv.http.access import OPEN, KeyGuard
 from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, starting, timed_out, wrong_type
 from multiraft.kv.http.batch import Batch, read_batch
 from multiraft.kv.http.bodies import JSON, BadRequest, Format, Write, page_body, read_writes
+from multiraft.kv.http.openapi import document
 from multiraft.kv.http.requests import (
     accepted_format,
     check_headers,
@@ -123,6 +124,7 @@ def make_app(
         ("/kv", "GET", partial(store.bounded, app, store.scan)),
         ("/kv", "POST", store.write_many),
         ("/batch", "POST", partial(store.batch, app)),
+        ("/openapi.json", "GET", _describe),
     ):
         app.add_url_rule(rule, f"{method} {rule}", _answering(handler, key_guard), methods=[method])
     install_cluster(app, db.cluster, guard)
@@ -417,6 +419,10 @@ def _proposals(places: Sequence[int], writes: Sequence[Write], limit: int) -> It
         size += weight
     if part:
         yield part
+
+
+async def _describe() -> Answer:
+    return Response(Format(JSON).dumps(document()), content_type=JSON)
 
 
 async def _body() -> bytes:
