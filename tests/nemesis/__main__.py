@@ -1,0 +1,66 @@
+"""Run real database hosts under faults while ranges split, merge and move, and check the history."""
+
+import argparse
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+import trio
+
+from tests.nemesis.faults import FAULTS
+from tests.nemesis.hosts import CAN_STALL, open_hosts
+from tests.nemesis.run import Run
+from tests.sim.world import Violation
+
+
+def positive(text):
+    if not 0 < float(text) < float("inf"):
+        raise ValueError(text)
+    return float(text)
+
+
+def parse():
+    parser = argparse.ArgumentParser(
+        "python -m tests.nemesis", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
+    )
+    add = parser.add_argument
+    add("--seed", type=int, default=1, help="fixes the faults and their victims, but not the timing")
+    add("--seconds", type=positive, default=180, help="duration; each fault runs at least once")
+    add("--rate", type=positive, default=30, help="requests started per second")
+    add("--hosts", type=int, default=4, choices=range(4, 8), help="number of hosts")
+    add("--faults", nargs="+", default=[*FAULTS], choices=FAULTS, metavar="FAULT", help="faults to inject")
+    add("--fault-seconds", type=positive, default=15, help="longest duration of a fault")
+    add("--leader-wait", type=positive, default=10, help="leader_wait_s of the hosts")
+    add("--stale-reads", action="store_true", help="plant an anomaly, which the check must find")
+    return parser.parse_args()
+
+
+async def run(folder, options):
+    async with open_hosts(folder, options.hosts, leader_wait_s=options.leader_wait) as cluster:
+        await (nemesis := Run(cluster, options)).run()
+    return dict(nemesis.counts)
+
+
+def main():
+    options, folder = parse(), Path(tempfile.mkdtemp(prefix="nemesis-"))
+    print(f"Data and logs are in {folder}, and are kept after a failure.", flush=True)
+    if not CAN_STALL:
+        print("Disks are not stalled: that needs Linux and a C compiler.")
+    try:
+        counts = trio.run(run, folder, options)
+    except BaseExceptionGroup as group:
+        error = group.subgroup(Violation)
+        if error is None:
+            raise
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        print(f"FAIL: seed {options.seed}, {error}")
+        return 1
+    shutil.rmtree(folder)
+    print(f"OK: seed {options.seed}, {counts}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,108 @@
+"""The program that each host runs. It serves the nemesis's requests with the public API of the database."""
+
+import json
+import sys
+from functools import partial
+
+import trio
+
+from multiraft import HostConfig, MultiraftError, OutcomeUnknown
+from multiraft.cluster import ClusterConfig
+from multiraft.logs import log_to_stderr
+from multiraft.ranges import function, open_database
+from tests.nemesis.wire import Wire
+from tests.ranges.hosts import add
+
+
+@function("append")
+def append(item, value):
+    before = item.value or b""
+    item.value = before + b" " + value
+    return before
+
+
+@function("read", read_only=True)
+def read(item):
+    return item.value
+
+
+class Requests:
+    def __init__(self, db):
+        self.db = db
+
+    async def get(self, keys, _writes, _value, stale=False):
+        return {key: await self.db.get(key, stale=stale) for key in keys}
+
+    async def batch(self, keys, writes, value):
+        calls = [(append, key, value) if key in writes else (read, key) for key in keys]
+        return dict(zip(keys, await self.db.batch(calls), strict=True))
+
+    async def transact(self, keys, writes, value, scan):
+        async def body(tx):
+            seen = {}
+            for key in keys:
+                seen[key] = dict(await tx.scan(key, key + b"!")).get(key) if scan else await tx.get(key)
+            for key in writes:
+                tx.put(key, (seen[key] or b"") + b" " + value)
+            return seen
+
+        return await self.db.transact(body)
+
+    async def add(self, amounts, token=None):
+        return await self.db.batch([(add, *each) for each in amounts.items()], idempotency_key=token)
+
+    async def close_account(self, source, target):
+        async def body(tx):
+            tx.call(add, target, int(await tx.get(source) or 0))
+            tx.delete(source)
+
+        await self.db.transact(body)
+
+    async def snapshot(self, start, end):
+        return dict(await self.db.transact(lambda tx: tx.scan(start, end)))
+
+    async def dump(self):
+        return {key: value async for key, value in self.db.scan()}
+
+    async def status(self):
+        """The ranges as `(id, first key, hosts)`, and what keeps the cluster from being healthy."""
+        groups = self.db.cluster.status().groups
+        waits = [f"range {each.id}: {each.waits}" for each in groups if each.waits]
+        waits += [f"range {each.id} is on {each.hosts}" for each in groups if len(each.hosts) != 3]
+        if locks := self.db.statistics().locks:
+            waits.append(f"{locks} locks are held")
+        return [(each.id, each.key_range.start, sorted(each.hosts)) for each in groups], waits
+
+    async def configure(self, settings):
+        await self.db.cluster.configure(**settings)
+
+    async def reshape(self, action, *arguments):
+        await getattr(self.db.cluster, action)(*arguments)
+
+
+def dial_through(proxies):
+    """Give each pair of hosts its own proxy, so that single links can fail."""
+    dial = trio.open_tcp_stream
+    trio.open_tcp_stream = lambda host, port, **options: dial(host, proxies[str(port)], **options)
+
+
+async def serve(config):
+    wire = Wire(trio.socket.socket(fileno=sys.stdin.fileno()))
+
+    async def answer(number, name, arguments):
+        try:
+            await wire.send(number, "DONE", await getattr(Requests(db), name)(*arguments))
+        except MultiraftError as error:
+            await wire.send(number, "UNKNOWN" if isinstance(error, OutcomeUnknown) else "FAILED", repr(error))
+
+    async with open_database(config, [add, append, read]) as db, trio.open_nursery() as nursery:
+        await wire.send(None, "DONE", None)
+        await wire.receive_all(partial(nursery.start_soon, answer))
+        nursery.cancel_scope.cancel()
+
+
+if __name__ == "__main__":
+    host_fields, cluster_fields, proxy_ports = json.loads(sys.argv[1])
+    log_to_stderr()
+    dial_through(proxy_ports)
+    trio.run(serve, ClusterConfig(host=HostConfig(**host_fields), **cluster_fields))

@@ -1,0 +1,176 @@
+"""Host processes on loopback, with a TCP proxy for each ordered pair of them."""
+
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import count, permutations
+from pathlib import Path
+
+import trio
+
+from multiraft.cli.ports import free_ports
+from multiraft.host.calls import Later
+from tests.cluster.proxy import open_proxy
+from tests.field.mishaps.hardware import HANGING_SYNC
+from tests.nemesis.wire import Wire
+from tests.sim.linearizability import Outcome
+from tests.sim.world import Violation
+
+TIMEOUT_S = 150
+SMALL_LOG = {"snapshot_interval_entries": 200, "snapshot_keep_entries": 50, "segment_bytes": 4 << 20}
+"""So that a host that was away needs snapshots."""
+CAN_STALL = sys.platform == "linux" and shutil.which("cc") is not None
+
+
+class Host:
+    """`fields` are those of its `ClusterConfig`. While the file `stall` exists, its fdatasync hangs."""
+
+    def __init__(self, cluster, name, **fields):
+        self.cluster, self.name, self.fields = cluster, name, fields | {"machine": name}
+        (self.port,) = free_ports(1)
+        self.address, self.folder = f"127.0.0.1:{self.port}", cluster.folder / name
+        self.log, self.stall = self.folder / "log", self.folder / "hang"
+        self.process, self.ready, self.proxies = None, False, {}
+        self._numbers = count()
+        self.folder.mkdir()
+
+    def __repr__(self):
+        return self.name
+
+    def start(self):
+        host = self.cluster.host_fields | {"data_dir": "data", "listen": self.address}
+        ports = {other.port: int(proxy.address.split(":")[1]) for other, proxy in self.proxies.items()}
+        argument = json.dumps([host, self.fields, ports | {self.port: self.port}])
+        ours, theirs = socket.socketpair()
+        with theirs, self.log.open("ab") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-m", "tests.nemesis.application", argument],
+                cwd=self.folder,
+                env=self.cluster.environment,
+                stdin=theirs,
+                stdout=log,
+                stderr=log,
+            )
+        self.cluster.nursery.start_soon(self._listen, self.process, trio.socket.from_stdlib_socket(ours))
+
+    async def _listen(self, process, connection):
+        wire, waiting = Wire(connection), {}
+
+        def received(number, outcome, result):
+            if number is not None:
+                waiting.pop(number).resolve((Outcome[outcome], result))
+            elif process is self.process:
+                self.ready, self._wire, self._waiting = True, wire, waiting
+
+        try:
+            await wire.receive_all(received)
+            if process is self.process:
+                raise Violation(f"{self} has crashed:\n{self.log.read_text()[-4000:]}")
+        finally:
+            process.kill()
+            process.wait()
+            connection.close()
+        for reply in waiting.values():
+            reply.resolve((Outcome.UNKNOWN, "Killed()"))
+
+    def kill(self):
+        process, self.process, self.ready = self.process, None, False
+        if process is not None:
+            process.kill()
+            process.wait()
+
+    def signal(self, number):
+        if self.process is not None:
+            self.process.send_signal(number)
+
+    async def wait_ready(self):
+        with trio.move_on_after(TIMEOUT_S):
+            while not self.ready:  # noqa: ASYNC110 - it may be restarted meanwhile
+                await trio.sleep(0.05)
+            return
+        raise Violation(f"{self} has not started within {TIMEOUT_S} s")
+
+    async def ask(self, name, *arguments):
+        """Run a method of `application.Requests`. Returns the outcome, and the result or the error's text."""
+        if not self.ready:
+            return Outcome.FAILED, "Down()"
+        reply = self._waiting[number := next(self._numbers)] = Later()
+        self.cluster.nursery.start_soon(self._wire.send, number, name, arguments)  # never cancelled halfway
+        with trio.move_on_after(TIMEOUT_S):
+            return await reply
+        raise Violation(f"{self} has not answered {name}{arguments} within {TIMEOUT_S} s")
+
+    async def require(self, name, *arguments):
+        outcome, result = await self.ask(name, *arguments)
+        if outcome is not Outcome.DONE:
+            raise Violation(f"{name} failed on {self} in a healthy cluster: {result}")
+        return result
+
+
+class Cluster:
+    def __init__(self, folder, size, host_fields, nursery):
+        self.folder, self.host_fields, self.nursery = folder, SMALL_LOG | host_fields, nursery
+        self.environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
+        first = Host(self, "h1")
+        self.hosts = [first, *(Host(self, f"h{n}", join=[first.address]) for n in range(2, size + 1))]
+        self._paused = set()
+        if CAN_STALL:
+            library = folder / "hang.so"
+            command = ["cc", "-shared", "-fPIC", "-o", library, "-xc", "-"]
+            subprocess.run(command, input=HANGING_SYNC.encode(), check=True)
+            self.environment |= {"LD_PRELOAD": str(library), "HANG_FILES": "/"}
+
+    def block(self, sources, targets):
+        """The connections that `sources` open to `targets` carry nothing, and report no error."""
+        for proxy in {source.proxies[target] for source in sources for target in targets} - self._paused:
+            proxy.pause()
+            self._paused.add(proxy)
+
+    def partition(self, some, others):
+        self.block(some, others)
+        self.block(others, some)
+
+    def heal(self):
+        while self._paused:
+            self._paused.pop().go_on()
+        for host in self.hosts:
+            host.stall.unlink(missing_ok=True)
+            host.signal(signal.SIGCONT)
+            if host.process is None:
+                host.start()
+
+    async def wait_ready(self):
+        for host in self.hosts:
+            await host.wait_ready()
+
+    async def wait_healthy(self):
+        """All hosts know the same ranges, each has three replicas, and no lock is left."""
+        await self.wait_ready()
+        deadline = trio.current_time() + TIMEOUT_S
+        while True:
+            seen = [await host.require("status") for host in self.hosts]
+            if all(ranges == seen[0][0] and not waits for ranges, waits in seen):
+                return
+            if trio.current_time() > deadline:
+                raise Violation(f"not healthy after {TIMEOUT_S} s without faults: {seen}")
+            await trio.sleep(0.3)
+
+
+@asynccontextmanager
+async def open_hosts(folder, size, **host_fields):
+    async with AsyncExitStack() as stack:
+        nursery = await stack.enter_async_context(trio.open_nursery())
+        cluster = Cluster(folder, size, host_fields, nursery)
+        for source, target in permutations(cluster.hosts, 2):
+            source.proxies[target] = await stack.enter_async_context(open_proxy(target.address))
+        cluster.heal()
+        await cluster.wait_ready()
+        yield cluster
+        for host in cluster.hosts:
+            host.kill()
+            assert any(proxy.bytes_in for proxy in host.proxies.values()), "the partitions had no effect"

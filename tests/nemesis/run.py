@@ -1,0 +1,135 @@
+"""One run: clients, faults and range changes at the same time, and then the checks."""
+
+import time
+from collections import Counter
+from itertools import pairwise
+from random import Random
+
+import trio
+
+from tests.nemesis.clients import ACCOUNTS, COUNTERS, LISTS, RETRIED, TOTAL, Clients
+from tests.nemesis.faults import FAULTS, MINORITY
+from tests.nemesis.hosts import TIMEOUT_S
+from tests.sim.linearizability import Outcome
+from tests.sim.world import Violation
+
+BOUNDARIES = ACCOUNTS + COUNTERS + LISTS + RETRIED
+SETTINGS = {"gone_after_s": 10, "ready_after_s": 1, "spread_s": 1, "merge_after_s": 0}
+CALM_S = 3
+"""Between two faults. Hosts get this long to reconnect."""
+EVIDENCE = ("audits", "splits", "merges", "moves")
+"""A run that has none of one of these shows nothing."""
+
+
+def say(*words):
+    print(time.strftime("%H:%M:%S"), *words, flush=True)
+
+
+class Run:
+    def __init__(self, cluster, options):
+        self.cluster, self.options = cluster, options
+        self.clients = Clients(cluster, self._random("clients"), options.stale_reads)
+        self.counts = self.clients.outcomes
+        self._stop = trio.Event()
+        self._outages = []
+        """Hosts that could not count on a majority, from when and until when."""
+
+    def _random(self, name):
+        return Random(f"{self.options.seed}/{name}")
+
+    async def run(self):
+        cluster, first = self.cluster, self.cluster.hosts[0]
+        await first.require("configure", SETTINGS)
+        await cluster.wait_healthy()
+        await first.require("add", dict.fromkeys(ACCOUNTS, TOTAL // len(ACCOUNTS)))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.clients.run, self.options.rate, self._stop)
+            nursery.start_soon(self._count_moves)
+            for number in range(2):
+                nursery.start_soon(self._reshape, self._random(f"operator {number}"))
+            await self._inject_faults(self._random("faults"))
+            nursery.cancel_scope.relative_deadline = TIMEOUT_S
+            while not all(self.counts[each] for each in EVIDENCE):  # noqa: ASYNC110 - several sources
+                await trio.sleep(0.2)
+            self._stop.set()
+        if nursery.cancel_scope.cancelled_caught:
+            raise Violation(f"no progress for {TIMEOUT_S} s after the last fault: {self.counts}")
+        await cluster.wait_healthy()
+        await self._check()
+
+    async def _inject_faults(self, random):
+        cluster, options = self.cluster, self.options
+        until, names = trio.current_time() + options.seconds, []
+        await trio.sleep(CALM_S)
+        while trio.current_time() < until or self.counts["faults"] < len(options.faults):
+            names = names or random.sample(options.faults, len(options.faults))
+            fault, began = FAULTS[names.pop()], trio.current_time()
+            victim, *others = random.sample(cluster.hosts, len(cluster.hosts))
+            seconds, before = options.fault_seconds * random.uniform(0.3, 1), Counter(self.counts)
+            say(f"{fault.__name__} {victim} for {seconds:.1f} s")
+            with trio.move_on_after(seconds):
+                await fault(cluster, Random(random.random()), victim, others)
+                await trio.sleep_forever()
+            cluster.heal()
+            await cluster.wait_ready()
+            await trio.sleep(CALM_S)
+            self._outages.append(
+                ([victim] if fault in MINORITY else cluster.hosts, began, trio.current_time())
+            )
+            say("   ", dict(self.counts - before), *self._unexplained(since=began)[:1])
+            self.counts["faults"] += 1
+
+    async def _reshape(self, random):
+        hosts = self.cluster.hosts
+        while not self._stop.is_set():
+            await trio.sleep(random.uniform(0.2, 1.5))
+            host = random.choice(hosts)
+            outcome, status = await host.ask("status")
+            if outcome is not Outcome.DONE:
+                continue
+            pairs = [*pairwise(status[0])]
+            if len(pairs) < random.randint(2, 10):
+                outcome, _ = await host.ask("reshape", "split", random.choice(BOUNDARIES))
+                self.counts["splits"] += outcome is Outcome.DONE
+                continue
+            (_, _, left_hosts), (right, start, right_hosts) = random.choice(pairs)
+            if random.random() < 0.2:
+                await host.ask("reshape", "move", right, [each.address for each in random.sample(hosts, 3)])
+            elif left_hosts == right_hosts:
+                outcome, _ = await host.ask("reshape", "merge", start)
+                self.counts["merges"] += outcome is Outcome.DONE
+            elif len(left_hosts) == 3:
+                await host.ask("reshape", "move", right, left_hosts)
+
+    async def _count_moves(self):
+        """A request to move only sets a target, so count the ranges that have arrived."""
+        places = {}
+        while not self._stop.is_set():
+            await trio.sleep(0.5)
+            outcome, status = await self.cluster.hosts[0].ask("status")
+            for id_, _, hosts in status[0] if outcome is Outcome.DONE else ():
+                if len(hosts) == 3:
+                    self.counts["moves"] += places.get(id_, hosts) != hosts
+                    places[id_] = hosts
+
+    def _unexplained(self, since=0):
+        return [
+            f"unknown outcome at connected host {host} after {ended - called:.1f} s: {error}"
+            for host, called, ended, error in self.clients.unknown
+            if ended >= since
+            and not any(
+                host in hosts and called < end and start < ended for hosts, start, end in self._outages
+            )
+        ]
+
+    async def _check(self):
+        hosts = self.cluster.hosts
+        final, *others = [await host.require("dump") for host in hosts]
+        if any(each != final for each in others):
+            raise Violation("the hosts read different final states")
+        self.clients.check(final)
+        say("the history is consistent; errors:", dict(self.clients.errors))
+        found = self._unexplained()
+        found += [f"{host.log} has a traceback" for host in hosts if "Traceback" in host.log.read_text()]
+        if found:
+            raise Violation("\n".join(found[:20]))
