@@ -6,6 +6,7 @@
 #   make test-all every test
 #   make check    style, types, and who may import whom
 #   make model    the models of the protocols, if there is Java                (ARGS=--long)
+#   make nemesis  real hosts under faults, with a history check                (ARGS="--seconds 1800")
 #   make bench    the load tester                                              (ARGS="--mode read --json")
 #   make figures  every benchmark, its figures kept in bench/results             (ARGS="--quick")
 #   make plots    the plots and tables of bench/README.md, from those figures
@@ -30,7 +31,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 # Some images forbid Python to keep what it compiled: each of the hundreds of processes that tests start would do it anew.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test test-all check model bench figures plots docs clean
+.PHONY: demo test test-all check model nemesis bench figures plots docs clean
 .DEFAULT_GOAL := demo
 
 demo: $(STAMP)
@@ -53,6 +54,9 @@ check: $(STAMP)
 
 model: $(STAMP)
 	$(BIN)/python -m tests.spec $(ARGS)
+
+nemesis: $(STAMP)
+	$(BIN)/python -m tests.nemesis $(ARGS)
 
 bench: $(STAMP)
 	$(BIN)/multiraft bench $(ARGS)

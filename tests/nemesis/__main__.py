@@ -10,7 +10,7 @@ import trio
 
 from tests.nemesis.faults import FAULTS
 from tests.nemesis.hosts import CAN_STALL, open_hosts
-from tests.nemesis.run import Run
+from tests.nemesis.run import Run, say
 from tests.sim.world import Violation
 
 
@@ -44,9 +44,9 @@ async def run(folder, options):
 
 def main():
     options, folder = parse(), Path(tempfile.mkdtemp(prefix="nemesis-"))
-    print(f"Data and logs are in {folder}, and are kept after a failure.", flush=True)
+    say(f"Data and logs are in {folder}, and are kept after a failure.")
     if not CAN_STALL:
-        print("Disks are not stalled: that needs Linux and a C compiler.")
+        say("Disks are not stalled: that needs Linux and a C compiler.")
     try:
         counts = trio.run(run, folder, options)
     except BaseExceptionGroup as group:
@@ -55,10 +55,10 @@ def main():
             raise
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
-        print(f"FAIL: seed {options.seed}, {error}")
+        say(f"FAIL: seed {options.seed}, {error}")
         return 1
     shutil.rmtree(folder)
-    print(f"OK: seed {options.seed}, {counts}")
+    say(f"OK: seed {options.seed}, {counts}")
     return 0
 
 

@@ -22,7 +22,7 @@ EVIDENCE = ("audits", "splits", "merges", "moves")
 
 
 def say(*words):
-    print(time.strftime("%H:%M:%S"), *words, flush=True)
+    print(time.strftime("%H:%M:%S"), *words, flush=True)  # noqa: T201 - a command line
 
 
 class Run:
@@ -88,11 +88,15 @@ class Run:
             if outcome is not Outcome.DONE:
                 continue
             pairs = [*pairwise(status[0])]
-            if len(pairs) < random.randint(2, 10):
-                outcome, _ = await host.ask("reshape", "split", random.choice(BOUNDARIES))
+            if len(pairs) < random.randint(2, 12):
+                outcome, _ = await host.ask("reshape", "split", key := random.choice(BOUNDARIES))
                 self.counts["splits"] += outcome is Outcome.DONE
+                if random.random() < 0.5:  # before the planner moves the two apart
+                    outcome, _ = await host.ask("reshape", "merge", key)
+                    self.counts["merges"] += outcome is Outcome.DONE
                 continue
-            (_, _, left_hosts), (right, start, right_hosts) = random.choice(pairs)
+            together = [(left, right) for left, right in pairs if left[2] == right[2]]
+            (_, _, left_hosts), (right, start, right_hosts) = random.choice(together * 3 + pairs)
             if random.random() < 0.2:
                 await host.ask("reshape", "move", right, [each.address for each in random.sample(hosts, 3)])
             elif left_hosts == right_hosts:
