@@ -36,9 +36,9 @@ def test_real_hosts_stay_consistent_under_faults(tmp_path):
 
 @pytest.mark.slow
 def test_stale_reads_on_real_hosts_are_caught(tmp_path):
-    run = nemesis(tmp_path, "--stale-reads", "--faults", "isolate", "isolate")
-    assert run.returncode == 1
-    assert "not serializable" in run.stdout
+    """The isolated host may happen to have no replica of a list, so try seeds until one fails."""
+    runs = (nemesis(tmp_path, f"--seed={seed}", "--stale-reads", "--faults=isolate") for seed in range(1, 10))
+    assert "not serializable" in next(run.stdout for run in runs if run.returncode)
 
 
 def tx(value, writes="", at=0, outcome=Outcome.DONE, **reads):
