@@ -1,20 +1,132 @@
-"""What a backup looks like: a folder with a snapshot of each group, named by the group's id."""
+"""The directory of a backup: a file for each group, named by its id, and a list of them.
+
+A consistent backup of a database has a manifest. Snapshots that were copied group by group have an index.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+from collections.abc import Sequence
+from contextlib import suppress
+from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
 import attrs
 
+from multiraft import system
 from multiraft.errors import ConfigError
 from multiraft.text_files import read_text
+from multiraft.types import KeyRange
 
 SUFFIX: Final = ".snap"
 INDEX: Final = "groups.json"
 INDEX_FORMAT: Final = 1
+INCREMENT_SUFFIX: Final = ".delta"
+MANIFEST: Final = "manifest.json"
+MANIFEST_FORMAT: Final = 1
+
+
+@attrs.frozen
+class SavedRange:
+    """A range at the moment of a backup, and the size and digest of its file."""
+
+    group: int
+    start: bytes
+    end: bytes | None
+    mark: int
+    time: int
+    mixed: bool
+    uuid_horizon: int
+    size: int = 0
+    digest: bytes = b""
+
+    @property
+    def keys(self) -> KeyRange:
+        return KeyRange(self.start, self.end)
+
+
+@attrs.frozen
+class Manifest:
+    """`base` is the path of an increment's base, relative to the increment. `ranges` are in key order."""
+
+    id: str
+    created: str
+    base: str | None = None
+    base_id: str | None = None
+    ranges: Sequence[SavedRange] = ()
+
+    def file(self, folder: Path, saved: SavedRange) -> Path:
+        return folder / f"{saved.group}{SUFFIX if self.base is None else INCREMENT_SUFFIX}"
+
+
+def _encode(fields: dict[str, object]) -> bytes:
+    checksum = sha256(json.dumps(fields, default=bytes.hex).encode()).hexdigest()
+    return json.dumps(fields | {"sha256": checksum}, default=bytes.hex, indent=1).encode()
+
+
+def write_manifest(folder: Path, manifest: Manifest) -> None:
+    """Complete a backup whose files are synced."""
+    part = folder / f"{MANIFEST}.part"
+    with open(part, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+        file.write(_encode({"format": MANIFEST_FORMAT, **attrs.asdict(manifest)}))
+        file.flush()
+        system.sync_all(file.fileno())
+    sync_directory(folder)  # the names of the files must be durable before the manifest's
+    part.rename(folder / MANIFEST)
+    sync_directory(folder)
+    with suppress(PermissionError):
+        sync_directory(folder.absolute().parent)
+
+
+def sync_directory(folder: Path) -> None:
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        system.sync_all(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def read_manifest(folder: Path) -> Manifest | None:
+    """Return None if there is none. Raises: ConfigError."""
+    path = folder / MANIFEST
+    try:
+        fields = json.loads(data := path.read_bytes())
+        if fields["format"] > MANIFEST_FORMAT:
+            raise ConfigError("backup", f"{path} was written by a later version")
+        del fields["sha256"]
+        if _encode(fields) != data:
+            raise ConfigError("backup", f"{path} is damaged: its checksum does not match")
+        del fields["format"]
+        for each in fields["ranges"]:
+            each.update({name: bytes.fromhex(value) for name, value in each.items() if type(value) is str})
+        ranges = [SavedRange(**each) for each in fields["ranges"]]
+        return Manifest(**fields | {"id": bytes.fromhex(fields["id"]).hex(), "ranges": ranges})
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise ConfigError("backup", f"cannot read {path}: {error.strerror}") from None
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+        raise ConfigError("backup", f"{path} is damaged: {error}") from None
+
+
+def read_chain(folder: Path) -> list[tuple[Path, Manifest]]:
+    """Return a backup and its bases, newest first. Raises: ConfigError."""
+    manifest = read_manifest(folder)
+    if manifest is None:
+        raise ConfigError("backup", f"{folder / MANIFEST} is missing: this is no complete, consistent backup")
+    chain = {folder.resolve(): manifest}
+    while manifest.base is not None:
+        base = (folder.resolve() / manifest.base).resolve()
+        found = read_manifest(base)
+        if found is None:
+            raise ConfigError("backup", f"the base of {folder} is missing: there is no {base / MANIFEST}")
+        if found.id != manifest.base_id or base in chain:
+            raise ConfigError("backup", f"{base} has another backup than the one that {folder} is based on")
+        folder, manifest = base, found
+        chain[folder] = manifest
+    return [*chain.items()]
 
 
 @attrs.frozen
@@ -61,6 +173,9 @@ def groups_in(folder: str | os.PathLike[str]) -> dict[int, Path]:
         for file in Path(folder).glob(f"*{SUFFIX}")
         if file.stem.isascii() and file.stem.isdecimal()
     }
+    if not found and any(Path(folder).glob(f"*{INCREMENT_SUFFIX}")):
+        reason = "is an incremental backup, which only a database with an empty data directory can restore"
+        raise ConfigError("restore", f"{os.fspath(folder)} {reason}")
     if not found:
         raise ConfigError("restore", f"{os.fspath(folder)} has no backup in it")
     return dict(sorted(found.items()))

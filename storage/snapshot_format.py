@@ -105,6 +105,8 @@ class SnapshotReader:
         self._file = file
         self.head = read_snapshot_head(file)
         self._end = self.head.file_bytes - FOOTER_BYTES
+        self.chunk_offset = 0
+        """Where in the file the chunk starts that was yielded last."""
 
     def __iter__(self) -> Iterator[bytes]:
         digest = blake2b(digest_size=DIGEST_BYTES)
@@ -124,6 +126,7 @@ class SnapshotReader:
             digest.update(data)
             count += 1
             total += length
+            self.chunk_offset = offset + _CHUNK.size
             offset += _CHUNK.size + length
             yield data
         if digest.digest() != self.head.digest:

@@ -1,25 +1,91 @@
-"""What the files of a backup say of their groups. No host is needed."""
+"""Writes and verifies the snapshot files of a backup. No host is needed."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
-from contextlib import suppress
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import closing, suppress
 from itertools import pairwise
 from pathlib import Path
+from typing import Final
 
-from multiraft.backup import file_of, groups_in, read_index
-from multiraft.errors import MultiraftError
+import attrs
+
+from multiraft.backup import (
+    INCREMENT_SUFFIX,
+    INDEX,
+    MANIFEST,
+    SUFFIX,
+    SavedRange,
+    file_of,
+    groups_in,
+    read_chain,
+    read_index,
+)
+from multiraft.errors import ConfigError, MultiraftError
 from multiraft.groups.members import Membership
+from multiraft.messages import Snapshot
 from multiraft.storage.files import OsFile, OsFiles
+from multiraft.storage.snapshot_format import SnapshotHead, SnapshotReader, SnapshotWriter
 from multiraft.storage.snapshots import open_snapshot_file, read_chunks
 from multiraft.types import GroupId, KeyRange
+
+TERM: Final = 2
+"""Of a range's file. Term 1 would mark the start of a group that was split off."""
+_RANGE_FILE: Final = re.compile(rf"[0-9]+(\{SUFFIX}|\{INCREMENT_SUFFIX})(\.part)?")
 
 
 class _ReadOnly(OsFiles):
     def open(self, path: str, *, create: bool = False) -> OsFile:
         assert not create
         return OsFile(os.open(path, os.O_RDONLY))
+
+
+class RangeFile:
+    """A file of a consistent backup in the making. Unlike a host's snapshots, it lists no members."""
+
+    def __init__(self, path: Path, saved: SavedRange, index: int) -> None:
+        self._path, self._part, self._saved = path, Path(f"{path}.part"), saved
+        self._file = OsFile(os.open(self._part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600))
+        point = Snapshot(index, TERM, data=Membership({}, key_range=saved.keys).encode())
+        self._writer = SnapshotWriter(self._file, SnapshotHead(saved.group, 0, point))
+        self.write, self.close = self._writer.chunk, self._file.close
+
+    def finish(self) -> SavedRange:
+        head = self._writer.finish()
+        self._file.sync()
+        self._part.rename(self._path)
+        return attrs.evolve(self._saved, size=head.file_bytes, digest=head.digest)
+
+
+def saved_chunks(path: Path, saved: SavedRange) -> Iterator[tuple[int, bytes]]:
+    """Yield the offset and content of each chunk. Raises: ConfigError, at the latest after the last one."""
+    try:
+        with closing(_ReadOnly().open(str(path))) as file:
+            reader = SnapshotReader(file)
+            if (reader.head.file_bytes, reader.head.digest) != (saved.size, saved.digest):
+                raise ConfigError("backup", f"{path} is damaged: it is not the file that the manifest lists")
+            for chunk in reader:
+                yield reader.chunk_offset, chunk
+    except FileNotFoundError:
+        raise ConfigError("backup", f"{path} is missing, with the keys from {saved.start!r} on") from None
+    except (ValueError, OSError) as error:
+        raise ConfigError("backup", f"{path} is damaged: {error}") from None
+
+
+def range_files(folder: Path) -> list[Path]:
+    """The files that a backup may have written, finished or not."""
+    return [file for file in folder.glob("*") if _RANGE_FILE.fullmatch(file.name)]
+
+
+def has_group_snapshots(folder: Path) -> bool:
+    """Whether the directory has snapshots that were copied group by group."""
+    files = [file for file in range_files(folder) if file.suffix == SUFFIX]
+    for file in files:
+        with suppress(MultiraftError, ValueError, OSError):
+            return bool(Membership.decode(open_snapshot_file(_ReadOnly(), str(file)).snapshot.data).members)
+    return bool(files) or os.path.exists(folder / INDEX)
 
 
 def why_incomplete(folder: Path, *, all_keys: bool = False) -> str | None:
@@ -31,6 +97,15 @@ def why_incomplete(folder: Path, *, all_keys: bool = False) -> str | None:
     Raises:
         ConfigError: The directory contains no backup, or its index is unreadable.
     """
+    if os.path.exists(folder / MANIFEST) or (range_files(folder) and not has_group_snapshots(folder)):
+        try:
+            for link, manifest in read_chain(folder):
+                for saved in manifest.ranges:
+                    for _ in saved_chunks(manifest.file(link, saved), saved):
+                        pass
+        except ConfigError as error:
+            return error.reason
+        return None
     files, index = groups_in(folder), read_index(folder)
     missing = [] if index is None else sorted(index.groups - files.keys())
     problems = [f"{file_of(folder, group)} is missing" for group in missing[:3]]

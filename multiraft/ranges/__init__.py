@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
     from multiraft.ranges.errors import (
         Abort,
+        BackupFailed,
         Compacted,
         Conflict,
         FunctionFailed,
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 __all__ = [
     "KEY_BYTES_MAX",
     "Abort",
+    "BackupFailed",
     "Change",
     "ChangePage",
     "Compacted",
@@ -63,6 +65,7 @@ _EXPORTS = {
     "database": ("Database", "DatabaseStatistics", "Pipeline"),
     "errors": (
         "Abort",
+        "BackupFailed",
         "Compacted",
         "Conflict",
         "FunctionFailed",

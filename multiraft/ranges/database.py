@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import Any, TypeVar, TypeVarTuple
 
@@ -10,6 +11,9 @@ import trio
 
 from multiraft.cluster import Cluster
 from multiraft.cluster.routing.batching import Order, Waiter
+from multiraft.ranges.backup.copy import write_backup
+from multiraft.ranges.backup.cut import Backups
+from multiraft.ranges.backup.pins import Pins
 from multiraft.ranges.commands import Call, code_of, error_of
 from multiraft.ranges.feeds.reader import ChangePage, Feed
 from multiraft.ranges.feeds.service import Feeds
@@ -73,6 +77,7 @@ class Database:
         self.cluster = cluster
         self._sender, self._recovery, self._housekeeping = sender, recovery, housekeeping
         self._peers = sender.peers
+        self._pins, self._backups = Pins(sender.replicas), Backups(sender.router, sender.tasks)
         self._listing = Listing(sender)
         polls = LongPolls(sender.replicas)
         self._waiting, self._feeds = Waiting(sender, polls), Feeds(sender, polls)
@@ -286,11 +291,36 @@ class Database:
         """
         return Feed(self._feeds, check_span(start, end), end, after, follow)
 
+    async def backup(
+        self,
+        folder: str | os.PathLike[str],
+        *,
+        base: str | os.PathLike[str] | None = None,
+        pause_s: float = 2,
+    ) -> None:
+        """Save the state of one moment during this call. `ClusterConfig(restore=folder)` restores it.
+
+        Args:
+            folder: A directory on this machine. It is created if it is missing.
+            base: An earlier backup. Only the changes since then are saved.
+            pause_s: New writes wait for at most this long while the moment is found, but not during the copy.
+
+        Raises:
+            ConfigError: `folder` already has a backup, or `base` is incomplete or damaged.
+            Conflict: The ranges kept changing during three pauses.
+            BackupFailed: A host was lost during the copy, the disk is full, or `base` has another history.
+        """
+        await write_backup(self.serve_backup, folder, base=base, pause_s=pause_s)
+
     # --- for servers ------------------------------------------------------------------------------
 
     def pipeline(self) -> Pipeline:
         """Return an ordered, callback-based way to send requests, for a server's connection."""
         return Pipeline(self._sender)
+
+    async def serve_backup(self, request: bytes) -> bytes:
+        """Answer a client that writes a backup on another machine. This gives it access to all data."""
+        return await self._backups.serve(request)
 
     def now_ms(self) -> int:
         """The time in milliseconds since 1970: this host's, or the majority's if its clock is an outlier."""

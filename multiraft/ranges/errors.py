@@ -48,3 +48,7 @@ class UpgradeInProgress(ProposalDropped):
 
 class IdempotencyError(MultiraftError):
     """An idempotency key was used before with other arguments, or is a UUIDv7 that is too old to check."""
+
+
+class BackupFailed(MultiraftError):
+    """A backup could not be finished. Its directory has no manifest, and can be used for another attempt."""

@@ -8,10 +8,12 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
+import attrs
 import trio
 
 from multiraft.cluster import ClusterConfig, Node, open_node
 from multiraft.errors import ConfigError
+from multiraft.ranges.backup.restore import stage, unstage
 from multiraft.ranges.database import Database
 from multiraft.ranges.functions import AnyFunction, by_name
 from multiraft.ranges.housekeeping import Housekeeping
@@ -56,11 +58,16 @@ async def open_database(
     if not isinstance(config, ClusterConfig):
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")
     table, path = by_name(functions), os.path.join(config.host.data_dir, FOLDER)
+    if isinstance(config, ClusterConfig) and not config.join:
+        config = attrs.evolve(
+            config, restore=await run_in_thread(stage, config.restore, config.host.data_dir)
+        )
     await run_in_thread(_claim_directory, config.host.data_dir, path)
     table_bytes = min(TABLE_BYTES, config.host.segment_bytes // 2)
     machines = RangeMachines(partial(open_directory, path, CACHE_BYTES, table_bytes), table)
     try:
         async with open_node(config, machines, kind=KIND) as node, running(node, machines) as database:
+            await run_in_thread(unstage, config.host.data_dir)
             node.cluster.host.watch_store(machines.state.database)
             yield database
     finally:

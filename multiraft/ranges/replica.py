@@ -15,6 +15,7 @@ from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.ranges import commands, idempotency
 from multiraft.ranges.apply import requests_in
+from multiraft.ranges.backup.pause import Pause
 from multiraft.ranges.commands import (
     AGAIN,
     BLOCKED,
@@ -113,6 +114,7 @@ class Replicas:
         self.router = router
         self.host = router.host
         self.tasks = tasks
+        self.pause = Pause()
         self._queue = queue
         router.verbs |= {PROPOSE: self._propose, READ: self._read}
         router.reading.add(READ)
@@ -183,6 +185,7 @@ class Replicas:
         try:
             step = max(1, group.largest_proposal // (2 * max(map(len, keys), default=0) + 64))
             for at in range(0, len(keys), step):
+                await self.pause.wait()
                 machine, some = machine_of(group), keys[at : at + step]
                 if machine.keys.pending is None:  # some replica may know only the old format
                     await group.propose(encode_operations(now, [["sweep", *some]]))

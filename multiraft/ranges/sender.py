@@ -128,6 +128,8 @@ class Sender:
             self.fail(batch, HostClosed("the database is closed"))
         elif not self.peers.upgraded:
             self.in_task(batch, partial(self._send_gated, batch))
+        elif batch.write and (held := self.replicas.pause.held) is not None:
+            held.append(partial(self.send, batch))
         elif first.span is not None and not (
             batch.range.covers(*first.span) and (first.size <= self.small_bytes or not batch.write)
         ):

@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from itertools import chain, islice
+from itertools import chain, groupby, islice
 from typing import Final
 
 from multiraft.ranges.state.rocks import Database
 from multiraft.ranges.state.rows import Row, Space
+from multiraft.ranges.state.shares import others
 from multiraft.ranges.state.stream import pieces_in
 
 WRITTEN_BYTES: Final = 1 << 20
@@ -38,6 +39,7 @@ def take_in(database: Database, space: Space, rows: Iterator[Row]) -> bool:
 
     Raises: What `rows` does. Some of them may be written then.
     """
+    rows = _indexing(database, space, rows)
     first: list[Row] = []
     size = 0
     for row, value in rows:
@@ -51,6 +53,24 @@ def take_in(database: Database, space: Space, rows: Iterator[Row]) -> bool:
             database.write(part)
         return False
     database.flush()
-    for number, piece in enumerate(pieces_in(space, chain(first, rows), FILE_BYTES)):
+    # A file of two tables would overlap the index rows in memory, and RocksDB would flush those first.
+    tables = groupby(chain(first, rows), lambda row: row[0][:1])
+    for number, piece in enumerate(each for _, some in tables for each in pieces_in(space, some, FILE_BYTES)):
         database.ingest(piece, os.path.join(database.path, f"{PREFIX}{space.number}-{number}"))
     return True
+
+
+def _indexing(database: Database, space: Space, rows: Iterator[Row]) -> Iterator[Row]:
+    """Rebuild the "h" and "x" tables from the items, so that a snapshot need not have them."""
+    index: list[bytes] = []
+    for row, value in rows:
+        table = row[:1]
+        if table == b"k" and len(row) > 1:
+            index += others(space, space.start + row, value)
+            if len(index) >= WRITTEN_ROWS:
+                database.write(dict.fromkeys(index, b""))
+                index.clear()
+        if table not in b"hx":
+            yield row, value
+    if index:
+        database.write(dict.fromkeys(index, b""))

@@ -16,12 +16,13 @@ the stream; the end marker tells a short one.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
-from typing import Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
 
 import attrs
 import cbor2
 
+from multiraft import cbor
 from multiraft.errors import LaterVersion, SnapshotInvalid
 from multiraft.ranges.state.rows import NUMBER, STANDING, Row, Space
 from multiraft.types import Index
@@ -63,10 +64,7 @@ def pack_standing(applied: Index, time: int, mixed: bool, ahead: int) -> bytes:
 
 def write_stream(standing: Standing, rows: Iterator[Row], *, receipts: bool = False) -> Iterator[bytes]:
     """`rows`: of a group, all of them, in the order of one space's."""
-    if receipts:
-        yield MAGIC_RECEIPTS + standing.encode().ljust(STANDING.size + NUMBER.size, b"\0")
-    else:
-        yield (MAGIC_AHEAD if standing.ahead else MAGIC) + standing.encode()
+    yield stream_header(standing, receipts=receipts)
     total = 0
     flat: list[bytes] = []
     size = 0
@@ -75,15 +73,31 @@ def write_stream(standing: Standing, rows: Iterator[Row], *, receipts: bool = Fa
         size += len(row) + len(value)
         if size >= BLOCK_BYTES or len(flat) >= 2 * BLOCK_ROWS:
             total += len(flat) // 2
-            yield _block(flat)
+            yield encode_block(flat)
             flat, size = [], 0
     if flat:
         total += len(flat) // 2
-        yield _block(flat)
-    yield _LENGTH.pack(0) + NUMBER.pack(total)
+        yield encode_block(flat)
+    yield stream_end(total)
 
 
-def _block(flat: list[bytes]) -> bytes:
+def stream_header(standing: Standing, *, receipts: bool) -> bytes:
+    if receipts:
+        return MAGIC_RECEIPTS + standing.encode().ljust(STANDING.size + NUMBER.size, b"\0")
+    return (MAGIC_AHEAD if standing.ahead else MAGIC) + standing.encode()
+
+
+def stream_end(rows: int) -> bytes:
+    return _LENGTH.pack(0) + NUMBER.pack(rows)
+
+
+def decode_block(block: bytes) -> Any:
+    """The list in a block. It is empty for the end of a stream."""
+    (length,) = _LENGTH.unpack_from(block)
+    return cbor.loads(block[_LENGTH.size :], items_max=length) if length else []
+
+
+def encode_block(flat: Sequence[object]) -> bytes:
     encoded = cbor2.dumps(flat)
     return _LENGTH.pack(len(encoded)) + encoded
 

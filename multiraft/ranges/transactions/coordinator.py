@@ -65,6 +65,7 @@ class Coordinator:
     async def _commit(
         self, calls: Sequence[Call], reads: Sequence[Read], token: Token | None, age: bytes
     ) -> list[Any]:
+        await self._sender.replicas.pause.wait()
         with self._new_attempt(age, b"" if token is None else token.anchor) as attempt:
             return await attempt.commit(calls, reads, token)
 
@@ -74,6 +75,7 @@ class Coordinator:
         async def attempt(number: int) -> list[Any]:
             if number < OPTIMISTIC_ATTEMPTS:
                 return await self._run_body(body, HostTransaction(self._sender, age, None), token)
+            await self._sender.replicas.pause.wait()
             with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
                 return await self._run_body(body, HostTransaction(self._sender, age, locking), token)
 

@@ -1,0 +1,181 @@
+"""Finds one moment for all ranges, and relays a backup's requests to the hosts that have pinned them.
+
+In a round, every host pins the ranges that it leads, after a read barrier. If two consecutive rounds cover
+all keys, meet no intents and find the same marks, the pins are the state between those rounds. Pausing the
+writers only makes such a pair likely.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import count
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+import cbor2
+import trio
+
+from multiraft import cbor
+from multiraft.cluster.routing.router import BARRIER, Router
+from multiraft.cluster.standing import is_member, key_range, present
+from multiraft.cluster.table import HostState
+from multiraft.errors import MultiraftError, NoLeader
+from multiraft.ranges.backup.protocol import (
+    CALL,
+    CUT,
+    PIN,
+    READ,
+    RELEASE,
+    RENEW,
+    RESUME,
+    check_pause,
+    encode_error,
+)
+from multiraft.ranges.errors import BackupFailed, Conflict, UpgradeInProgress
+from multiraft.ranges.limits import FIRST_KEY
+from multiraft.ranges.peers import PROTOCOL
+from multiraft.ranges.tasks import Tasks
+from multiraft.types import DIRECTORY, GroupId
+
+PAUSES_MAX: Final = 3
+ROUND_S: Final = 2.0
+"""How long a round waits for barriers, unless `pause_s` is longer."""
+RETRY_S: Final = 0.005
+SEARCH_S: Final = 0.05
+
+
+class Pin(NamedTuple):
+    group: GroupId
+    start: bytes
+    end: bytes | None
+    mark: int
+    time: int
+    mixed: bool
+    uuid_horizon: int
+    generation: int
+    has_intents: bool
+    address: str
+
+
+def first_gap(pins: Sequence[Pin]) -> bytes | None:
+    """The first key that is not in exactly one of these ordered ranges, or None."""
+    reached: bytes | None = b""
+    for pin in pins:
+        if pin.start != reached:
+            return pin.start if reached is None else min(reached, pin.start)
+        reached = pin.end
+    return reached
+
+
+def is_cut(earlier: Sequence[Pin], pins: Sequence[Pin]) -> bool:
+    """Whether nothing has changed between two rounds. A range's leader may have."""
+    is_whole = first_gap(pins) is None and not any(pin.has_intents for pin in pins)
+    return is_whole and [pin[:-1] for pin in earlier] == [pin[:-1] for pin in pins]
+
+
+class Backups:
+    """Serves the copying side. It keeps no state, so each request can go to any host."""
+
+    def __init__(self, router: Router, tasks: Tasks) -> None:
+        self._router, self._host, self._tasks = router, router.host, tasks
+
+    async def serve(self, body: bytes) -> bytes:
+        self._tasks.check_open()
+        try:
+            match cbor.loads(body):
+                case [str(method), bytes(id_), float(pause_s)] if method == CUT:
+                    check_pause(pause_s)
+                    return cbor2.dumps([None, await self._cut(id_, pause_s)])
+                case [str(method), bytes(id_), str(address), *rest] if method == READ:
+                    if not self._host.met(address) and address not in self._addresses():
+                        raise BackupFailed(f"{address} is not a host of this cluster")
+                    return await self._host.call(address, CALL, cbor2.dumps([READ, id_, *rest]))
+                case [str(method), bytes(id_)] if method in (RENEW, RELEASE):
+                    self._tell(self._addresses(), method, id_)
+                    return cbor2.dumps([None, None])
+            raise BackupFailed("the request is malformed, or of a later version")
+        except (MultiraftError, ValueError) as error:
+            return encode_error(error)
+
+    def _addresses(self) -> list[str]:
+        hosts = self._router.table.hosts.values()
+        found = {each.address for each in hosts if each.state is not HostState.GONE}
+        if not found:  # a cluster without a directory group
+            found = {each.address for group in self._host.groups.values() for each in present(group)}
+        return sorted(found | {self._host.address})
+
+    def _tell(self, addresses: Sequence[str], *request: object) -> None:
+        """Without waiting. A host that misses it ends its pause and its pins when their time is up."""
+
+        async def tell(address: str) -> None:
+            with trio.move_on_after(ROUND_S):
+                await self._host.call(address, CALL, cbor2.dumps(request))
+
+        for address in addresses:
+            self._tasks.try_soon(tell, address)
+
+    def _check_upgraded(self) -> None:
+        for group in filter(is_member, self._host.groups.values()):
+            if (older := group.older_host(PROTOCOL)) is not None:
+                raise UpgradeInProgress(f"a consistent backup needs the host at {older} upgraded")
+            if group.id != DIRECTORY and key_range(group) is None:
+                raise UpgradeInProgress(f"group {group.id} has no key range")
+
+    async def _cut(self, id_: bytes, pause_s: float) -> tuple[int, list[Pin]]:
+        """Returns the number of the last round, and its pins."""
+        rounds, timeout_s = count(1), max(ROUND_S, pause_s)
+        for attempt in range(PAUSES_MAX):
+            await trio.sleep(attempt * pause_s / 2)  # lets the writers catch up
+            # Writers are not paused while a range has no leader.
+            deadline = trio.current_time() + self._host.config.leader_wait_s
+            while True:
+                self._check_upgraded()
+                addresses = self._addresses()
+                pins = await self._round(addresses, id_, next(rounds), 0, timeout_s)
+                if (gap := first_gap(pins)) is None:
+                    break
+                if trio.current_time() >= deadline:
+                    raise NoLeader(f"no leader has pinned the range of key {gap!r}")
+                await self._router.at_key(gap or FIRST_KEY, BARRIER, None, again=True)
+                await trio.sleep(SEARCH_S)
+            deadline = trio.current_time() + pause_s
+            try:
+                while True:
+                    number, left_s = next(rounds), deadline - trio.current_time()
+                    earlier, pins = pins, await self._round(addresses, id_, number, left_s, timeout_s)
+                    if is_cut(earlier, pins):
+                        return number, pins
+                    if trio.current_time() >= deadline:
+                        break
+                    await trio.sleep(RETRY_S)
+            finally:
+                self._tell(addresses, RESUME, id_, next(rounds))
+        raise Conflict(f"the ranges kept changing during {PAUSES_MAX} pauses of {pause_s:g} s; raise pause_s")
+
+    async def _round(
+        self, addresses: Sequence[str], id_: bytes, number: int, pause_s: float, timeout_s: float
+    ) -> list[Pin]:
+        """Ends as soon as all keys are pinned, so that a dead host does not lengthen the pause."""
+        pins: list[Pin] = []
+        done, waiting = trio.Event(), {each for each in addresses if not self._host.is_silent(each)}
+        request = cbor2.dumps([PIN, id_, number, pause_s, timeout_s])
+
+        async def ask(address: str) -> None:
+            found: Any = None
+            with trio.move_on_after(2 * timeout_s), suppress(MultiraftError):
+                _, found = cbor2.loads(await self._host.call(address, CALL, request))
+            waiting.discard(address)
+            if not done.is_set():
+                pins.extend(Pin._make([*each, address]) for each in found or ())
+                pins.sort(key=attrgetter("start"))
+                if not waiting or first_gap(pins) is None:
+                    done.set()
+
+        self._tasks.check_open()
+        for address in sorted(waiting):
+            self._tasks.try_soon(ask, address)
+        with trio.move_on_after(2 * timeout_s):
+            await done.wait()
+        done.set()
+        return pins
