@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
     from multiraft.ranges.errors import (
         Abort,
+        BackupFailed,
         Compacted,
         Conflict,
         FunctionFailed,
@@ -35,6 +36,7 @@ __all__ = [
     "KEYS_MAX",
     "KEY_BYTES_MAX",
     "Abort",
+    "BackupFailed",
     "Change",
     "ChangePage",
     "Compacted",
@@ -66,6 +68,7 @@ _EXPORTS = {
     "database": ("Database", "DatabaseStatistics", "Pipeline"),
     "errors": (
         "Abort",
+        "BackupFailed",
         "Compacted",
         "Conflict",
         "FunctionFailed",

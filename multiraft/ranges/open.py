@@ -8,10 +8,12 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
+import attrs
 import trio
 
 from multiraft.cluster import ClusterConfig, Node, PeersConfig, open_node
 from multiraft.errors import ConfigError
+from multiraft.ranges.backup.restore import stage, unstage
 from multiraft.ranges.database import Database
 from multiraft.ranges.functions import AnyFunction, by_name
 from multiraft.ranges.housekeeping import Housekeeping
@@ -70,6 +72,10 @@ async def open_database(
     if type(cache_bytes) is not int or cache_bytes <= 0:
         raise ConfigError("cache_bytes", f"must be a positive integer, not {cache_bytes!r}")
     table, path = by_name(functions), os.path.join(config.host.data_dir, directory)
+    if isinstance(config, ClusterConfig) and not config.join:
+        config = attrs.evolve(
+            config, restore=await run_in_thread(stage, config.restore, config.host.data_dir)
+        )
     if directory == FOLDER:
         await run_in_thread(_claim_directory, config.host.data_dir, path)
     table_bytes = min(TABLE_BYTES, config.host.segment_bytes // 2)
@@ -80,6 +86,7 @@ async def open_database(
             open_node(config, machines, kind=kind, report=report) as node,
             running(node, machines) as database,
         ):
+            await run_in_thread(unstage, config.host.data_dir)
             node.cluster.host.watch_store(machines.state.database)
             yield database
     finally:
