@@ -13,11 +13,17 @@ __all__ = [
     "Dismissed",
     "Node",
     "PeersConfig",
+    "Ranges",
     "Site",
     "open_cluster",
     "open_node",
 ]
-_MODULES = {"BootstrapState": "bootstrap.state", "Dismissed": "bootstrap.dismissal", "Site": "site"}
+_MODULES = {
+    "BootstrapState": "bootstrap.state",
+    "Dismissed": "bootstrap.dismissal",
+    "Ranges": "partition",
+    "Site": "site",
+}
 
 if TYPE_CHECKING:
     from multiraft.cluster.bootstrap.dismissal import Dismissed as Dismissed
@@ -28,6 +34,7 @@ if TYPE_CHECKING:
     from multiraft.cluster.config import ClusterConfig as ClusterConfig
     from multiraft.cluster.open import open_cluster as open_cluster
     from multiraft.cluster.open import open_node as open_node
+    from multiraft.cluster.partition import Ranges as Ranges
     from multiraft.cluster.site import Site as Site
 else:
 

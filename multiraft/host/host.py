@@ -59,6 +59,7 @@ class HostStatistics:
     timings: Timings = attrs.field(factory=Timings)
     store: Mapping[str, float] = attrs.field(factory=dict)
     """Metrics of the store given to `Host.watch_store`."""
+    transactions: Mapping[str, float] = attrs.field(factory=dict)
 
 
 class Host(RecoveryCalls):
@@ -92,6 +93,7 @@ class Host(RecoveryCalls):
         super().__init__(config, scheduler, registry, transport, tombstones, leftovers, recovery, importer)
         self._store = store
         self._young = young
+        self._transactions: Callable[[], Mapping[str, float]] = dict
         self._calls = calls
         self._health = HealthCheck(scheduler, scheduler.questions, transport.address)
 
@@ -109,15 +111,16 @@ class Host(RecoveryCalls):
         """
         return self._scheduler.clocks.now_ms()
 
-    def watch_store(self, store: StateStore) -> None:
+    def watch_store(self, store: StateStore, transactions: Callable[[], Mapping[str, float]] = dict) -> None:
         """Monitor the store behind this host's state machines. It must stay open until the host has closed.
 
         On every tick the host reads `store.damage`, a `StorageFailed` that stops it, or None. It also calls
         `store.pending_write()`, which returns None while nothing waits for the disk; any other value that
-        stays equal for `stall_timeout_s` is a stall. `store.metrics()` appears in `statistics().store`.
-        None of them may block or raise.
+        stays equal for `stall_timeout_s` is a stall. `store.metrics()` appears in `statistics().store`,
+        and `transactions()` in `statistics().transactions`. None of them may block or raise.
         """
         self._scheduler.stalls.store = store
+        self._transactions = transactions
 
     def answer(self, name: str, handler: Handler) -> None:
         """Have `await handler(body)` answer the calls of other hosts, and of this one, that have this name.
@@ -328,6 +331,7 @@ class Host(RecoveryCalls):
             self._young.max_s * 1e3,
             self.timings(),
             {} if (store := self._scheduler.stalls.store) is None else store.metrics(),
+            self._transactions(),
         )
 
     def __repr__(self) -> str:

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import attrs
 
-from multiraft.cluster.site import Site
+from multiraft.cluster import Site
 from multiraft.config import (
     HostConfig,
     TlsConfig,

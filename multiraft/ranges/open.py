@@ -84,10 +84,12 @@ async def open_database(
     try:
         async with (
             open_node(config, machines, kind=kind, report=report) as node,
-            running(node, machines) as database,
+            running(node, machines, may_be_older=isinstance(config, PeersConfig)) as database,
         ):
             await run_in_thread(unstage, config.host.data_dir)
-            node.cluster.host.watch_store(machines.state.database)
+            node.cluster.host.watch_store(
+                machines.state.database, lambda: attrs.asdict(database.statistics())
+            )
             yield database
     finally:
         machines.close()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from math import inf
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -26,6 +26,10 @@ from multiraft.errors import (
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.host import Host
 from multiraft.types import GroupId, KeyRange
+
+if TYPE_CHECKING:
+    from multiraft.admin.guard import Guard
+    from multiraft.admin.web import HttpApp
 
 POLL_S: Final = 0.025
 KNOWN_S: Final = 2.0
@@ -62,6 +66,12 @@ class Node:
     def unhealthy(self) -> str | None:
         """Why a load balancer should avoid this host, or None. It may still serve some keys."""
         return self.not_ready() or (self._peers.unreachable() if self._peers else None)
+
+    def install_admin(self, app: HttpApp, guard: Guard) -> None:
+        """Add the `/admin/cluster` routes to an app that the caller serves."""
+        from multiraft.cluster.admin import install  # only where an admin API is served (admin/open.py)
+
+        install(app, self.cluster, guard)
 
     def ranges(self) -> Ranges:
         """All ranges, as far as this host knows them. For display, not for routing."""

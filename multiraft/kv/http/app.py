@@ -29,7 +29,6 @@ from multiraft.admin import app as admin
 from multiraft.admin.guard import Guard, check_origin
 from multiraft.admin.live import Span
 from multiraft.admin.web import HttpApp
-from multiraft.cluster.admin import install as install_cluster
 from multiraft.errors import MultiraftError
 from multiraft.host.calls import Later
 from multiraft.kv.http.access import OPEN, KeyGuard
@@ -127,7 +126,7 @@ def make_app(
         ("/openapi.json", "GET", _describe),
     ):
         app.add_url_rule(rule, f"{method} {rule}", _answering(handler, key_guard), methods=[method])
-    install_cluster(app, db.cluster, guard)
+    db.node.install_admin(app, guard)
     admin.install(app, host, guard, lambda _: spans(db.node.ranges()))
     app.register_error_handler(HTTPException, cast("Any", _http_error))
     return app
