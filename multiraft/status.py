@@ -190,6 +190,8 @@ class HostHealth:
     """Seconds until each certificate file expires, by setting such as `tls.cert`. Negative: it has."""
     warnings: tuple[str, ...] = ()
     """What an operator should fix, such as expiring certificates or ports without credentials."""
+    directory: HostHealth | None = None
+    """The directory group's share of the counts above, or None if this host has no such group."""
 
     @property
     def verdict(self) -> Literal["healthy", "degraded", "failing"]:

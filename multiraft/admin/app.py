@@ -17,7 +17,7 @@ from multiraft.admin.failures import Failure, Refused, bad_request, failure_of, 
 from multiraft.admin.guard import Guard
 from multiraft.admin.json_body import load_json
 from multiraft.admin.kinds import BadRequest, Integer
-from multiraft.admin.live import Recorder, Spans, Viewers, by_id, with_text_ids
+from multiraft.admin.live import Recorder, Spans, Viewers, by_key, with_text_ids
 from multiraft.admin.openapi import ALL_ROUTES, JSON
 from multiraft.admin.routes import GROUP_ARGUMENT, PREFIX, TIMEOUT_S, Route
 from multiraft.admin.web import HttpApp
@@ -42,11 +42,11 @@ def make_app(host: Host, guard: Guard) -> HttpApp:
     return app
 
 
-def install(app: HttpApp, host: Host, guard: Guard, spans: Spans = by_id) -> None:
+def install(app: HttpApp, host: Host, guard: Guard, spans: Spans = by_key) -> None:
     """Add the admin API and the page to `app`, which sends errors of paths that are ours to `http_error`.
 
     Args:
-        spans: The groups in the order of their keys, for the page's heat map. Default: by their ids.
+        spans: The groups in the order of their keys, for the page's heat map.
     """
     recorder = Recorder(host, spans)
     viewers = Viewers(recorder)

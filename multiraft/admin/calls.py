@@ -21,6 +21,7 @@ from multiraft.admin.status import (
     member_row,
     members_status,
     plain,
+    with_keys,
 )
 from multiraft.errors import GroupNotFound
 from multiraft.groups.group import Group
@@ -61,7 +62,7 @@ async def get_health(call: Call) -> object:
 
 async def get_busiest(call: Call) -> object:
     loads = await call.host.busiest(call.values["interval_ms"] / 1000, limit=call.values["limit"])
-    return {"groups": plain(loads)}
+    return {"groups": with_keys(call.host, plain(loads))}
 
 
 async def list_groups(call: Call) -> object:

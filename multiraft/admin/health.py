@@ -6,7 +6,7 @@ import math
 from typing import Final
 
 from multiraft.admin.kinds import COUNT, ID, Address, Choice, Field, Many, Maybe, Number, Open, Record, Text
-from multiraft.admin.status import MEMBERS_MAX, plain
+from multiraft.admin.status import KEYS, MEMBERS_MAX, plain, with_keys
 from multiraft.host.host import Host
 from multiraft.status import RANGES_MAX, TROUBLES_MAX, HostHealth, Trouble
 
@@ -19,7 +19,7 @@ HEALTH: Final = Record(
     "Health",
     (
         Field("verdict", Choice(("healthy", "degraded", "failing")), "Overall health."),
-        Field("groups", COUNT, "Here."),
+        Field("groups", COUNT, "Groups on this host."),
         Field("without_leader", COUNT, "Groups with no known leader."),
         Field("without_leader_s", _SECONDS, "Longest current wait for a leader."),
         Field("stopped", COUNT, "Groups whose local replica has failed."),
@@ -50,6 +50,7 @@ HEALTH: Final = Record(
                     "GroupTrouble",
                     (
                         Field("group", ID, "Group id."),
+                        KEYS,
                         Field("what", _TROUBLES, "The most severe problem."),
                         Field("since_s", Maybe(_SECONDS), "Seconds without a leader."),
                         Field("missing", Many(Address(), MEMBERS_MAX), "Unreachable or lagging members."),
@@ -83,6 +84,9 @@ HEALTH: Final = Record(
         Field("clock_outliers", Open(), "Wrong clocks: seconds ahead of the majority, by host address."),
         Field("stalled", Maybe(Text()), "Which storage of this host has stopped responding. Null: none."),
         Field("stalled_peers", Many(Address(), HOSTS_MAX), "Other hosts that report stalled storage."),
+        Field(
+            "directory", Maybe(Open()), "The directory group's share of these counts, or null without one."
+        ),
     ),
 )
 
@@ -96,6 +100,7 @@ BUSIEST: Final = Record(
                     "GroupLoad",
                     (
                         Field("group", ID, "Group id."),
+                        KEYS,
                         Field("leader", Maybe(Address()), "The leader's address, or null if unknown."),
                         Field("writes_per_s", _RATE, "Entries committed."),
                         Field("bytes_per_s", _RATE, "Bytes appended to the local log."),
@@ -111,7 +116,8 @@ BUSIEST: Final = Record(
 
 
 async def host_health(host: Host) -> dict[str, object]:
-    return described_health(await host.health())
+    found = described_health(await host.health())
+    return {**found, "worst": with_keys(host, found["worst"])}
 
 
 def described_health(health: HostHealth) -> dict[str, object]:

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from types import TracebackType
 from typing import Any, Final
+from urllib.parse import quote
 
 import attrs
 import trio
@@ -57,14 +58,16 @@ Spans = Callable[[Host], Sequence[Span]]
 """The groups in the order of their keys."""
 
 
-def by_id(host: Host) -> Sequence[Span]:
-    """The groups by their ids, for programs that do not divide them by keys."""
-    return _alone(tuple(sorted(host.groups)))
+def by_key(host: Host) -> Sequence[Span]:
+    """Return the host's ranges in key order, or all groups by id if none has a key range."""
+    ranges = ((group.membership.key_range, group.id) for group in host.groups.values())
+    starts = tuple((keys.start, group) for keys, group in ranges if keys is not None)
+    return _sorted(starts or tuple((b"", group) for group in host.groups))
 
 
 @lru_cache(maxsize=1)
-def _alone(groups: tuple[GroupId, ...]) -> Sequence[Span]:
-    return [Span(group, "") for group in groups]
+def _sorted(starts: tuple[tuple[bytes, GroupId], ...]) -> Sequence[Span]:
+    return [Span(group, quote(start, safe="")) for start, group in sorted(starts)]
 
 
 class Sample:
@@ -280,7 +283,7 @@ def with_text_ids(value: Any) -> Any:
     """`value` with numbers as text that a browser would round."""
     if isinstance(value, dict):
         return {name: with_text_ids(each) for name, each in value.items()}
-    if isinstance(value, list):
+    if isinstance(value, list | tuple):
         return [with_text_ids(each) for each in value]
     if isinstance(value, int) and not isinstance(value, bool) and abs(value) > SAFE_MAX:
         return str(value)

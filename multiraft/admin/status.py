@@ -7,7 +7,8 @@ import math
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from itertools import islice
-from typing import Final
+from typing import Any, Final
+from urllib.parse import quote
 
 import attrs
 import trio
@@ -31,7 +32,7 @@ from multiraft.admin.kinds import (
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.status import GroupStatus
-from multiraft.types import GroupId, Member, Role
+from multiraft.types import GroupId, KeyRange, Member, Role
 
 PAGE_GROUPS: Final = 1_000
 PAGE_GROUPS_MAX: Final = 10_000
@@ -51,6 +52,19 @@ MEMBER: Final = Record(
         Field("address", Address(), "Host address."),
         Field("role", Choice(tuple(r.value for r in Role if r is not Role.REMOVED)), "The member's role."),
     ),
+)
+KEYS: Final = Field(
+    "keys",
+    Maybe(
+        Record(
+            "KeyRange",
+            (
+                Field("start", Text(1 << 20, empty=True), "The first key, percent-encoded."),
+                Field("end", Maybe(Text(1 << 20)), "The exclusive end, or null for the last range."),
+            ),
+        )
+    ),
+    "The group's key range, or null if it has none.",
 )
 _MEMBERS: Final = (
     Field("members", Many(MEMBER, MEMBERS_MAX), "The locally applied membership, ordered by id."),
@@ -73,6 +87,7 @@ _HEAD: Final = (
     ),
     Field("term", COUNT, "The current term."),
     *_LOG,
+    KEYS,
 )
 _STATE: Final = (
     Field("at_rest", Flag(), "Whether the group is idle (quiesced)."),
@@ -103,6 +118,7 @@ GROUP: Final = Record(
     "Group",
     (
         *_HEAD,
+        Field("last_term", COUNT, "Term of the last entry in the log here."),
         Field("snapshot_index", COUNT, "Index of the newest snapshot."),
         *_MEMBERS,
         Field("progress", Table(PROGRESS), "By member id. Empty where this host does not lead."),
@@ -183,14 +199,15 @@ def group_row(group: Group) -> dict[str, object]:
     """One of many: its members are only counted."""
     status = group.status()
     present = sum(member.role is not Role.REMOVED for member in status.members.values())
-    return {**_head(status), "members": present, "at_rest": status.at_rest, "failed": status.failed}
+    return {**_head(group, status), "members": present, "at_rest": status.at_rest, "failed": status.failed}
 
 
 def group_status(group: Group) -> dict[str, object]:
     """All that the host knows of a group."""
     status = group.status()
     return {
-        **_head(status),
+        **_head(group, status),
+        "last_term": status.last_term,
         "snapshot_index": status.snapshot_index,
         **_members(status.members, status.version),
         "progress": plain(status.progress),
@@ -202,7 +219,26 @@ def group_status(group: Group) -> dict[str, object]:
     }
 
 
-def _head(status: GroupStatus) -> dict[str, object]:
+def described_keys(keys: KeyRange | None) -> dict[str, str | None] | None:
+    """Return a key range with percent-encoded bounds."""
+    if keys is None:
+        return None
+    return {
+        "start": quote(keys.start, safe=""),
+        "end": None if keys.end is None else quote(keys.end, safe=""),
+    }
+
+
+def with_keys(host: Host, rows: Any) -> list[dict[str, object]]:
+    """Add the key range to each row that names a `group`."""
+    groups = (host.groups.get(row["group"]) for row in rows)
+    return [
+        {**row, "keys": None if group is None else described_keys(group.membership.key_range)}
+        for row, group in zip(rows, groups, strict=True)
+    ]
+
+
+def _head(group: Group, status: GroupStatus) -> dict[str, object]:
     leader = status.leader
     return {
         "id": status.id,
@@ -214,6 +250,7 @@ def _head(status: GroupStatus) -> dict[str, object]:
         "applied": status.applied,
         "first_index": status.first_index,
         "last_index": status.last_index,
+        "keys": described_keys(group.membership.key_range),
     }
 
 

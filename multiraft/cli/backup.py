@@ -16,10 +16,10 @@ from multiraft.backup import INDEX, SUFFIX, BackupIndex, file_of, groups_in, rea
 from multiraft.cli.admin import Api, HostRefused, asks_host, timeout_option
 from multiraft.cli.exits import DONE, INCOMPLETE
 from multiraft.cli.host import for_each
-from multiraft.cli.status import DIRECTORY
 from multiraft.counts import count
 from multiraft.errors import ConfigError
 from multiraft.host.saved import first_lacking, overlapping, why_incomplete
+from multiraft.types import DIRECTORY
 
 MADE_FIRST_INDEX = 2
 """The first index of a group that was made. A group that was split off another begins at a higher one."""

@@ -12,7 +12,7 @@ import click
 from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host, group_argument
 from multiraft.cli.exits import DONE, FAILED
 from multiraft.cli.output import print_json, print_table, progress
-from multiraft.cli.status import silence
+from multiraft.cli.status import key_range, silence
 from multiraft.config import normalize_address
 from multiraft.counts import count
 
@@ -333,7 +333,7 @@ def _print(found: Found, as_json: bool, *, all_groups: bool = False) -> None:
         )
         for each in found["hosts"]
     ]
-    columns = ("number", "address", "state", "copies", "leading", "ops/s", "zone", "not a target because")
+    columns = ("number", "address", "state", "replicas", "leading", "ops/s", "zone", "not a target because")
     print_table("Hosts (* this one)", columns, hosts, reasons=True)
     print(
         "Settings: " + ", ".join(f"{name}={json.dumps(value)}" for name, value in found["settings"].items())
@@ -376,10 +376,16 @@ def _print_waiting(found: Found, number: int | str | None = None) -> None:
 
 def _print_groups(groups: list[Found]) -> None:
     rows = [
-        (each["id"], each["start"], _numbers(each["hosts"]), _numbers(each["target"]), each["waits"])
+        (
+            each["id"],
+            key_range(each["id"], each),
+            _numbers(each["hosts"]),
+            _numbers(each["target"]),
+            each["waits"],
+        )
         for each in groups
     ]
-    print_table("Groups", ("group", "from key", "on hosts", "target", "waits"), rows, reasons=True)
+    print_table("Groups", ("group", "keys", "on hosts", "target", "waits"), rows, reasons=True)
 
 
 def _numbers(hosts: list[int]) -> str:

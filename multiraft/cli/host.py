@@ -19,7 +19,7 @@ from multiraft.cli.admin import Api, HostRefused, HostUnreachable, asks_host, ti
 from multiraft.cli.cluster_commands import cluster_of, drained, left
 from multiraft.cli.exits import DONE, FAILED
 from multiraft.cli.output import how_far, print_json, progress
-from multiraft.cli.status import print_hosts, verdict_line
+from multiraft.cli.status import print_hosts, verdict_line, without_directory
 from multiraft.config import normalize_address
 from multiraft.counts import count
 from multiraft.errors import MultiraftError
@@ -75,7 +75,7 @@ def list_hosts(api: Api, as_json: bool) -> None:
     if as_json:
         print_json({"hosts": health["hosts"]})
         return
-    print_hosts(health["hosts"])
+    print_hosts(without_directory(health)["hosts"])
     print(verdict_line(health))
 
 

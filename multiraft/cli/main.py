@@ -25,35 +25,65 @@ if TYPE_CHECKING:
 
 STDERR = 2
 
-COMMANDS = {
-    "demo": ("multiraft.cli.demo:command", "Watch a cluster run itself, and check every write."),
-    "serve": ("multiraft.cli.serve:command", "Run a host of the sharded key-value store."),
-    "config": ("multiraft.cli.config:command", "Make, check and show the file of a host."),
-    "bench": ("multiraft.cli.bench:command", "Measure throughput, latency, CPU and memory."),
-    "status": ("multiraft.cli.status:status", "Show how a host is doing."),
-    "top": ("multiraft.cli.top:command", "Show a host, its neighbours and its busiest groups, live."),
-    "groups": ("multiraft.cli.status:groups", "List the groups of a host."),
-    "group": ("multiraft.cli.status:group", "Show one group as a host sees it."),
-    "host": ("multiraft.cli.host:command", "List hosts, and drain, replace or remove one in all groups."),
-    "cluster": ("multiraft.cli.cluster_commands:command", "Look at a cluster, drain hosts, change settings."),
-    "events": ("multiraft.cli.events:command", "Show what happens on a host, as it happens."),
-    "members": ("multiraft.cli.members:command", "Show and change the members of a group."),
-    "create": ("multiraft.cli.manage:create", "Make a group on a host."),
-    "join": ("multiraft.cli.manage:join", "Make a host a member of a group that others carry."),
-    "leave": ("multiraft.cli.manage:leave", "Remove a host's own member from a group."),
-    "split": ("multiraft.cli.manage:split", "Divide a group in two."),
-    "merge": ("multiraft.cli.manage:merge", "Make two groups one."),
-    "remove": ("multiraft.cli.manage:remove", "Delete what a host has of a group."),
-    "transfer": ("multiraft.cli.manage:transfer", "Hand the leadership of a group to a member."),
-    "step-down": ("multiraft.cli.manage:step_down", "Have a host give up the leadership of a group."),
-    "snapshot": ("multiraft.cli.manage:snapshot", "Take a snapshot of a group."),
-    "backup": ("multiraft.cli.backup:backup", "Copy the state of all groups of a host into a folder."),
-    "restore": ("multiraft.cli.backup:restore", "Make the groups of a backup on a host that lacks them."),
-    "recover": ("multiraft.cli.recover:command", "Bring back a group that has lost its members."),
-    "completion": ("multiraft.cli.completion:command", "Let bash, zsh or fish complete commands."),
-    "wal": ("multiraft.cli.wal:command", "Look into the log of a host that is not running."),
+SECTIONS = {
+    "Run": {
+        "serve": ("multiraft.cli.serve:command", "Run a host of the key-value store."),
+        "config": ("multiraft.cli.config:command", "Create and check configuration files."),
+        "demo": ("multiraft.cli.demo:command", "Run a local cluster through failures."),
+        "bench": ("multiraft.cli.bench:command", "Measure throughput, latency, CPU and memory."),
+        "completion": (
+            "multiraft.cli.completion:command",
+            "Print a completion script for bash, zsh or fish.",
+        ),
+    },
+    "Monitor": {
+        "status": ("multiraft.cli.status:status", "Report the health of a host."),
+        "top": ("multiraft.cli.top:command", "Show load and the busiest ranges, live."),
+        "groups": ("multiraft.cli.status:groups", "List a host's groups and their key ranges."),
+        "group": ("multiraft.cli.status:group", "Show one group in detail."),
+        "events": ("multiraft.cli.events:command", "Stream a host's events."),
+    },
+    "Manage the cluster": {
+        "cluster": (
+            "multiraft.cli.cluster_commands:command",
+            "Bootstrap, configure, drain and remove hosts.",
+        ),
+        "host": ("multiraft.cli.host:command", "List, replace or readdress hosts."),
+        "split": ("multiraft.cli.manage:split", "Split a range in two."),
+        "merge": ("multiraft.cli.manage:merge", "Merge two adjacent ranges."),
+        "transfer": ("multiraft.cli.manage:transfer", "Transfer a group's leadership."),
+        "step-down": ("multiraft.cli.manage:step_down", "Give up a group's leadership."),
+    },
+    "Back up and recover": {
+        "backup": ("multiraft.cli.backup:backup", "Write a backup."),
+        "restore": ("multiraft.cli.backup:restore", "Restore a backup."),
+        "snapshot": ("multiraft.cli.manage:snapshot", "Take a snapshot of one group."),
+        "recover": ("multiraft.cli.recover:command", "Recover a group that has lost its quorum."),
+        "wal": ("multiraft.cli.wal:command", "Inspect or repair a stopped host's log."),
+    },
+    "Place groups manually": {
+        "create": ("multiraft.cli.manage:create", "Create a group on a host."),
+        "join": ("multiraft.cli.manage:join", "Add a host to a group."),
+        "leave": ("multiraft.cli.manage:leave", "Remove a host from a group."),
+        "remove": ("multiraft.cli.manage:remove", "Delete a group's data from a host."),
+        "members": ("multiraft.cli.members:command", "Show and change a group's members."),
+    },
 }
+COMMANDS = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
 """Name, where the command is, help. Its module is imported only when it runs."""
+
+EXAMPLES = """\b
+Examples:
+  multiraft demo
+  multiraft serve --listen 127.0.0.1:7001 --http 127.0.0.1:8001 --data-dir data
+  multiraft status --host 127.0.0.1:8001
+  multiraft top --host 127.0.0.1:8001
+  multiraft cluster drain 3 --host 127.0.0.1:8001
+  multiraft backup backups/monday --host 127.0.0.1:8001
+  multiraft bench --groups 100
+
+Run `multiraft COMMAND --help` for options and more examples.
+"""
 
 
 class LazyGroup(click.Group):
@@ -89,8 +119,12 @@ class LazyGroup(click.Group):
         return [CompletionItem(name, help=text) for name, text in found]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, text) for name, (_, text) in COMMANDS.items()])
+        width = max(map(len, COMMANDS))
+        for title, commands in SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), text) for name, (_, text) in commands.items()])
+        formatter.write_paragraph()
+        formatter.write_text(EXAMPLES)
 
 
 def _version(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
@@ -109,7 +143,7 @@ def _version(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
 )
 @click.pass_context
 def multiraft(ctx: click.Context) -> int:
-    """Thousands of Raft groups in one process."""
+    """Run and manage multiraft hosts and clusters."""
     if ctx.invoked_subcommand is not None:
         return DONE
     print(ctx.get_help(), file=sys.stderr)

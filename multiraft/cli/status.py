@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from urllib.parse import unquote
 
 import click
 
@@ -11,10 +12,11 @@ from multiraft.cli.exits import DEGRADED, DONE, FAILING
 from multiraft.cli.output import print_facts, print_json, print_table
 from multiraft.counts import count
 from multiraft.status import TROUBLES_MAX
+from multiraft.types import DIRECTORY
 
-COLUMNS = ("group", "role", "leader", "state", "commit", "applied", "members", "term", "log")
-DIRECTORY = (1 << 63) - 1
-"""The group that says where a cluster's groups are, if its hosts keep that by themselves."""
+COLUMNS = ("group", "keys", "role", "leader", "state", "commit", "applied", "members", "term", "log")
+COUNTS = ("groups", "without_leader", "stopped", "at_risk", "under_replicated", "behind")
+KEY_CHARS = 24
 WORST_SHOWN = 10
 """Lines about groups that are not well."""
 GROUPS_NAMED = 5
@@ -41,20 +43,21 @@ def status(api: Api, as_json: bool) -> int:
     body = api.get("status", "address", "statistics", limit=0)
     scheduler, log = body["statistics"]["scheduler"], body["statistics"]["log"]
     files = count(log["segments"], "file")
-    directory = _has_directory(api)
-    carried = f"{health['groups'] - directory:,}{' and the directory' if directory else ''}"
+    data = without_directory(health)
+    leading = sum(each["leading"] for each in data["hosts"] if each["address"] == body["address"])
+    carried = f"{data['groups']:,}{' and the directory' if health.get('directory') else ''}"
     print_facts(
         f"host {body['address']} of cluster {body['cluster_id']}",
         {
-            "groups": f"{carried}; {scheduler['leading']:,} led here",
-            "idle": f"{scheduler['at_rest']:,}",
+            "groups": f"{carried}; {leading:,} led here",
+            "idle": f"{scheduler['at_rest']:,}" + (", directory included" if health.get("directory") else ""),
             "applied": count(scheduler["applied_entries"], "entry", "entries"),
             "passes": f"{scheduler['passes']:,}, longest {scheduler['pass_ms_max']:.1f} ms",
             "log": f"{files} of {_mib(log['bytes'])}, {_mib(log['live_bytes'])} live",
             "syncs": f"{log['syncs']:,}",
         },
     )
-    print_hosts(health["hosts"])
+    print_hosts(data["hosts"])
     known = {each["address"] for each in health["hosts"]}
     reasons = _broken_links(body["statistics"]["transport"])
     reasons |= {each["address"]: each["refused"] for each in health["hosts"] if each.get("refused")}
@@ -69,6 +72,38 @@ def status(api: Api, as_json: bool) -> int:
     return VERDICTS[health["verdict"]]
 
 
+def without_directory(health: dict[str, Any]) -> dict[str, Any]:
+    """Return `health` with the directory group left out of all counts."""
+    directory = health.get("directory")
+    if not directory:
+        return health
+    shares = {each["address"]: each for each in directory["hosts"]}
+    hosts = [
+        each
+        | {name: each[name] - shares.get(each["address"], {}).get(name, 0) for name in ("copies", "leading")}
+        for each in health["hosts"]
+    ]
+    return health | {name: health[name] - directory[name] for name in COUNTS} | {"hosts": hosts}
+
+
+def key_range(group: int, keys: dict[str, Any] | None, chars: int | None = KEY_CHARS) -> str:
+    """Format a group's keys as `["a", "m")`. A group without a key range gives an empty string."""
+    if keys is None:
+        return "(directory)" if group == DIRECTORY else ""
+    return f"[{_key(keys['start'], chars) or 'min'}, {_key(keys['end'], chars) or 'max'})"
+
+
+def _key(encoded: str | None, chars: int | None) -> str:
+    if not encoded:
+        return ""
+    text = unquote(encoded, errors="surrogateescape")
+    if not text.isprintable() or "%" in text:  # keys come from clients: no control codes on the terminal
+        text = encoded
+    if chars is not None and len(text) > chars:  # neighbouring keys tend to differ at the end
+        text = f"{text[: chars // 3]}...{text[-chars // 2 :]}"
+    return f'"{text}"'
+
+
 def _broken_links(links: list[dict[str, Any]]) -> dict[str, str]:
     """Why other hosts cannot be reached, by address."""
     return {link["address"]: link["reason"] for link in links if not link["up"] and link["reason"]}
@@ -78,7 +113,7 @@ def print_hosts(hosts: list[dict[str, Any]]) -> None:
     """Who carries and leads how much, and who is not heard."""
     print_table(
         "",
-        ("host", "state", "copies", "leading"),
+        ("host", "state", "replicas", "leading"),
         [
             (each["address"], silence(each["silent_s"]), f"{each['copies']:,}", f"{each['leading']:,}")
             for each in hosts
@@ -115,15 +150,16 @@ def trouble_words(trouble: dict[str, Any]) -> str:
 
 def trouble_lines(health: dict[str, Any]) -> list[str]:
     """The worst first; groups that lack the same stand together."""
-    alike: dict[str, list[int]] = {}
+    alike: dict[str, list[str]] = {}
     for trouble in health["worst"]:
-        alike.setdefault(trouble_words(trouble), []).append(trouble["group"])
+        name = f"{trouble['group']} {key_range(trouble['group'], trouble.get('keys'))}"
+        alike.setdefault(trouble_words(trouble), []).append(name.rstrip())
     lines = []
     for words, groups in list(alike.items())[:WORST_SHOWN]:
         more = f" and {len(groups) - GROUPS_NAMED} more" if len(groups) > GROUPS_NAMED else ""
         if more and len(health["worst"]) == TROUBLES_MAX:
             more = " and many more"
-        named = ", ".join(map(str, groups[:GROUPS_NAMED])) + more
+        named = ", ".join(groups[:GROUPS_NAMED]) + more
         lines.append(f"{'group' if len(groups) == 1 else 'groups'} {named}: {words}")
     return lines
 
@@ -162,9 +198,7 @@ def advice(api: Api, health: dict[str, Any]) -> list[str]:
     return [f"{start}; or, if it is permanently lost, {new} and run:", f"  {replace}"]
 
 
-def verdict_line(health: dict[str, Any]) -> str:
-    """The whole in one sentence."""
-    silent = [each["address"] for each in health["hosts"] if each["silent_s"] is not None]
+def _problems(health: dict[str, Any]) -> list[tuple[int, str]]:
     counted = [
         (health["without_leader"], "without a leader"),
         (health["stopped"], "stopped here"),
@@ -172,12 +206,21 @@ def verdict_line(health: dict[str, Any]) -> str:
         (health["under_replicated"] - health["at_risk"], "under-replicated"),
         (health["behind"], "not caught up here"),
     ]
+    return [(number, what) for number, what in counted if number]
+
+
+def verdict_line(health: dict[str, Any]) -> str:
+    """The whole in one sentence."""
+    silent = [each["address"] for each in health["hosts"] if each["silent_s"] is not None]
     told = [
         text for text in (health.get("serves_nothing"), health.get("stalled"), health.get("disk")) if text
     ]
     told += [f"{name} has expired" for name, left in health.get("certificates", {}).items() if left <= 0]
     told += [f"the storage of {address} is stalled" for address in health.get("stalled_peers", ())]
-    told += [f"{number:,} of {count(health['groups'], 'group')} {what}" for number, what in counted if number]
+    data = without_directory(health)
+    told += [f"{number:,} of {count(data['groups'], 'group')} {what}" for number, what in _problems(data)]
+    if health.get("directory"):
+        told += [f"the directory group is {what}" for _, what in _problems(health["directory"])]
     told += [f"{' and '.join(silent)} unreachable"] if silent else []
     told += [
         f"the clock of {address} is {duration(abs(ahead_s))} {'ahead' if ahead_s > 0 else 'behind'}"
@@ -199,7 +242,12 @@ def groups(api: Api, as_json: bool) -> None:
     if as_json:
         print_json({"groups": rows})
     else:
-        print_table(f"{count(len(rows), 'group')} on {api.place}", COLUMNS, map(_group_row, rows))
+        directory = any(row["id"] == DIRECTORY for row in rows)
+        title = count(len(rows) - directory, "group") + " and the directory" * directory
+        rows.sort(
+            key=lambda row: (0, unquote(row["keys"]["start"], "latin-1")) if row.get("keys") else (1, "")
+        )
+        print_table(f"{title} on {api.place}", COLUMNS, map(_group_row, rows))
 
 
 @click.command("group")
@@ -222,6 +270,8 @@ def print_group(found: dict[str, Any], place: str) -> None:
     """All of a group, for people."""
     row = {**found, "members": len(found["members"])}
     facts = dict(zip(COLUMNS[1:], _group_row(row)[1:], strict=True))
+    facts["keys"] = key_range(found["id"], found.get("keys"), chars=None) or "-"
+    facts["last term"] = found.get("last_term", "-")
     print_facts(f"group {found['id']} on {place}", {"own member": found["member_id"], **facts})
     print_members(found)
     for warning in found.get("warnings", ()):
@@ -267,6 +317,7 @@ def _group_row(row: dict[str, Any]) -> tuple[object, ...]:
     leader = row["leader"]
     return (
         row["id"],
+        key_range(row["id"], row.get("keys")) or "-",
         row["role"],
         "none" if leader is None else leader["address"],
         row["failed"] or ("idle" if row["at_rest"] else "running"),

@@ -16,7 +16,7 @@ import click
 
 from multiraft.cli.admin import Api, asks_host
 from multiraft.cli.output import print_json
-from multiraft.cli.status import advice, silence, trouble_lines, verdict_line
+from multiraft.cli.status import advice, key_range, silence, trouble_lines, verdict_line, without_directory
 from multiraft.counts import count
 
 if TYPE_CHECKING:
@@ -29,9 +29,19 @@ COLORS: Final = {"healthy": "green", "degraded": "yellow", "failing": "red"}
 
 
 @click.command("top")
-@click.option("--interval", type=click.FloatRange(1, 60), default=2.0, show_default=True, help="Seconds.")
 @click.option(
-    "--sort", type=click.Choice(["writes", "bytes", "lag", "group"]), default="writes", show_default=True
+    "--interval",
+    type=click.FloatRange(1, 60),
+    default=2.0,
+    show_default=True,
+    help="Seconds between updates.",
+)
+@click.option(
+    "--sort",
+    type=click.Choice(["writes", "bytes", "lag", "group"]),
+    default="writes",
+    show_default=True,
+    help="Column to sort groups by.",
 )
 @asks_host
 def command(api: Api, as_json: bool, interval: float, sort: str) -> int:
@@ -52,7 +62,7 @@ def command(api: Api, as_json: bool, interval: float, sort: str) -> int:
     from rich.console import Console
     from rich.live import Live
 
-    console = Console(highlight=False)
+    console = Console(highlight=False, width=None if sys.stdout.isatty() else 160)
     if not console.is_terminal:
         console.print(_screen(api, before, before, by, ""))
         return 0
@@ -97,18 +107,19 @@ def _screen(api: Api, before: _Sample, now: _Sample, by: str, keys: str) -> Rend
     from rich.console import Group
     from rich.text import Text
 
-    health = now.health
+    health, data = now.health, without_directory(now.health)
     rates = (
         f"{now.rate(before, 'scheduler', 'applied_entries')} applied/s   "
         f"{now.rate(before, 'log', 'syncs')} syncs/s   {now.rate(before, 'scheduler', 'passes')} passes/s"
     )
     hosts = [
         (each["address"], silence(each["silent_s"]), f"{each['copies']:,}", f"{each['leading']:,}")
-        for each in health["hosts"]
+        for each in data["hosts"]
     ]
     ordered = sorted(now.busiest, key=lambda row: row[by], reverse=by != "group")
     groups = [
         (
+            key_range(row["group"], row.get("keys")) or "-",
             row["group"],
             row["leader"] or "none",
             f"{row['writes_per_s']:,.0f}",
@@ -120,22 +131,27 @@ def _screen(api: Api, before: _Sample, now: _Sample, by: str, keys: str) -> Rend
     return Group(
         Text(verdict_line(health), style=f"bold {COLORS[health['verdict']]}"),
         *(Text(f"  {line}") for line in (*trouble_lines(health), *advice(api, health))),
-        Text(f"{api.place}   {count(health['groups'], 'group')}   {rates}"),
+        Text(f"{api.place}   {count(data['groups'], 'group')}   {rates}"),
         Text(f"{keys}\n", style="dim"),
-        _table(("host", "state", "copies", "leading"), hosts),
+        _table(("host", "state", "replicas", "leading"), hosts),
         Text(),
-        _table(("group", "leader", "writes/s", "bytes/s", "lag"), groups),
+        _table(("keys", "group", "leader", "writes/s", "bytes/s", "lag"), groups),
     )
 
 
 def _table(columns: tuple[str, ...], rows: list[tuple[Any, ...]]) -> RenderableType:
     from rich.table import Table
+    from rich.text import Text
 
     table = Table(box=None, pad_edge=False, header_style="reverse")
     for place, column in enumerate(columns):
-        table.add_column(column, no_wrap=True, justify="left" if place < 2 else "right")
+        table.add_column(
+            column, no_wrap=column != "keys", overflow="fold", justify="left" if place < 2 else "right"
+        )
     for row in rows:
-        table.add_row(*map(str, row), style="red" if "UNREACHABLE" in str(row[1]) else None)
+        table.add_row(
+            *(Text(str(cell)) for cell in row), style="red" if "UNREACHABLE" in str(row[1]) else None
+        )
     return table
 
 

@@ -20,8 +20,10 @@ from multiraft.admin.failures import Failure, Refused, bad_request, failure_of, 
 from multiraft.admin.guard import Guard
 from multiraft.admin.kinds import BadRequest
 from multiraft.admin.live import with_text_ids
+from multiraft.admin.status import described_keys
 from multiraft.admin.web import HttpApp
 from multiraft.cluster import by_hand
+from multiraft.cluster.range_list import PAGE_MAX
 from multiraft.cluster.status import OUTDATED, UNLED
 from multiraft.cluster.table import HostState
 from multiraft.errors import MultiraftError
@@ -45,6 +47,7 @@ def install(app: HttpApp, cluster: Cluster, guard: Guard) -> None:
     """Add the routes, for whoever may use the admin API."""
     routes = _Routes(cluster, guard)
     app.add_url_rule(PATH, "cluster", routes.look, methods=["GET"])
+    app.add_url_rule(f"{PATH}/ranges", "cluster ranges", routes.ranges, methods=["GET"])
     app.add_url_rule(f"{PATH}/init", "cluster init", routes.init, methods=["POST"])
     app.add_url_rule(f"{PATH}/split", "cluster split", routes.split, methods=["POST"])
     app.add_url_rule(f"{PATH}/merge", "cluster merge", routes.merge, methods=["POST"])
@@ -72,6 +75,9 @@ class _Routes:
 
     async def look(self) -> Response:
         return await self._answer(self._look, changes=False)
+
+    async def ranges(self) -> Response:
+        return await self._answer(self._ranges, changes=False, outside=True)
 
     async def init(self) -> Response:
         return await self._answer(self._init, changes=True, outside=True)
@@ -106,6 +112,28 @@ class _Routes:
 
     async def _look(self) -> object:
         return await described(self._cluster, self._looking, *_listing())
+
+    async def _ranges(self) -> object:
+        _, limit = _listing()
+        limit = PAGE_MAX if limit is None else min(limit, PAGE_MAX)
+        start = key_of(request.args.get("start", ""), "start")
+        ranges = self._cluster.range_list.all()
+        rest = [each for each in ranges if each.keys.end is None or each.keys.end > start]
+        await self._cluster.range_list.ask_leaders(rest[:limit])
+        return {
+            "total": len(ranges),
+            "ranges": [
+                {
+                    "id": each.id,
+                    "keys": described_keys(each.keys),
+                    "replicas": each.replicas,
+                    "leader": each.leader,
+                    "bytes": each.size,
+                }
+                for each in rest[:limit]
+            ],
+            "next": _quoted(rest[limit].keys.start) if len(rest) > limit else None,
+        }
 
     async def _init(self) -> object:
         await trio.lowlevel.checkpoint()

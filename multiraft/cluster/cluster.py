@@ -14,6 +14,7 @@ from multiraft.cluster.bootstrap.identity import PROGRAM
 from multiraft.cluster.bootstrap.join import DirectoryRequest, Joining
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.overseer import COPIES, Overseer, Overview
+from multiraft.cluster.range_list import RangeList
 from multiraft.cluster.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, propose
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.verbs import PROGRAM_VERBS, VERBS, propose_in_order
@@ -63,6 +64,7 @@ class Cluster(Joining):
         router = Router(host, key_ranges)
         super().__init__(router, Reconciler(router, key_ranges), runs, home, request)
         self.splitter = Splitter(self.router)
+        self.range_list = RangeList(self.router, self.splitter)
         self.uniter = Uniter(self.router, self.splitter)
         self.overseer = Overseer(self.router, self.reconciler, self.uniter, self.splitter)
         self.router.verbs.update(VERBS | {"forget": self.reconciler.forget})

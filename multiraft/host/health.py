@@ -34,7 +34,7 @@ from multiraft.status import (
     Trouble,
     TroubleRange,
 )
-from multiraft.types import MemberId
+from multiraft.types import DIRECTORY, MemberId
 
 if TYPE_CHECKING:
     from multiraft.peers.peer import Peer
@@ -117,8 +117,13 @@ class HealthCheck:
         look = _Look(self._found_at, self._address, self._unanswered)
         spent_s, began = 0.0, thread_time()
         groups = [group for group in self._host.groups.values() if group.removed is None]
+        directory = None
         for place, group in enumerate(groups, 1):
             look.at(group)
+            if group.id == DIRECTORY and self._host.keeper is not None:
+                alone = _Look(self._found_at, self._address, self._unanswered)
+                alone.at(group)
+                directory = alone.health(1)
             if place % PIECE_GROUPS == 0:
                 spent_s += thread_time() - began
                 await trio.lowlevel.checkpoint()
@@ -128,7 +133,7 @@ class HealthCheck:
         now = trio.current_time()
         share = NEWS_SHARE if now < self._news_at + NEWS_S else SHARE
         self._until = now + max(0.0, spent_s - FREE_S) / share
-        return attrs.evolve(health, disk=self._host.disk_full)
+        return attrs.evolve(health, disk=self._host.disk_full, directory=directory)
 
     async def _ask(self) -> None:
         """Ask hosts that send no beats here whether they are alive."""

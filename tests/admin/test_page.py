@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +16,7 @@ import trio
 from multiraft import HostConfig, Member
 from multiraft.cli.ports import free_ports
 from multiraft.cluster import ClusterConfig, open_cluster
+from multiraft.ranges import open_database
 from tests.admin.hosts import GROUP, config, make_group, served, three
 from tests.api.programs import Ledger, change
 
@@ -89,9 +91,9 @@ async def test_a_leader_is_handed_over_by_button(browser: Browser, tmp_path: Pat
             row = page.locator("#group-rows tr", has_text=str(GROUP))
             playwright.expect(row).to_contain_text(hosts[0].host.address)
             row.get_by_role("button").click()
-            page.get_by_role("button", name="Make it lead: member 2").click()
+            page.get_by_role("button", name="Make leader: member 2").click()
             playwright.expect(page.locator("#confirm")).to_contain_text("Nothing is lost")
-            page.get_by_role("button", name="Do it").click()
+            page.get_by_role("button", name="Confirm").click()
             playwright.expect(page.locator("#group-answer")).to_have_text("Done.")
             page.get_by_role("button", name="Close").click()
             playwright.expect(row).to_contain_text(second, timeout=2000)
@@ -111,10 +113,10 @@ async def test_a_silent_host_is_the_headline(browser: Browser, tmp_path: Path) -
 
         def scenario(page: Any) -> None:
             page.goto(f"http://{each.host.http_address}/")
-            playwright.expect(page.locator("#headline")).to_contain_text(f"{dead} has been silent")
-            playwright.expect(page.locator("#verdict")).to_contain_text("answer nothing")
+            playwright.expect(page.locator("#headline")).to_contain_text(f"{dead} has been unreachable")
+            playwright.expect(page.locator("#verdict")).to_contain_text("are unavailable")
             playwright.expect(page.locator("#group-rows tr").first).to_contain_text("no leader")
-            playwright.expect(page.locator("#events")).to_contain_text(f"{dead} is lost")
+            playwright.expect(page.locator("#events")).to_contain_text(f"{dead} is unreachable")
             page.get_by_label("Find").fill("no leader")
             playwright.expect(page.locator("#found")).to_have_text("150 of 150")
 
@@ -128,12 +130,12 @@ async def test_what_the_cluster_lacks_and_waits_for_is_shown(browser: Browser, t
 
     def watch(page: Any) -> None:
         page.goto(f"http://{cluster.host.http_address}/")
-        page.wait_for_selector("text=2 of 2 groups are not as they should be yet")
+        page.wait_for_selector("text=2 of 2 ranges need a move or repair")
         assert "2 of 3 replicas are missing, and there is no other host for it" in page.inner_text(
             "#whole-groups"
         )
         assert "1 host is up: add hosts, or lower `copies`" in page.inner_text("#whole-warnings")
-        assert "eu-1a" in page.inner_text("#whole-hosts")
+        playwright.expect(page.locator("#host-rows")).to_contain_text("eu-1a")
 
     async with open_cluster(given, lambda _: Ledger()) as cluster:
         await cluster.configure()
@@ -146,13 +148,48 @@ async def test_one_group_with_one_copy_is_said_to_be_one(browser: Browser, tmp_p
 
     def watch(page: Any) -> None:
         page.goto(f"http://{cluster.host.http_address}/")
-        playwright.expect(page.locator("#headline")).to_have_text("The group is well")
-        text = "The group is where it should be, with 1 copy"
+        playwright.expect(page.locator("#headline")).to_have_text(
+            "Healthy: 1 group on this host, plus the directory group"
+        )
+        text = "1 range in place, replication factor 1"
         playwright.expect(page.locator("#whole-state")).to_have_text(text)
 
     async with open_cluster(ClusterConfig(host=alone), lambda _: Ledger()) as cluster:
         await cluster.configure(copies=1)
         await browser.look(watch)
+
+
+async def test_split_ranges_are_shown_by_key_with_exact_ids(browser: Browser, tmp_path: Path) -> None:
+    alone = HostConfig(data_dir=str(tmp_path), listen="127.0.0.1:0", http="127.0.0.1:0")
+
+    def watch(page: Any) -> None:
+        expect = playwright.expect
+        page.goto(f"http://{host.http_address}/")
+        expect(page.locator("#hottest")).to_contain_text(f"(group {hot})")
+        expect(page.locator("#hottest")).to_contain_text('["m/é", "%FF")')
+        expect(page.locator("#heat-keys span")).to_have_text(["min", '"m/é"', '"%FF"'])
+        expect(page.locator("#headline")).to_contain_text("3 groups")
+        expect(page.locator("[data-tile=groups]")).to_have_text("3")
+        expect(page.locator("#found")).to_have_text("3 groups, plus the directory group")
+        expect(page.locator("#host-rows td").nth(1)).to_have_text("3")
+        page.get_by_label("Go to key").fill("n")
+        page.keyboard.press("Enter")
+        expect(page.locator("#range-rows tr")).to_have_count(2)
+        cells = ['["m/é", "%FF")', re.compile(r"^10(\.\d)? KiB$"), f"{host.address} (leader)", str(hot)]
+        expect(page.locator("#range-rows tr").first.locator("td")).to_have_text(cells)
+
+    async def write() -> None:
+        while True:
+            await db.put(b"n", bytes(10_240))
+            await trio.sleep(0.05)
+
+    async with open_database(ClusterConfig(host=alone)) as db, trio.open_nursery() as nursery:
+        host = db.cluster.host
+        hot = await db.cluster.split("m/é".encode())
+        await db.cluster.split(b"\xff")
+        nursery.start_soon(write)
+        await browser.look(watch)
+        nursery.cancel_scope.cancel()
 
 
 async def test_the_token_is_asked_for_once(browser: Browser, tmp_path: Path) -> None:
@@ -161,10 +198,10 @@ async def test_the_token_is_asked_for_once(browser: Browser, tmp_path: Path) -> 
         def scenario(page: Any) -> None:
             page.goto(f"http://{each.host.http_address}/")
             page.get_by_label("Admin token").fill("a-wrong-token-of-some-length")
-            page.get_by_role("button", name="Go on").click()
+            page.get_by_role("button", name="Continue").click()
             playwright.expect(page.locator("#login-error")).to_contain_text("not this host's")
             page.get_by_label("Admin token").fill(TOKEN)
-            page.get_by_role("button", name="Go on").click()
+            page.get_by_role("button", name="Continue").click()
             page.wait_for_selector("[data-verdict=healthy]")
             page.reload()
             page.wait_for_selector("[data-verdict=healthy]")

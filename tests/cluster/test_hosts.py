@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -52,7 +53,8 @@ async def test_a_dead_host_is_named_and_replaced(capsys: pytest.CaptureFixture[s
         dead.kill()
         out = ""
         with trio.fail_after(30):
-            while f"groups 1, 2: without {dead.address}" not in out:  # the group that it led elects first
+            both = rf'groups 1 \[min, (".+")\), 2 \[\1, max\): without {dead.address}'
+            while not re.search(both, out):  # the group that it led elects first
                 out = await until_status(capsys, first, 3)
         assert f"{dead.address} unreachable" in out
         assert "one more failure loses the quorum" in out

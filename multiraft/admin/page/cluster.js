@@ -1,44 +1,64 @@
-// How the whole cluster is, where hosts have joined one: who has how much, and what groups wait for.
-import { all, counted, element, get, number, replace, says, set, span, tag } from "/page/page.js";
+// Cluster-wide views: placement, pending moves and the list of ranges.
+import { bytes, counted, element, get, keyRange, number, replace, says, set, setCluster, tag } from "/page/page.js";
 
 const EVERY_MS = 4000;
-const WAITING_SHOWN = 25;
+const PAGE = 25;
 const $ = (id) => document.getElementById(id);
-const STATES = { up: "good", draining: "amber", gone: "red" };
+let start = ""; // percent-encoded
+let next = null;
 
-function hostRow(host, own) {
-  const row = element("tr");
-  const name = element("th", `${host.number} · ${host.address}${host.number === own ? " (this one)" : ""}`);
-  name.scope = "row";
-  const state = element("td", tag(host.state === "draining" ? `draining, ${number(host.left)} left` : host.state, STATES[host.state]));
-  if (host.silent_s !== null) state.append(" ", tag(`silent for ${span(host.silent_s)}`, "red"));
-  row.append(name, state, element("td", number(host.copies)), element("td", host.leading === null ? "–" : number(host.leading)),
-    element("td", host.load === null ? "–" : number(host.load)), element("td", host.zone || "–"), element("td", host.not_ready ?? ""));
-  return row;
+function row(...cells) {
+  const made = element("tr");
+  made.append(...cells.map((cell) => element("td", cell)));
+  return made;
 }
 
-function groupRow(group) {
-  const row = element("tr");
-  row.append(element("td", `${group.id}`), element("td", group.hosts.join(", ")), element("td", group.target.join(", ")), element("td", group.waits));
-  return row;
-}
-
-function draw(found) {
-  const waiting = found.groups;
-  const late = says(found.waiting, "is not as it should be yet", "are not as they should be yet");
-  const copies = `${counted(found.settings.copies, "copy", "copies")}${says(found.total, "", " each")}`;
-  set($("whole-state"), waiting.length ? `${number(found.waiting)} of ${counted(found.total, "group")} ${late}`
-    : `${all(found.total, "is where it should be", "are where they should be")}, with ${copies}`);
+function drawCluster(found) {
+  setCluster(found);
+  $("whole").hidden = !found;
+  if (!found) return;
+  const ranges = counted(found.total, "range");
+  set($("whole-state"), found.waiting ? `${number(found.waiting)} of ${ranges} ${says(found.waiting, "needs", "need")} a move or repair`
+    : `${ranges} in place, replication factor ${found.settings.copies}`);
   replace($("whole-warnings"), found.warnings.map((text) => element("li", text)));
-  replace($("whole-hosts"), found.hosts.map((host) => hostRow(host, found.host)));
-  replace($("whole-groups"), waiting.map(groupRow));
-  $("whole-waiting").hidden = !waiting.length;
-  $("whole").hidden = false;
+  replace($("whole-groups"), found.groups.map((group) =>
+    row(keyRange(group), `${group.id}`, group.hosts.join(", "), group.target.join(", "), group.waits)));
+  $("whole-waiting").hidden = !found.waiting;
 }
 
-async function look() {
-  // Hosts without a cluster answer that they have none.
-  try { if (!document.hidden) draw(await get(`/admin/cluster?groups=waiting&limit=${WAITING_SHOWN}`)); } catch { $("whole").hidden = true; }
-  setTimeout(look, EVERY_MS);
+function replicas(range) {
+  const list = element("span");
+  for (const address of range.replicas) list.append(address === range.leader ? tag(`${address} (leader)`, "good") : element("span", address));
+  list.className = "replicas";
+  return list;
 }
-look();
+
+async function loadRanges() {
+  const asked = start;
+  const found = await get(`/admin/cluster/ranges?limit=${PAGE}&start=${encodeURIComponent(asked)}`).catch(() => null);
+  if (!found || asked !== start) return;
+  next = found.next;
+  $("ranges").hidden = $("ranges-link").hidden = !found.total;
+  $("ranges-next").hidden = next === null;
+  $("ranges-first").hidden = !start;
+  set($("ranges-count"), counted(found.total, "range"));
+  replace($("range-rows"), found.ranges.map((range) =>
+    row(keyRange(range.keys), range.bytes === null ? "–" : bytes(range.bytes), replicas(range), `${range.id}`)));
+}
+
+function goTo(key) {
+  start = key;
+  loadRanges();
+}
+$("ranges-next").addEventListener("click", () => goTo(next));
+$("ranges-first").addEventListener("click", () => { $("ranges-key").value = ""; goTo(""); });
+$("ranges-key").addEventListener("change", (event) => goTo(encodeURIComponent(event.target.value)));
+
+async function poll() {
+  if (!document.hidden) {
+    // A host without a directory group answers with an error.
+    await Promise.all([get(`/admin/cluster?groups=waiting&limit=${PAGE}`).catch(() => null).then(drawCluster), loadRanges()]);
+  }
+  setTimeout(poll, EVERY_MS);
+}
+poll();

@@ -6,18 +6,20 @@ const COLUMNS_MIN = 30;
 const EVENTS_MAX = 200;
 const ROWS_SHOWN = 25;
 const SAMPLE_S = 2;
-const DIRECTORY = "9223372036854775807"; // the group that says where a cluster's groups are, if there is one
+const DIRECTORY = "9223372036854775807";
+const COUNTS = ["groups", "without_leader", "stopped", "at_risk", "under_replicated", "behind"];
+const KEY_CHARS = 32;
+const HEAT_LABELS = 12;
 const NEWS_APART_MS = 10_000;
 const TROUBLES = {
-  no_leader: ["no leader", "red"], stopped: ["stopped", "red"], at_risk: ["one loss from a stop", "amber"],
-  under_replicated: ["lacks a member", "amber"], behind: ["not caught up", "amber"],
+  no_leader: ["no leader", "red"], stopped: ["stopped", "red"], at_risk: ["quorum at risk", "amber"],
+  under_replicated: ["under-replicated", "amber"], behind: ["catching up", "amber"],
 };
 const $ = (id) => document.getElementById(id);
 const number = (value) => Math.round(value).toLocaleString("en-US");
 // 1 group, 2 groups. And what one does, or several do.
 const says = (count, one, many) => (Math.round(count) === 1 ? one : many);
 const counted = (count, thing, things = `${thing}s`) => `${number(count)} ${says(count, thing, things)}`;
-const all = (count, does, theyDo) => says(count, `The group ${does}`, `All ${counted(count, "group")} ${theyDo}`);
 const samples = [];
 const events = [];
 const groups = new Map();
@@ -26,6 +28,7 @@ let hostAddress = "";
 let shown = ROWS_SHOWN;
 let sorting = { by: "trouble", down: false };
 let opened = null;
+let cluster = null;
 
 // --- asking the host -------------------------------------------------------------------------
 
@@ -131,54 +134,71 @@ function draw() {
   const now = samples.at(-1);
   if (!now) return;
   pulse("live", "live");
-  troubles = now.health.ranges.map((each) => ({ ...each, first: Number(each.first), last: Number(each.last) }));
+  troubles = now.health.ranges.map((each) => ({ ...each, first: BigInt(each.first), last: BigInt(each.last) }));
   drawVerdict(now.health);
   drawTiles(now);
-  drawHosts(now.health.hosts);
+  drawHosts(now.health);
   drawNews();
   drawCharts();
+  drawTransactions(now.transactions);
   drawHeat();
   drawLog(now.log, now.laggards);
   drawGroups();
 }
 
+// The host's counts include the directory group, which is shown separately.
+function withoutDirectory(health) {
+  const { directory } = health;
+  if (!directory) return health;
+  const hosts = health.hosts.map((host) => {
+    const share = directory.hosts.find((each) => each.address === host.address);
+    return share ? { ...host, copies: host.copies - share.copies, leading: host.leading - share.leading } : host;
+  });
+  return { ...health, hosts, ...Object.fromEntries(COUNTS.map((name) => [name, health[name] - directory[name]])) };
+}
+
+const isDirectory = (id) => String(id) === DIRECTORY && Boolean(samples.at(-1)?.health.directory);
+
+const problems = (health) => [
+  [health.without_leader, `unavailable, with no leader for ${span(health.without_leader_s)}`],
+  [health.stopped, "stopped on this host"],
+  [health.at_risk, "one failure from losing quorum"],
+  [health.under_replicated - health.at_risk, "under-replicated"],
+  [health.behind, "catching up on this host"],
+].filter(([count]) => count > 0);
+
 let told = "";
 function drawVerdict(health) {
   const silent = health.hosts.filter((host) => host.silent_s !== null);
-  const carried = health.groups - groups.has(DIRECTORY);
-  const of = `of ${counted(health.groups, "group")}`;
-  const waited = span(health.without_leader_s);
-  const lines = [
-    [health.without_leader, `answers nothing, for ${waited}: it has no leader`, `answer nothing, for ${waited}: they have no leader`],
-    [health.stopped, "is stopped on this host", "are stopped on this host"],
-    [health.at_risk, "stops when one more host is lost", "stop when one more host is lost"],
-    [health.under_replicated - health.at_risk, "lacks a member", "lack a member"],
-    [health.behind, "has not caught up on this host", "have not caught up on this host"],
-  ].filter(([count]) => count > 0).map(([count, does, theyDo]) => `${number(count)} ${of} ${says(count, does, theyDo)}`);
+  const data = withoutDirectory(health);
+  const lines = problems(data).map(([count, what]) => `${number(count)} of ${counted(data.groups, "group")} ${says(count, "is", "are")} ${what}`);
+  if (health.directory) lines.push(...problems(health.directory).map(([, what]) => `The directory group is ${what}`));
+  lines.push(...Object.entries(health.certificates).filter(([, left]) => left <= 0).map(([name]) => `${name} has expired`));
   for (const [address, ahead] of Object.entries(health.clock_outliers ?? {})) {
     lines.unshift(`the clock of ${address} is ${Math.round(Math.abs(ahead))} s ${ahead > 0 ? "ahead" : "behind"}`);
   }
   lines.unshift(...(health.stalled_peers ?? []).map((address) => `the storage of ${address} is stalled`));
   lines.unshift(...[health.serves_nothing, health.stalled, health.disk].filter(Boolean));
-  const names = silent.map((host) => `${host.address} has been silent for ${span(host.silent_s)}`);
+  const names = silent.map((host) => `${host.address} has been unreachable for ${span(host.silent_s)}`);
   const gone = silent.filter((host) => !host.refused);  // the others run
   lines.unshift(...silent.filter((host) => host.refused).map((host) =>
     host.refused.includes(host.address) ? host.refused : `${host.address}: ${host.refused}`));
   let advice = [];
   if (gone.length && silent.length > 1 && health.without_leader)
-    advice = [`${gone.length === health.hosts.length - 1 ? "This host hears nobody: if the others run, mend its network. Else start" : "Start"} ${gone.map((host) => host.address).join(" and ")} again: groups that lost their majority wait for that. If they are lost for good, this says what to do: `, element("code", "multiraft recover --help")];
+    advice = [`${gone.length === health.hosts.length - 1 ? "This host reaches no other: if they are running, check its network. Otherwise start" : "Start"} ${gone.map((host) => host.address).join(" and ")} again to restore the quorum. If they are permanently lost, see `, element("code", "multiraft recover --help")];
   else if (gone.length) {
     const heard = health.hosts.find((host) => host.silent_s === null);
-    const [what, words] = groups.has(DIRECTORY) ? ["have others make its copies anew", "cluster remove"]
-      : [`start a new one (--join ${heard.address}) and give it the groups`, "host replace"];
+    const [what, words] = health.directory ? ["rebuild its replicas on other hosts", "cluster remove"]
+      : [`start a new one (--join ${heard.address}) and run`, "host replace"];
     const command = `multiraft ${words} ${gone[0].address}${words === "host replace" ? " --with NEW_HTTP_ADDRESS" : ""} --host ${location.host}`;
     const first = health.without_leader && health.hosts.length > 2
-      ? "Look first at the page of another host: this one may lead these groups, and be out of reach from here alone. Else start" : "Start";
-    advice = [`${first} it again; or, if it is lost for good, ${what}: `, element("code", command)];
+      ? "Check another host first: this peer may lead the groups and be unreachable only from here. Otherwise start" : "Start";
+    advice = [`${first} it again; or, if it is permanently lost, ${what}: `, element("code", command)];
   }
   $("verdict").dataset.verdict = health.verdict;
   set($("headline"), names.length ? names.join(", ") : lines.length ? lines.shift()
-    : carried > 0 ? all(carried, "is well", "are well") : "This host carries no groups yet");
+    : data.groups ? `Healthy: ${counted(data.groups, "group")} on this host${health.directory ? ", plus the directory group" : ""}` : "This host has no groups yet");
+  lines.push(...health.warnings.map((text) => `Warning: ${text}`));
   const items = lines.map((line) => element("li", line));
   if (advice.length) {
     items.push(element("li"));
@@ -197,7 +217,7 @@ function span(seconds) {
 }
 
 function drawTiles(now) {
-  const values = { ...now.health, writes: now.writes / SAMPLE_S, reads: now.reads / SAMPLE_S };
+  const values = { ...withoutDirectory(now.health), writes: now.writes / SAMPLE_S, reads: now.reads / SAMPLE_S };
   for (const tile of document.querySelectorAll("[data-tile]")) {
     const value = values[tile.dataset.tile];
     set(tile, number(value));
@@ -205,9 +225,21 @@ function drawTiles(now) {
   }
 }
 
-function drawHosts(hosts) {
+// With a directory group the table covers the whole cluster, otherwise the groups on this host.
+function setCluster(found) {
+  cluster = found;
+  if (samples.length) drawHosts(samples.at(-1).health);
+}
+
+function drawHosts(health) {
+  const { hosts } = cluster ?? withoutDirectory(health);
+  const zones = hosts.some((host) => host.zone);
+  set($("host-scope"), cluster ? "All ranges of the cluster. The directory group is not counted." : "Replicas and leaders of the groups on this host.");
+  replace($("host-head"), ["Host", "State", "Replicas", "Leaders", cluster && "Operations/s", zones && "Zone"].filter(Boolean)
+    .map((text) => Object.assign(element("th", text), { scope: "col" })));
   const most = Math.max(1, ...hosts.map((host) => host.copies));
   const bar = (value) => {
+    if (value === null) return element("td", "–");
     const cell = element("td");
     const length = element("span");
     length.className = "bar";
@@ -217,11 +249,16 @@ function drawHosts(hosts) {
   };
   replace($("host-rows"), hosts.map((host) => {
     const row = element("tr");
-    const up = host.silent_s === null;
-    const state = tag(up ? "up" : `silent for ${span(host.silent_s)}`, up ? "good" : "red");
-    const name = element("th", host.address + (host.address === hostAddress ? " (this one)" : ""));
+    const silent = health.hosts.find((each) => each.address === host.address)?.silent_s ?? host.silent_s;
+    const state = element("td", silent === null ? tag("up", "good") : tag(`unreachable for ${span(silent)}`, "red"));
+    if (host.state === "draining") state.append(" ", tag(`draining, ${number(host.left)} left`, "amber"));
+    if (host.state === "gone") state.append(" ", tag("dead", "red"));
+    if (host.not_ready && silent === null) state.append(Object.assign(element("p", `Takes no new replicas: ${host.not_ready}`), { className: "hint" }));
+    const name = element("th", `${cluster ? `${host.number} · ` : ""}${host.address}${host.address === hostAddress ? " (this host)" : ""}`);
     name.scope = "row";
-    row.append(name, element("td", state), bar(host.copies), bar(host.leading));
+    row.append(name, state, bar(host.copies), bar(host.leading));
+    if (cluster) row.append(element("td", host.load === null ? "–" : number(host.load)));
+    if (zones) row.append(element("td", host.zone || "–"));
     return row;
   }));
 }
@@ -241,15 +278,22 @@ function drawNews() {
 }
 
 function drawLog(log, laggards) {
-  const size = (bytes) => `${(bytes / 2 ** 20).toLocaleString("en-US", { maximumFractionDigits: 1 })} MiB`;
-  const kept = log.bytes - log.live_bytes;
-  const why = laggards.length
-    ? `group ${laggards.slice(0, 8).join(", ")}: their next snapshot frees the oldest segment`
-    : "nothing";
   facts($("log-facts"), {
-    Segments: number(log.segments), Size: size(log.bytes), "Still needed": size(log.live_bytes),
-    "To be collected": size(kept), "Holds the collector back": why,
+    Segments: number(log.segments), Size: bytes(log.bytes), Live: bytes(log.live_bytes),
+    "Reclaimable or preallocated": bytes(log.bytes - log.live_bytes),
+    "Oldest segment held by": laggards.length ? `group ${laggards.slice(0, 8).join(", ")}, until the next snapshot` : "nothing",
   });
+}
+
+function drawTransactions(now) {
+  $("transactions").hidden = now?.commits === undefined;
+  if ($("transactions").hidden) return;
+  facts($("transaction-facts"), {
+    Commits: number(now.commits), "Conflicts retried": number(now.conflicts), "Lock recoveries": number(now.recoveries),
+    "Locks held": number(now.locks), "Oldest lock": now.locks ? `${now.oldest_lock_s.toFixed(1)} s` : "none",
+  });
+  const rate = (name) => samples.map((each, place) => (each.transactions[name] - samples[place - 1]?.transactions[name]) / SAMPLE_S || 0);
+  chart("transactions", samples.map((each) => each.at / 1000), [["commits", "#1f77b4", rate("commits")], ["conflicts", "#d62728", rate("conflicts")]]);
 }
 
 // --- charts ----------------------------------------------------------------------------------
@@ -265,13 +309,13 @@ function drawCharts() {
     ["reads", "#2ca02c", samples.map((each) => each.reads / SAMPLE_S)],
   ]);
   chart("latency", times, [
-    ["writes, half", "#1f77b4", within("writes", 0.5)],
-    ["writes, 99 %", "#d62728", within("writes", 0.99)],
-    ["reads, 99 %", "#2ca02c", within("reads", 0.99)],
+    ["write p50", "#1f77b4", within("writes", 0.5)],
+    ["write p99", "#d62728", within("writes", 0.99)],
+    ["read p99", "#2ca02c", within("reads", 0.99)],
   ]);
   chart("inside", times, [
-    ["syncs", "#9467bd", within("syncs", 0.99)],
-    ["passes", "#c77700", within("passes", 0.99)],
+    ["log sync", "#9467bd", within("syncs", 0.99)],
+    ["scheduler pass", "#c77700", within("passes", 0.99)],
   ]);
 }
 
@@ -310,7 +354,7 @@ function chart(name, times, lines) {
   const plot = new uPlot({
     width, height: 170, cursor: { y: false }, scales: { y: { range: (_, __, high) => [0, Math.max(high * 1.1, 1)] } },
     axes: [{ ...axis, space: 70 }, { ...axis, size: 48 }],
-    series: [{ label: "at", value: (_, at) => (at ? new Date(at * 1000).toLocaleTimeString() : "now") },
+    series: [{ label: "time", value: (_, at) => (at ? new Date(at * 1000).toLocaleTimeString() : "now") },
       ...lines.map(([label, stroke]) => ({ label, stroke, width: 2, spanGaps: true, value }))],
   }, [times, ...lines.map((line) => line[2])], place);
   charts[name] = { plot, width, color: style.color };
@@ -366,6 +410,7 @@ function drawHeat() {
     });
   });
   context.putImageData(image, 0, 0);
+  drawHeatKeys(scale);
   drawHottest();
 }
 
@@ -386,14 +431,28 @@ function drawHottest() {
   const heights = heightsOf(samples.at(-1), scale);
   const middle = (heights.indexOf(place) + heights.lastIndexOf(place) + 1) / 2;
   mark.style.top = `${100 * (1 - middle / scale.length)}%`;
-  set($("hottest"), `${even ? "Evenly spread; the busiest is" : "Hot:"} ${rangeName(recent.at(-1).heat, place)}, ${rate} a second, ${share} % of all (group ${row[3]})`);
+  set($("hottest"), `${even ? "Evenly spread; the busiest is" : "Hot:"} ${rangeName(recent.at(-1).heat, place)}, ${rate}/s, ${share}% of the load (group ${row[3]})`);
 }
 
 function rangeName(rows, place) {
   const [start, count, , group] = rows[place];
-  const end = rows[place + 1]?.[0];
-  if (!start && !end) return count > 1 ? `${count} groups around ${group}` : `group ${group}`;
-  return `keys ${start ? `from “${start}”` : "from the first"} ${end ? `to “${end}”` : "to the last"}`;
+  const keys = groups.get(String(group))?.keys;
+  if (!keys && !rows.at(-1)[0]) return count > 1 ? `${count} groups around ${group}` : `group ${group}`;
+  // The next row need not be adjacent: this host may lack the ranges in between.
+  return count === 1 && keys && rows === samples.at(-1).heat ? keyRange(keys) : `${counted(count, "range")} from ${keyText(start) || "min"}`;
+}
+
+function drawHeatKeys(scale) {
+  const keyed = scale.at(-1)?.[0] || groups.get(String(scale[0]?.[3]))?.keys;
+  const step = Math.ceil(scale.length / HEAT_LABELS);
+  const labels = scale.flatMap(([start, , , group], place) => {
+    if (place % step) return [];
+    const label = element("span", keyed ? keyText(start) || "min" : `${group}`);
+    label.style.bottom = `${(100 * place) / scale.length}%`;
+    return [label];
+  });
+  $("heat-keys").style.width = `${Math.max(0, ...labels.map((label) => label.textContent.length)) + 1}ch`;
+  replace($("heat-keys"), labels);
 }
 
 $("heat-map").addEventListener("pointermove", (event) => {
@@ -417,7 +476,9 @@ $("heat-map").addEventListener("pointerleave", () => { $("heat-tip").hidden = tr
 // --- groups ----------------------------------------------------------------------------------
 
 let loading = false;
+let outdated = false;
 async function loadGroups() {
+  outdated = loading; // a split during a reload needs another one
   if (loading) return;
   loading = true;
   try {
@@ -431,17 +492,19 @@ async function loadGroups() {
     for (const [id, row] of found) groups.set(id, row);
     drawGroups();
   } catch { /* the live connection says what is wrong */ } finally { loading = false; }
+  if (outdated) setTimeout(loadGroups, 1000 + groups.size);
 }
 // A list of ten thousand groups takes a third of a second of the host's time, which is to stay far below a hundredth
 // of it. What matters comes by itself: leaders and members as events, and what is wrong with each sample.
 const LIST_APART_MS = 300_000;
 setInterval(() => { if (!document.hidden) loadGroups(); }, LIST_APART_MS);
+setInterval(() => { if (!document.hidden && groups.size <= 100) loadGroups(); }, 5000);
 
 const RANKS = Object.keys(TROUBLES);
 
 // What is wrong with a group. The ranges are in the order of their ids, and do not overlap.
 function troubleOf(id) {
-  const wanted = Number(id);
+  const wanted = BigInt(id);
   let low = 0;
   for (let high = troubles.length; low < high;) {
     const middle = (low + high) >> 1;
@@ -454,6 +517,7 @@ function troubleOf(id) {
 const KEYS = {
   trouble: (row) => { const found = troubleOf(row.id); return found ? RANKS.indexOf(found) : row.failed ? 1 : 99; },
   id: (row) => BigInt(row.id),
+  keys: (row) => (row.keys ? `0${unquoted(row.keys.start)}` : "1"),
   leader: (row) => row.leader?.address ?? "",
   commit: (row) => Number(row.commit),
   behind: (row) => row.commit - row.applied,
@@ -464,29 +528,33 @@ function stateOf(row) {
   const found = troubleOf(row.id);
   if (found) return TROUBLES[found];
   if (row.failed) return TROUBLES.stopped;
-  return [row.at_rest ? "at rest" : "running", "good"];
+  return [row.at_rest ? "idle" : "active", "good"];
 }
+
+const keysOf = (row) => (row.keys ? keyRange(row.keys) : isDirectory(row.id) ? "directory group" : "–");
 
 let drawn = "";
 function drawGroups() {
   const wanted = $("find").value.trim().toLowerCase();
   let rows = [...groups.values()];
-  if (wanted) rows = rows.filter((row) => `${row.id} ${row.leader?.address ?? "none"} ${row.role} ${stateOf(row)[0]}`.toLowerCase().includes(wanted));
+  if (wanted) rows = rows.filter((row) => `${row.id} ${keysOf(row)} ${row.leader?.address ?? "none"} ${row.role} ${stateOf(row)[0]}`.toLowerCase().includes(wanted));
   const key = KEYS[sorting.by];
   const keyed = rows.map((row) => [key(row), row]);
   keyed.sort((a, b) => (a[0] < b[0] ? -1 : a[0] > b[0] ? 1 : 0) || (BigInt(a[1].id) < BigInt(b[1].id) ? -1 : 1));
   if (sorting.down) keyed.reverse();
-  set($("found"), wanted ? `${number(rows.length)} of ${number(groups.size)}` : counted(groups.size, "group"));
+  const total = groups.size - (groups.has(DIRECTORY) && isDirectory(DIRECTORY));
+  const directory = rows.some((row) => isDirectory(row.id));
+  set($("found"), (wanted ? `${number(rows.length - directory)} of ${number(total)}` : counted(total, "group")) + (directory ? ", plus the directory group" : ""));
   $("more").hidden = rows.length <= shown;
   const visible = keyed.slice(0, shown).map(([, row]) => row);
-  const now = JSON.stringify(visible.map((row) => [row.id, stateOf(row), row.leader, row.commit, row.applied, row.members]));
+  const now = JSON.stringify(visible.map((row) => [row.id, keysOf(row), stateOf(row), row.leader, row.commit, row.applied, row.members]));
   if (now === drawn) return;
   drawn = now;
   replace($("group-rows"), visible.map((row) => {
     const line = element("tr");
     const open = element("button", `${row.id}`);
     open.addEventListener("click", () => openGroup(String(row.id)));
-    line.append(element("td", tag(...stateOf(row))), element("td", open), element("td", row.leader?.address ?? "none"),
+    line.append(element("td", tag(...stateOf(row))), element("td", open), element("td", keysOf(row)), element("td", row.leader?.address ?? "none"),
       element("td", number(row.commit)), element("td", number(row.commit - row.applied)), element("td", `${row.members}`));
     return line;
   }));
@@ -511,7 +579,7 @@ function happened({ event, about }) {
   if (event === "LeaderChanged" && row) Object.assign(row, { leader: about.leader, term: about.term });
   if (event === "MembersChanged" && row) row.members = Object.values(about.members).filter((member) => member.role !== "removed").length;
   if (event === "GroupStopped" && row) row.failed = about.error.reason;
-  if (event === "GroupUnited") groups.delete(String(about.right));
+  if (["GroupSplit", "GroupUnited", "SnapshotInstalled"].includes(event)) loadGroups(); // key ranges change
   if (event === "GroupRemoved") groups.delete(String(about.group));
   if (event === "GroupCreated" && !row) loadGroups();
   events.unshift({ at: new Date(), event, about });
@@ -532,10 +600,10 @@ function schedule() {
 
 const SENTENCES = {
   LeaderChanged: ({ group, leader, term }) => (leader ? `Group ${group} is led by ${leader.address} since term ${term}` : `Group ${group} has no leader`),
-  GroupSplit: ({ group, right }) => `Group ${group} has divided: group ${right} has the rest`,
-  GroupUnited: ({ group, right }) => `Group ${group} has taken in group ${right}`,
-  PeerUp: ({ address }) => `${address} is there`,
-  PeerDown: ({ address, reason }) => `${address} is lost: ${reason}`,
+  GroupSplit: ({ group, right }) => `Group ${group} split off group ${right}`,
+  GroupUnited: ({ group, right }) => `Group ${right} merged into group ${group}`,
+  PeerUp: ({ address }) => `${address} is reachable`,
+  PeerDown: ({ address, reason }) => `${address} is unreachable: ${reason}`,
 };
 
 function eventLine({ at, event, count, about }) {
@@ -564,17 +632,17 @@ async function showGroup(id) {
   try { group = await get(`/admin/groups/${id}`); } catch (error) { return set($("group-answer"), error.message); }
   if (opened !== id) return;
   const leads = group.role === "leader";
-  set($("group-state"), group.failed ? `Stopped here: ${group.failed}` : group.leader ? `Led by ${group.leader.address} since term ${group.term}` : "Nobody leads it");
+  set($("group-state"), group.failed ? `Stopped here: ${group.failed}` : group.leader ? `Led by ${group.leader.address} since term ${group.term}` : "No leader");
   replace($("member-rows"), group.members.map((member) => {
     const row = element("tr");
     const known = group.progress[member.id];
-    const lag = !leads ? "its leader knows" : known && !known.active && member.id !== group.member_id ? "not heard" : number(Math.max(0, group.last_index - (known?.match ?? 0)));
+    const lag = !leads ? "see the leader" : known && !known.active && member.id !== group.member_id ? "unreachable" : number(Math.max(0, group.last_index - (known?.match ?? 0)));
     const name = element("th", `${member.id}`);
     name.scope = "row";
-    row.append(name, element("td", member.address), element("td", member.id === group.leader?.id ? "leader" : member.role), element("td", lag), actions(id, group, member, lag !== "not heard"));
+    row.append(name, element("td", member.address), element("td", member.id === group.leader?.id ? "leader" : member.role), element("td", lag), actions(id, group, member, lag !== "unreachable"));
     return row;
   }));
-  facts($("group-facts"), { Committed: number(group.commit), "Applied here": number(group.applied), "Log here": `${number(group.first_index)} to ${number(group.last_index)}`,
+  facts($("group-facts"), { Keys: keysOf(group), Committed: number(group.commit), "Applied here": number(group.applied), "Log here": `${number(group.first_index)} to ${number(group.last_index)}`,
     Snapshot: group.snapshot_index ? `at ${number(group.snapshot_index)}` : "none", ...Object.fromEntries(group.warnings.map((text, place) => [`Warning ${place + 1}`, text])) });
   const its = events.filter((each) => String(each.about.group) === id).slice(0, 20).map(eventLine);
   replace($("group-events"), its.length ? its : [element("li", "None since this page was opened.")]);
@@ -590,25 +658,25 @@ function actions(id, group, member, heard) {
   };
   const at = `the member at ${member.address}`;
   if (heard && member.role === "voter" && member.id !== group.leader?.id)
-    add("Make it lead", "transfer", { to: member.id }, `Hand group ${id} to ${member.address}?`, "The present leader stops taking writes until the other one leads, as a rule for a few milliseconds. Nothing is lost.");
+    add("Make leader", "transfer", { to: member.id }, `Transfer leadership of group ${id} to ${member.address}?`, "Writes pause until the new leader takes over, usually for a few milliseconds. Nothing is lost.");
   if (member.role === "learner")
-    add("Promote", "members/promote", { member: member.id, expected: group.version }, `Make ${at} a voter?`, "From then on writes need a majority that counts it.");
+    add("Promote", "members/promote", { member: member.id, expected: group.version }, `Make ${at} a voter?`, "It will count towards the quorum.");
   add("Remove", "members/remove", { member: member.id, expected: group.version }, `Remove ${at} from group ${id}?`,
-    `The group keeps ${counted(group.members.length - 1, "member")}. Its copy there is of no use any more, and this member never comes back: its host can join again as a new one.`);
+    `The group keeps ${counted(group.members.length - 1, "member")}. This cannot be undone, but the host can rejoin as a new member.`);
   return cell;
 }
 
-$("snapshot").addEventListener("click", () => change(opened, "snapshot", {}, `Take a snapshot of group ${opened} on this host?`, "The group goes on meanwhile. Its log can be cut behind the snapshot."));
+$("snapshot").addEventListener("click", () => change(opened, "snapshot", {}, `Take a snapshot of group ${opened} on this host?`, "The group keeps serving, and its log can then be compacted."));
 
 async function change(id, path, body, title, says) {
   set($("confirm-title"), title);
   set($("confirm-text"), says);
-  set($("confirm-yes"), "Do it");
+  set($("confirm-yes"), "Confirm");
   $("confirm").returnValue = "no";
   $("confirm").showModal();
   await new Promise((resolve) => $("confirm").addEventListener("close", resolve, { once: true }));
   if ($("confirm").returnValue !== "yes") return;
-  set($("group-answer"), "under way …");
+  set($("group-answer"), "Working …");
   try {
     await post(`/admin/groups/${id}/${path}`, body);
     set($("group-answer"), "Done.");
@@ -645,7 +713,25 @@ function facts(place, told) {
   replace(place, Object.entries(told).flatMap(([name, value]) => [element("dt", name), element("dd", value)]));
 }
 
-export { all, counted, element, get, number, replace, says, set, span, tag };
+function bytes(size) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, size)) / 10));
+  return `${(size / 1024 ** power).toLocaleString("en-US", { maximumFractionDigits: 1 })} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+// Printable UTF-8 is shown as text, and any other key percent-encoded.
+function keyText(encoded) {
+  if (!encoded) return "";
+  let text = encoded;
+  try { text = decodeURIComponent(encoded); } catch { /* not UTF-8 */ }
+  if (/[\p{C}%]/u.test(text)) text = encoded;
+  return `"${text.length > KEY_CHARS ? `${text.slice(0, KEY_CHARS / 2 - 1)}…${text.slice(-KEY_CHARS / 2)}` : text}"`;
+}
+
+function keyRange({ start, end }) {
+  return `[${keyText(start) || "min"}, ${keyText(end) || "max"})`;
+}
+
+export { bytes, counted, element, get, keyRange, number, replace, says, set, setCluster, tag };
 
 document.addEventListener("visibilitychange", () => { if (!document.hidden) draw(); });
 addEventListener("resize", () => draw());
