@@ -144,6 +144,7 @@ STATISTICS: Final = Record(  # more counters come with every version, so none is
         Field("collection_ms_max", Number(math.inf, zero=True), "Longest collection in ms."),
         Field("timings", Open(), "How long writes, reads, passes, syncs and applying took."),
         Field("store", Open(), "Metrics of the state store. Empty on a host without one."),
+        Field("transactions", Open(), "Commits, conflicts, recoveries and locks. Empty without a database."),
     ),
 )
 STATUS: Final = Record(

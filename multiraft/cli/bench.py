@@ -12,7 +12,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from multiraft.cli.bench_config import host_config
+from multiraft.cli.bench_config import TRANSACTION_MODES, host_config
 from multiraft.cli.interrupt import run_async
 from multiraft.cli.lab.faults import Faults
 from multiraft.cli.lab.fit import COLUMNS, rows
@@ -27,7 +27,7 @@ from multiraft.cli.ycsb import MODE
 
 RECORD_BYTES = 1000
 """Size of YCSB's records: ten fields of a hundred bytes."""
-MODES = ("write", "read", "lease-read", "mixed", "idle")
+MODES = ("write", "read", "lease-read", "mixed", "idle", *TRANSACTION_MODES)
 FIT_TAKES = ("fit", "hosts", "groups", "seconds", "settings", "report", "compare", "data_dir", "as_json")
 OTHERS_MATTER = 0.2
 """Processors taken by other programs above which a line says so."""
@@ -79,7 +79,7 @@ OTHERS_MATTER = 0.2
     type=click.IntRange(1, 100_000_000),
     default=10_000,
     show_default=True,
-    help="Records to load before a YCSB workload.",
+    help="Records to load before a YCSB workload; keys for --mode put and transfer.",
 )
 @click.option(
     "--runs",
@@ -131,6 +131,10 @@ def command(
 
     With --ycsb, clients inside each host use the key-value store. Records have 1,000 bytes unless --payload
     is set.
+
+    Three modes also use the store: put writes single keys, transfer changes two keys of different ranges
+    atomically, and hot-key reads and increments one key in a transaction. In these modes the host of
+    --kill-at runs clients too.
 
     --groups, --payload and --inflight accept lists, such as --groups 10,100,1000.
 
@@ -191,6 +195,10 @@ def _plans(asked: dict[str, Any]) -> list[Plan]:
 def _modes(asked: dict[str, Any]) -> list[str]:
     """The modes to measure, checked against the other options. Raises: UsageError."""
     workloads, mode = asked.pop("ycsb"), asked.pop("mode")
+    if not workloads and mode in TRANSACTION_MODES:
+        if asked["forwarded"] or asked["records"] < max(asked["groups"]):
+            raise click.UsageError(f"--mode {mode} needs as many --records as groups, and no --forwarded")
+        return [mode]
     if not workloads:
         if _is_given("records"):
             raise click.UsageError("--records needs --ycsb")

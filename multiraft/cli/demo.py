@@ -12,6 +12,7 @@ import attrs
 import click
 import trio
 
+from multiraft.cli.bank import ACCOUNTS, BALANCE, Bank
 from multiraft.cli.changes import SETTINGS, STEP_TIMEOUT_S, Changes, timed
 from multiraft.cli.checks import busiest_leader, measure_failover, verify, wait_caught_up
 from multiraft.cli.cluster import Cluster, open_cluster
@@ -64,6 +65,10 @@ class Report:
     written: int = 0
     reads: int = 0
     unknown: int = 0
+    transfers: int = 0
+    audits: int = 0
+    total: int = 0
+    """Of all accounts, at the end."""
     verified: int = 0
     acknowledged: int = 0
     complaints: list[str] = attrs.field(factory=list)
@@ -107,6 +112,7 @@ def command(
     Three hosts load the Unicode character names into one range and serve reads and writes. Two more hosts
     join, and the range splits and rebalances. The busiest leader is then killed and its replicas are rebuilt,
     and another host is drained. Finally, every acknowledged write is read back through all hosts.
+    Throughout, transactions move money between accounts in different ranges, and audits check the total.
 
     On a terminal the demo shows live progress and the address of the web UI.
 
@@ -168,6 +174,7 @@ class _Run:
     ) -> Report:
         report, ledger, view = self._report, self._ledger, self._view
         workload = Workload(self._cluster, ledger)
+        bank = Bank(self._cluster, ledger, [key for key, _ in pairs])
         initial = groups if failover else 1
         view.step(
             f"a cluster starts with {count(len(self._cluster.up), 'host')} and {count(initial, 'range')}"
@@ -179,20 +186,25 @@ class _Run:
             view.step("the names of Unicode's characters are loaded")
             with deadline(START_TIMEOUT_S, "the data set to be loaded"):
                 report.load_s = await timed(lambda: workload.load(pairs))
+                await bank.open()
             report.loaded = len(ledger.acknowledged)
             size = sum(len(key) + len(value) for key, value in pairs)
-            async with trio.open_nursery() as nursery:
+            async with trio.open_nursery() as nursery, trio.open_nursery() as banking:
+                banking.start_soon(bank.run)
                 nursery.start_soon(workload.run, [key for key, _ in pairs], payload)
                 report.run_s = await timed(
                     lambda: self._fail_over(failover) if failover else self._happen(groups, size)
                 )
                 workload.stop()
+                banking.cancel_scope.cancel()
             report.written = len(ledger.acknowledged) - report.loaded
             report.reads = ledger.reads
             view.page = ""  # it is about to go, and the last picture stays on the terminal
             view.step("every acknowledged write is read back")
             with deadline(STEP_TIMEOUT_S, "every write to be read back"):
                 report.verified = await verify(self._cluster, ledger, view.verified)
+                await bank.audit()
+        report.transfers, report.audits, report.total = bank.transfers, bank.audits, bank.total
         report.acknowledged = len(ledger.acknowledged)
         report.unknown = len(ledger.unknown)
         report.complaints = ledger.complaints
@@ -269,6 +281,9 @@ def _object(report: Report) -> dict[str, Any]:
         "writes_per_second": round(report.written / report.run_s, 1),
         "reads": report.reads,
         "unknown": report.unknown,
+        "transfers": report.transfers,
+        "audits": report.audits,
+        "total": report.total,
         "joined_s": round(report.joined_s, 3),
         "divided_s": round(report.divided_s, 3),
         "killed": report.killed,
@@ -317,6 +332,10 @@ def _facts(report: Report) -> dict[str, object]:
     )
     facts["drain"] = f"{report.drained} was drained and removed in {report.drained_s:.0f} s"
     facts["meanwhile"] = f"{report.written:,} writes and {report.reads:,} reads in {report.run_s:.0f} s"
+    facts["transfers"] = (
+        f"{report.transfers:,} between {ACCOUNTS} accounts, audited {count(report.audits, 'time')}; "
+        f"total {ACCOUNTS * BALANCE:,} before, {report.total:,} after"
+    )
     if report.unknown:
         facts["outcome unknown"] = f"{count(report.unknown, 'write')}, which may or may not have been applied"
     return facts

@@ -256,7 +256,7 @@ class _Writes:
     def start(self) -> None:
         sender, batch = self._sender, self._batch
         first = batch.requests[0]
-        if first.alone:
+        if first.alone and first.age:
             sender.in_task(batch, self._route)
             return
         data, group = cbor2.dumps(self._entry), sender.router.local(batch.range, may_write=True)
@@ -265,6 +265,8 @@ class _Writes:
             return
         try:
             reachable(group).start_proposal(data, self)
+        except StorageFull as error:  # at the leader it might wait in vain for a majority with disk space
+            sender.fail(batch, error)
         except MultiraftError as error:
             self.fail(error)
 

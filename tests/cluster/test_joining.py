@@ -19,12 +19,14 @@ from multiraft import Member, open_host
 from multiraft.cli import cluster_commands, main
 from multiraft.cli.ports import free_ports
 from multiraft.cluster.machines import DIRECTORY
-from multiraft.kv.commands import encode_put
-from multiraft.kv.machine import KeyValueMachines
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import Served, open_kv
+from multiraft.ranges.legacy.commands import (
+    encode_put,
+)
 from tests.cluster.joined import Process, command, processes, until, write
 from tests.kv.hosts import config, free_addresses
+from tests.ranges.machines import open_machines
 
 pytestmark = pytest.mark.slow
 
@@ -433,7 +435,7 @@ async def test_a_host_from_before_gives_its_groups_away_and_never_makes_them_ane
     """Its groups were made when nothing said which keys they are for."""
     ranges = Ranges([b"m"])
     old, new = (config(tmp_path / str(n), listen=address) for n, address in enumerate(free_addresses(2)))
-    machines = KeyValueMachines(str(tmp_path / "0" / "kv"))
+    machines = open_machines(tmp_path / "0" / "kv")
     async with open_host(attrs.evolve(old, http=None), machines) as host:
         groups = await host.create_groups({group: [Member(1, host.address)] for group in ranges.groups})
         await groups[2].propose(encode_put(b"z", b"before"))

@@ -20,11 +20,13 @@ import trio.testing
 from multiraft import ConfigError, Host
 from multiraft.cluster.bootstrap.legacy import begun_with, tell_keys
 from multiraft.cluster.standing import key_range
-from multiraft.kv.claims import StoreState
-from multiraft.kv.commands import encode_put
 from multiraft.kv.config import KvTable, members_of
 from multiraft.kv.ranges import Ranges, encode_key
 from multiraft.kv.serve import open_kv
+from multiraft.ranges import StoreState
+from multiraft.ranges.legacy.commands import (
+    encode_put,
+)
 from tests.formats.make import HERE, config
 from tests.kv.hosts import free_addresses, open_one, wait_ready
 

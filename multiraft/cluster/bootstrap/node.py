@@ -18,8 +18,7 @@ from multiraft.cluster.bootstrap.peers import Peers, PeersConfig
 from multiraft.cluster.bootstrap.registration import meet_moved, register
 from multiraft.cluster.cluster import Cluster
 from multiraft.cluster.config import ClusterConfig
-from multiraft.cluster.partition import Ranges
-from multiraft.cluster.standing import is_blank, is_member, key_range
+from multiraft.cluster.standing import is_blank, key_range
 from multiraft.errors import (
     ConfigError,
 )
@@ -48,7 +47,6 @@ class Node:
     ) -> None:
         self._host, self._config, self._listener = host, config, report
         self._starting: str | None = "it is not in the cluster yet"
-        self._ranges: tuple[object, Ranges] | None = None
         self.initial_spans = spans = dict[GroupId, KeyRange]()
         """Key ranges of the groups at startup, with a `PeersConfig`. Complete once the node is ready."""
         peers = config if isinstance(config, PeersConfig) else None
@@ -72,22 +70,6 @@ class Node:
         from multiraft.cluster.admin import install  # only where an admin API is served (admin/open.py)
 
         install(app, self.cluster, guard)
-
-    def ranges(self) -> Ranges:
-        """All ranges, as far as this host knows them. For display, not for routing."""
-        host, table = self._host, self.cluster.router.table
-        version = table.divisions, len(table.groups), tuple(host.groups)
-        if self._ranges is not None and self._ranges[0] == version:
-            return self._ranges[1]
-        known = self.initial_spans | {row.id: row.key_range for row in table.groups.values()}
-        known = {id_: keys for id_, keys in known.items() if host.taken_into(id_) is None}
-        for group in host.groups.values():
-            if is_member(group) and (keys := key_range(group)) is not None:
-                known[group.id] = keys
-        ranges = Ranges.of({id_: keys for id_, keys in known.items() if id_ not in table.united}) or Ranges()
-        is_settled = len(ranges.groups) == len(table.groups or host.groups)
-        self._ranges = (version, ranges) if is_settled else None
-        return ranges
 
     def _report(self, reason: str) -> None:
         self._starting = reason

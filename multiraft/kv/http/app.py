@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 import trio
@@ -27,7 +27,6 @@ from werkzeug.routing import BaseConverter
 
 from multiraft.admin import app as admin
 from multiraft.admin.guard import Guard, check_origin
-from multiraft.admin.live import Span
 from multiraft.admin.web import HttpApp
 from multiraft.errors import MultiraftError
 from multiraft.host.calls import Later
@@ -46,7 +45,7 @@ from multiraft.kv.http.requests import (
     read_range_end,
     wants_stale,
 )
-from multiraft.kv.ranges import Ranges, encode_key
+from multiraft.kv.ranges import encode_key
 from multiraft.kv.types import keys, strings
 from multiraft.kv.types.tags import STRING
 from multiraft.ranges import KEYS_MAX, Abort, Database, Refused, TransactionTooLarge
@@ -127,17 +126,9 @@ def make_app(
     ):
         app.add_url_rule(rule, f"{method} {rule}", _answering(handler, key_guard), methods=[method])
     db.node.install_admin(app, guard)
-    admin.install(app, host, guard, lambda _: spans(db.node.ranges()))
+    admin.install(app, host, guard)
     app.register_error_handler(HTTPException, cast("Any", _http_error))
     return app
-
-
-@lru_cache(maxsize=1)
-def spans(ranges: Ranges) -> Sequence[Span]:
-    """The keys of each group, for the page. Kept, as the page asks every two seconds and they seldom
-    change."""
-    starts = ("", *map(encode_key, ranges.boundaries))
-    return [Span(group, start) for group, start in zip(ranges.groups, starts, strict=True)]
 
 
 class _Store:
