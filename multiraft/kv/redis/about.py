@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import hmac
 import os
-from collections.abc import Callable
 from time import monotonic, time_ns
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from multiraft import system
+from multiraft.kv.redis import listing
+from multiraft.kv.redis.arity import ARITIES, WRITES, check_command
+from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.glob import matcher
-from multiraft.kv.redis.listing import FLUSHES, LISTINGS
-from multiraft.kv.redis.scripts import SCRIPTS
-from multiraft.kv.redis.table import COMMANDS
 from multiraft.kv.redis.wire import Text
 from multiraft.kv.redis.words import Words, Wrong, number
+
+if TYPE_CHECKING:
+    from multiraft.kv.redis.server import Server
 
 REDIS_VERSION: Final = "7.0.15"
 """The one whose replies these are, for tools that look."""
@@ -29,105 +30,21 @@ SETTINGS: Final = {
 }
 """What CONFIG GET knows: that nothing acknowledged is lost, and nothing evicted."""
 
-_CLUSTER_MODE: Final = frozenset({b"CLUSTER", b"READONLY", b"READWRITE", b"ASKING"})
-"""What clients say that were told to look for a cluster of Redis."""
-
-_KEYLESS: Final = {
-    b"PING": -1,
-    b"ECHO": 2,
-    b"SELECT": 2,
-    b"TIME": 1,
-    b"COMMAND": -1,
-    b"CONFIG": -2,
-    b"INFO": -1,
-}
-_SUBCOMMANDS: Final = {
-    b"COMMAND": {b"COUNT": 2, b"LIST": 2, b"INFO": -2, b"GETKEYS": -3},  # without DOCS redis-cli uses its own
-    b"CONFIG": {b"GET": -3},
-}
-_UNSUPPORTED: Final = {
-    b"COMMAND": "ERR unknown subcommand '{}'. COMMAND has COUNT, LIST, INFO and GETKEYS here",
-    b"CONFIG": "ERR CONFIG {} is not possible: settings are in the host's configuration",
-}
-ARGUMENT_BYTES_MAX: Final = 8192
-"""For COMMAND and CONFIG, which build a description or compile a pattern for each argument."""
-_CONNECTION: Final = {
-    b"AUTH": -2,
-    b"HELLO": -1,
-    b"QUIT": -1,
-    b"CLIENT": -2,
-    b"MULTI": 1,
-    b"EXEC": 1,
-    b"DISCARD": 1,
-    b"WATCH": -2,
-    b"UNWATCH": 1,
-    b"SCAN": -2,
-    b"KEYS": 2,
-    b"DBSIZE": 1,
-    b"FLUSHDB": -1,
-    b"FLUSHALL": -1,
-    b"EVAL": -3,
-    b"EVALSHA": -3,
-    b"SCRIPT": -2,
-}
-
 
 class About:
-    """Answers for a whole port.
+    """Answers for a whole port."""
 
-    Args:
-        port: Its number.
-        password: What AUTH has to say; None: nothing.
-        now_ms: The store's time.
-    """
-
-    def __init__(self, port: int, password: str | None, now_ms: Callable[[], int]) -> None:
-        self._now_ms = now_ms
+    def __init__(self, server: Server, port: int) -> None:
+        self._server = server
         self._port = port
-        self._password = password
         self._began = monotonic()
-        self.clients = 0
-        """How many there are."""
         self.connections = 0
-        """How many there have been, with these."""
+        """How many there have been."""
         self.replies = 0
 
-    def lets_in(self, user: bytes, password: bytes) -> bool:
-        if self._password is None:
-            return user == b"default"
-        same = hmac.compare_digest(password, self._password.encode())
-        return same and user == b"default"
-
-    def malformed(self, name: bytes, words: Words) -> str | None:
-        """The error for an unknown command or subcommand, or a wrong arity. These abort a transaction."""
-        arity = _KEYLESS.get(name)
-        if arity is None:
-            return self.unknown(words)
-        if name in _SUBCOMMANDS and len(words) > 1:
-            if len(words) + sum(map(len, words)) > ARGUMENT_BYTES_MAX:
-                return f"ERR the arguments of {name.decode()} are limited to {ARGUMENT_BYTES_MAX} bytes"
-            arity = _SUBCOMMANDS[name].get(words[1].upper())
-            if arity is None:
-                return _UNSUPPORTED[name].format(words[1].decode(errors="replace"))
-            name += b"|" + words[1]
-        if len(words) != arity if arity > 0 else len(words) < -arity:
-            return f"ERR wrong number of arguments for '{name.decode().lower()}' command"
-        return None
-
-    @staticmethod
-    def unknown(words: Words) -> str:
-        """As Redis says it, which some clients read."""
-        if words[0].upper() in _CLUSTER_MODE:
-            return "ERR This instance has cluster support disabled"
-        name, *arguments = (word[:128].decode(errors="replace") for word in words[:20])
-        shown = "".join(f"'{argument}' " for argument in arguments)
-        return f"ERR unknown command '{name}', with args beginning with: {shown}"
-
-    def answer(self, name: bytes, words: Words, client: int) -> object:
+    def answer(self, words: Words) -> object:
         """Raises: Wrong."""
-        if (reason := self.malformed(name, words)) is not None:
-            raise Wrong(reason)
-        match name:
+        match words[0]:
             case b"PING" if len(words) > 2:
                 raise Wrong("ERR wrong number of arguments for 'ping' command")
             case b"PING":
@@ -137,7 +54,7 @@ class About:
             case b"SELECT":
                 return self._select(words[1])
             case b"TIME":
-                local_us, store_us = time_ns() // 1000, self._now_ms() * 1000
+                local_us, store_us = time_ns() // 1000, self._server.db.now_ms() * 1000
                 is_outlier = abs(local_us - store_us) > 1_000_000  # otherwise keep the microseconds
                 seconds, rest = divmod(store_us if is_outlier else local_us, 1_000_000)
                 return [b"%d" % seconds, b"%d" % rest]
@@ -145,7 +62,7 @@ class About:
                 return _describe(words[1:])
             case b"CONFIG":
                 return _config(words[1:])
-        return self._info(words[1:], client)
+        return self._info(words[1:])
 
     @staticmethod
     def _select(word: bytes) -> object:
@@ -164,7 +81,7 @@ class About:
             b"modules": [],
         }
 
-    def _info(self, wanted: Words, _: int) -> object:
+    def _info(self, wanted: Words) -> object:
         sections: dict[str, dict[str, object]] = {
             "Server": {
                 "redis_version": REDIS_VERSION,
@@ -174,8 +91,16 @@ class About:
                 "tcp_port": self._port,
                 "uptime_in_seconds": int(monotonic() - self._began),
             },
-            "Clients": {"connected_clients": self.clients, "blocked_clients": 0},
-            "Memory": {"used_memory": system.resident_bytes(), "maxmemory": 0},
+            "Clients": {
+                "connected_clients": len(self._server.sessions),
+                "blocked_clients": self._server.blocked.count,
+            },
+            "Memory": {
+                "used_memory": system.resident_bytes(),
+                "maxmemory": 0,
+                "maxmemory_policy": "noeviction",
+                "number_of_cached_scripts": len(self._server.scripts),
+            },
             "Persistence": {"loading": 0, "aof_enabled": 1},
             "Stats": {
                 "total_connections_received": self.connections,
@@ -204,7 +129,7 @@ def _config(words: Words) -> object:
 
 
 def _describe(words: Words) -> object:
-    names = [*COMMANDS, *_KEYLESS, *_CONNECTION]
+    names = [*ARITIES]
     match [words[0].upper(), *words[1:]] if words else []:
         case []:
             return [_entry(name) for name in names]
@@ -216,26 +141,18 @@ def _describe(words: Words) -> object:
             known = {*names}
             return [_entry(name.upper()) if name.upper() in known else None for name in wanted or names]
         case [b"GETKEYS", name, *rest] if name.upper() in COMMANDS:
-            last = COMMANDS[name.upper()].last_key
-            return list(rest[: last if last > 0 else None : COMMANDS[name.upper()].step])
+            command = COMMANDS[name.upper()]
+            if command.first_key:
+                return [name, *rest][command.first_key : command.last_key + 1 or None : command.step]
+            check_command(name.upper(), [name, *rest])
+            return [*command.make_plan(rest, 0).keys]
     raise Wrong("ERR Invalid command specified, or it has no keys")
 
 
 def _entry(name: bytes) -> object:
     """Name, number of words (below 0: at least), flags, first key, last key, step."""
-    if (command := COMMANDS.get(name)) is not None:
-        words = command.least + 1
-        arity = words if command.most == command.least else -words
-        return [
-            name.lower(),
-            arity,
-            ["write" if command.write else "readonly"],
-            1,
-            command.last_key,
-            command.step,
-        ]
-    arity = _KEYLESS.get(name, 0) or _CONNECTION[name]
-    flags = ["loading", "stale", "fast"]
-    if name in LISTINGS or name in SCRIPTS:
-        flags = ["readonly" if name in LISTINGS and name not in FLUSHES else "write"]
-    return [name.lower(), arity, flags, 0, 0, 0]
+    command, flags = COMMANDS.get(name), ["loading", "stale", "fast"]
+    if command or name in WRITES or name in listing.HANDLERS or name.startswith(b"EVAL"):
+        flags = ["write" if name in WRITES else "readonly"]
+    positions = (command.first_key, command.last_key, command.step) if command else (0, 0, 0)
+    return [name.lower(), ARITIES[name], flags, *positions]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import socket
 import ssl
 from collections import deque
@@ -25,6 +26,13 @@ class Broken(Exception):
     """The client does not speak the protocol. The text is for it; empty: it is gone."""
 
 
+def has_hung_up(sock: socket.socket) -> bool:
+    """Whether the peer has closed its side, even if there is unread data."""
+    poll = select.poll()
+    poll.register(sock, getattr(select, "POLLRDHUP", select.POLLHUP))
+    return bool(poll.poll(0))
+
+
 class Connection:
     """One client.
 
@@ -37,7 +45,6 @@ class Connection:
     __slots__ = (
         "_parser",
         "_pieces",
-        "_request_bytes",
         "_sent",
         "_tls",
         "ended",
@@ -47,6 +54,7 @@ class Connection:
         "number",
         "progress",
         "queued",
+        "request_bytes",
         "session",
         "sock",
         "unsent",
@@ -58,7 +66,7 @@ class Connection:
         self.session = session
         self._tls = None if tls is None else _Tls(tls)
         self._parser = RequestParser()
-        self._request_bytes = 0
+        self.request_bytes = 0
         """This client's share of `Buffered.requests`."""
         self.held: list[bytes] | None = None
         """A command that has to wait."""
@@ -90,7 +98,7 @@ class Connection:
             if self.session.closing or not (self.session.replies or self.unsent):
                 raise Broken("")
             # It sends nothing more, and may wait for its replies all the same: `printf … | nc -N`.
-            self.session.closing = True
+            self.session.close()
             self.ended = max(self.session.server.tick, 1)
             return
         if self._tls is not None:
@@ -112,11 +120,11 @@ class Connection:
 
     def count_requests(self) -> None:
         """Update the total size of commands that have not started. Raises: Broken above the limit."""
-        size = self._parser.pending_bytes() + self.session.queued_bytes
+        size = self._parser.pending_bytes() + self.session.held_bytes()
         if self.held is not None:
             size += sum(map(len, self.held))
-        if growth := size - self._request_bytes:
-            self._request_bytes = size
+        if growth := size - self.request_bytes:
+            self.request_bytes = size
             total = self.session.total
             total.requests += growth
             if growth > 0 and size > GUARANTEED_BYTES and total.requests > TOTAL_REQUEST_BYTES_MAX:
@@ -124,7 +132,7 @@ class Connection:
 
     def release(self) -> None:
         """Free the buffers of a client that is no longer served. Its commands may still be in flight."""
-        self.session.total.requests -= self._request_bytes
+        self.session.total.requests -= self.request_bytes
         self._parser, self.held = RequestParser(), None
         self._pieces.clear()
         self.session.left()

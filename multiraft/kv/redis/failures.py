@@ -1,35 +1,43 @@
-"""What Redis' clients are told when something could not be done, or may have been.
+"""The error replies for requests that failed, or may have.
 
-Clients act on the first word. After LOADING and TRYAGAIN many try again by themselves, so these say that
-nothing was applied, and UNKNOWN, which no client knows, that it may have been.
+Clients act on the first word. Many retry automatically after LOADING and TRYAGAIN, so these mean that nothing
+was applied. UNKNOWN, which no client knows, means that the write may have been applied.
 """
 
 from __future__ import annotations
 
-from multiraft.errors import MultiraftError, ProposalDropped, StorageFull
-from multiraft.kv.http.answers import failure_of
+from typing import Final
 
-NOT_HERE = {"host_closed", "group_not_here", "not_a_member", "restoring"}
+from multiraft import errors
+from multiraft.ranges import FunctionFailed, TransactionTooLarge, UnknownFunction, UpgradeInProgress
+
+_PERMANENT: Final = (errors.ProposalTooLarge, TransactionTooLarge, FunctionFailed, UnknownFunction)
+_NOT_HERE: Final = (
+    errors.HostClosed,
+    errors.GroupNotFound,
+    errors.NotMember,
+    errors.MemberRemoved,
+    errors.SnapshotUnavailable,
+)
 
 
-def may_be_applied(trouble: Exception) -> bool:
-    """Whether a write that failed with `trouble` may have taken effect."""
-    return not isinstance(trouble, MultiraftError) or failure_of(trouble).applied != "no"
+def may_be_applied(error: Exception) -> bool:
+    """Whether a write that failed with `error` may have taken effect."""
+    if isinstance(error, errors.OutcomeUnknown) or not isinstance(error, errors.MultiraftError):
+        return True
+    return isinstance(error, errors.StorageFailed) and not isinstance(error, errors.StorageFull)
 
 
-def failure_text(trouble: Exception, *, write: bool) -> str:
-    """The reply for what raised `trouble`; a `write` may have been applied, unless that is excluded."""
-    if not isinstance(trouble, MultiraftError):
-        return f"UNKNOWN {trouble}: it may be applied" if write else f"TRYAGAIN {trouble}"
-    failure = failure_of(trouble)
-    if failure.applied != "no":
-        return f"UNKNOWN it may be applied: {failure.reason}" if write else f"TRYAGAIN {failure.reason}"
-    if failure.error == "too_large":
-        return f"ERR {failure.reason}"
-    if failure.error in NOT_HERE:
-        return f"LOADING {failure.reason}"
-    if isinstance(trouble, StorageFull) or (
-        isinstance(trouble, ProposalDropped) and any(each in str(trouble) for each in ("too many", "is full"))
-    ):
-        return f"OOM {failure.reason}"
-    return f"TRYAGAIN {failure.reason}"
+def failure_text(error: Exception, *, write: bool) -> str:
+    if may_be_applied(error):
+        return f"UNKNOWN it may be applied: {error}" if write else f"TRYAGAIN {error}"
+    if isinstance(error, UpgradeInProgress) and "several ranges" in str(error):
+        return f"CROSSSLOT {error}"
+    if isinstance(error, _PERMANENT):
+        return f"ERR {error}"
+    if isinstance(error, _NOT_HERE):
+        return f"LOADING {error}"
+    is_overload = isinstance(error, errors.ProposalDropped) and any(
+        each in str(error) for each in ("too many", "is full")
+    )
+    return f"OOM {error}" if is_overload or isinstance(error, errors.StorageFull) else f"TRYAGAIN {error}"

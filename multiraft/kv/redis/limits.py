@@ -23,12 +23,18 @@ WORD_OVERHEAD_BYTES: Final = 48
 """Memory for a `bytes` object in a list, without its content."""
 TOTAL_REQUEST_BYTES_MAX: Final = 128 << 20
 """Incomplete, waiting and queued commands of all clients. The client that exceeds it is disconnected."""
+SUBSCRIPTION_BYTES: Final = 400
+BLOCKED_KEY_BYTES: Final = 2048
+"""What a subscription, and each key of a blocking command, count towards that."""
+MESSAGE_BYTES_MAX: Final = 8 << 20
+SUBSCRIBER_BYTES_MAX: Final = 32 << 20
+"""A subscriber with more unread bytes is disconnected."""
 
 IN_FLIGHT_MAX: Final = 256
 VALUE_WRITES_IN_FLIGHT_MAX: Final = 16
 """For writes that return a stored value, such as GETDEL."""
 WINDOW_BYTES: Final = 1 << 20
-"""A client's next command waits while its buffered and expected replies exceed this."""
+"""A client's next command waits while its buffered and expected replies, or its requests, exceed this."""
 CLIENT_REPLY_BYTES_HIGH: Final = 4 << 20
 TOTAL_REPLY_BYTES_HIGH: Final = 48 << 20
 """Reads are deferred above either."""

@@ -11,7 +11,7 @@ import errno
 import os
 import socket
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from time import perf_counter
@@ -21,15 +21,14 @@ import trio
 
 from multiraft import system
 from multiraft.admin.guard import is_loopback
-from multiraft.kv.redis.about import About
-from multiraft.kv.redis.connection import Broken, Connection
-from multiraft.kv.redis.limits import TOTAL_REPLY_BYTES_HIGH, Buffered
+from multiraft.kv.redis.connection import Broken, Connection, has_hung_up
+from multiraft.kv.redis.limits import TOTAL_REPLY_BYTES_HIGH
+from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session
-from multiraft.kv.redis.together import Gathered
 from multiraft.kv.redis.wire import error
-from multiraft.kv.store import Store
 from multiraft.logs import get_logger
 from multiraft.poller import Standby
+from multiraft.ranges import Database
 
 CLIENTS_MAX: Final = 10_000
 COMMANDS_AT_ONCE: Final = 256
@@ -65,7 +64,7 @@ class Port:
 
     def __init__(
         self,
-        store: Store,
+        db: Database,
         listeners: Sequence[int],
         *,
         password: str | None,
@@ -74,13 +73,6 @@ class Port:
         not_ready: Callable[[], str | None],
         nursery: trio.Nursery,
     ) -> None:
-        self.store = store
-        self.gathered = Gathered(store)
-        self.password = password
-        self.split_transactions = split_transactions
-        self.not_ready = not_ready
-        self.tick = 0
-        self.buffered = Buffered()
         self._starved: dict[Connection, None] = {}
         """Clients whose deferred reads wait for reply memory, oldest first."""
         self._tls = tls
@@ -94,7 +86,15 @@ class Port:
             self._listeners[listener.fileno()] = listener
             self._epoll.register(listener, system.READABLE)
         port = next(iter(self._listeners.values())).getsockname()[1]
-        self.about = About(port, password, store.now_ms)
+        self.server = Server(
+            db,
+            nursery,
+            port=port,
+            password=password,
+            split_transactions=split_transactions,
+            not_ready=not_ready,
+        )
+        self.server.broker.listen()
         self._clients: dict[int, Connection] = {}
         self._parting = 0
         """Clients that are told why their connections end. They hold files like all others."""
@@ -104,9 +104,6 @@ class Port:
         self._reader = Standby(self._read_all)
         self._writer = Standby(self._write_all)
 
-    def start(self, job: Callable[[], Awaitable[None]]) -> None:
-        self._nursery.start_soon(job)
-
     # --- the tasks ----------------------------------------------------------------------------
 
     async def read(self) -> None:
@@ -114,9 +111,8 @@ class Port:
 
     def _read_all(self) -> bool:
         """A step, after which the task sleeps on."""
-        with self.store.turn():
-            self._read()
-            self.gathered.submit()
+        self._read()
+        self.server.db.flush()
         return False
 
     def _read(self) -> None:
@@ -145,9 +141,8 @@ class Port:
 
     def _write_all(self) -> bool:
         """True: there is more."""
-        with self.store.turn():
-            self._write()
-            self.gathered.submit()
+        self._write()
+        self.server.db.flush()
         return bool(self._ready)
 
     def _write(self) -> None:
@@ -160,6 +155,8 @@ class Port:
                     self._answer(client)
                     if client.held is not None or client.more:
                         self._go_on(client)
+                    elif client.request_bytes:
+                        client.count_requests()
                 except Broken as broken:
                     self._drop(client, str(broken))
                 except Exception:
@@ -169,15 +166,21 @@ class Port:
         """Once a second: give up on late replies, and drop clients that do not read, or are gone."""
         while True:
             await trio.sleep(1)
-            self.tick += 1
+            self.server.tick += 1
             slow_s = SLOW_UNDER_PRESSURE_S if self._starved else SLOW_S
             for client in [*self._clients.values()]:
+                if (
+                    client.session.blocked
+                    and not client.events & system.READABLE
+                    and client.session.is_gone()
+                ):
+                    client.session.close()
                 waits = client.session.open and not (client.session.deferred and client.unsent)
                 if waits:
-                    client.session.expire(self.tick - REPLY_S)
-                if waits and client.ended and max(client.ended, client.progress) < self.tick - ENDED_S:
+                    client.session.expire(self.server.tick - REPLY_S)
+                if waits and client.ended and max(client.ended, client.progress) < self.server.tick - ENDED_S:
                     self._drop(client, "")
-                elif client.unsent and client.progress < self.tick - slow_s:
+                elif client.unsent and client.progress < self.server.tick - slow_s:
                     log.warning("a client does not read its replies", client=client.session.number)
                     self._drop(client, "")
 
@@ -207,11 +210,12 @@ class Port:
                 continue
             with suppress(OSError):  # macOS refuses this if the client has reset the connection
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self.about.connections += 1
-            client = Connection(sock, Session(self, self.about.connections), self._tls)
+            self.server.about.connections += 1
+            peer = f"{address[0]}:{address[1]}"
+            session = Session(self.server, self.server.about.connections, peer, partial(has_hung_up, sock))
+            client = Connection(sock, session, self._tls)
             client.session.wake = partial(self._queue, client)
             self._clients[client.number] = client
-            self.about.clients = len(self._clients)
             client.events = system.READABLE
             self._epoll.register(client.number, client.events)
 
@@ -277,6 +281,9 @@ class Port:
 
     def _answer(self, client: Connection) -> None:
         """Send the replies that are ready. Raises: Broken."""
+        if client.session.overflowed:
+            log.warning("disconnecting a subscriber that reads too slowly", client=client.session.number)
+            raise Broken("")
         client.send(client.session.ready())
         if self._starved:
             self._wake_starved()
@@ -286,7 +293,7 @@ class Port:
         self._watch(client, client.events & ~system.WRITABLE)
         session = client.session
         if session.deferred:
-            if self.buffered.replies - session.reply_bytes > TOTAL_REPLY_BYTES_HIGH:
+            if self.server.buffered.replies - session.reply_bytes > TOTAL_REPLY_BYTES_HIGH:
                 self._starved[client] = None
             else:
                 session.repeat_deferred()
@@ -296,7 +303,7 @@ class Port:
             raise Broken("")
 
     def _wake_starved(self) -> None:
-        if self.buffered.replies <= TOTAL_REPLY_BYTES_HIGH:
+        if self.server.buffered.replies <= TOTAL_REPLY_BYTES_HIGH:
             for client in self._starved:
                 self._queue(client)
             self._starved.clear()
@@ -316,7 +323,6 @@ class Port:
         if self._clients.get(client.number) is not client:
             return
         del self._clients[client.number]
-        self.about.clients = len(self._clients)
         self._epoll.unregister(client.number)
         if reason:
             with suppress(Broken):
@@ -358,12 +364,12 @@ class Port:
         self._read_all()  # a busy host may not have come to what was sent by now
         for client in self._clients.values():
             self._watch(client, client.events & ~system.READABLE)
-            client.session.closing = True
+            client.session.close()
         with trio.move_on_after(DRAIN_S):
             while any(client.session.open for client in self._clients.values()):  # noqa: ASYNC110 - once
                 await trio.sleep(0.01)
         for client in [*self._clients.values()]:
-            client.session.expire(self.tick + 1)
+            client.session.expire(self.server.tick + 1)
             with suppress(Broken):
                 client.send(client.session.ready())
             self._drop(client, "")
@@ -373,7 +379,7 @@ class Port:
 
 @asynccontextmanager
 async def open_port(
-    store: Store,
+    db: Database,
     listeners: Sequence[int],
     *,
     password: str | None = None,
@@ -387,12 +393,12 @@ async def open_port(
         listeners: Files of listening sockets; they stay open, and listen until this port closes.
         password: What clients have to say in AUTH. Default: nothing.
         tls: Settings of a server. Default: cleartext.
-        split_transactions: Those over several groups are done group by group. Default: they are refused.
+        split_transactions: MULTI without WATCH is atomic only within each range, which is cheaper.
         not_ready: Why keys cannot be served just now; None: they can.
     """
     async with trio.open_nursery() as nursery:
         port = Port(
-            store,
+            db,
             listeners,
             password=password,
             tls=tls,
@@ -408,3 +414,4 @@ async def open_port(
             with trio.CancelScope(shield=True):
                 await port.close()
             nursery.cancel_scope.cancel()
+            port.server.sandboxes.close()

@@ -1,149 +1,175 @@
-"""Scripts: EVAL, EVALSHA, SCRIPT. They need what `multiraft[scripts]` installs, which is Lua.
+"""EVAL, EVALSHA and SCRIPT.
 
-No member of a group ever runs one. A script runs beside the host that its client talks to (sandbox.py), and
-gets a copy of what stands at its keys. What it writes there enters the log as operations, on the condition
-that none of these keys has changed meanwhile; else it runs again. So it takes effect as one, or not at all.
+A script runs in a sandbox process of its client's host, as the body of a transaction. Replicas see only the
+calls that it makes. After a conflict it runs again.
 """
 
 from __future__ import annotations
 
-import atexit
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Mapping
+from functools import partial
 from hashlib import sha1
-from typing import Any, Final, cast
-from weakref import WeakValueDictionary
+from typing import TYPE_CHECKING, Any, Final
 
-import trio
-
-from multiraft.kv.commands import Refused, check_key, encode_operations
-from multiraft.kv.expiry import EXPIRED_EARLY
-from multiraft.kv.redis.sandbox import Sandbox
+from multiraft.kv.redis import listing, pubsub
+from multiraft.kv.redis.arity import ARITIES, CLUSTER_MODE, WRITES, check_command
+from multiraft.kv.redis.commands import COMMANDS
+from multiraft.kv.redis.commands.reply import Members, NullArray, Pairs, Reply, float_text
+from multiraft.kv.redis.commands.unsupported import UNSUPPORTED
+from multiraft.kv.redis.limits import REPLY_BYTES_MAX
+from multiraft.kv.redis.wire import OK, Raw, ReplyTooLarge, Text, reply_bytes
 from multiraft.kv.redis.words import Words, Wrong, number
-from multiraft.kv.store import Outcome, Store
+from multiraft.kv.redis.workspace import Workspace, transact
+from multiraft.ranges import KEY_BYTES_MAX, Refused
+
+if TYPE_CHECKING:
+    from multiraft.kv.redis.session import Handler, Session
 
 SCRIPTS_MAX: Final = 1000
 SCRIPTS_BYTES_MAX: Final = 32 << 20
-"""Remembered by their sums; the oldest are forgotten first, and clients send them again."""
-RUNS_MAX: Final = 100
-"""Of one script, whose keys others change again and again."""
 
-OTHER_GROUP: Final = (
-    "CROSSSLOT the keys of a script must lie in one group; keys with a common beginning mostly do"
-)
-
-_known: Final[dict[bytes, bytes]] = {}
-"""Scripts by their sums."""
-_sandbox: Final = Sandbox()
-atexit.register(_sandbox.close)
-_turn: Final = trio.CapacityLimiter(1)
-"""For the sandbox."""
-_lines: Final = WeakValueDictionary[bytes, trio.Lock]()
-"""Scripts of this host that have the same first key run one after the other: else most would run in vain."""
-
-Job = Callable[[Store], Awaitable[object]]
+_FLAGS: Final = frozenset(b"no-writes allow-oom allow-stale no-cluster allow-cross-slot-keys".split())
+_HANDLERS: Final = listing.HANDLERS | pubsub.HANDLERS
+_ALLOWED: Final = frozenset({*COMMANDS, *_HANDLERS, *b"PING ECHO SELECT TIME INFO COMMAND".split()}) - {
+    *b"BLPOP BRPOP BRPOPLPUSH BLMOVE BZPOPMIN BZPOPMAX".split()
+}
 
 
-def _remember(source: bytes) -> bytes:
-    """Its sum."""
-    total = sha1(source, usedforsecurity=False).hexdigest().encode()
-    new = _known.pop(total, None) is None
-    _known[total] = source
-    while new and (len(_known) > SCRIPTS_MAX or sum(map(len, _known.values())) > SCRIPTS_BYTES_MAX):
-        del _known[next(iter(_known))]
-    return total
+class ScriptCache(dict[bytes, bytes]):
+    """Sources by SHA-1. The least recently used is evicted first, and clients then send it again."""
+
+    def add(self, digest: bytes, source: bytes) -> None:
+        is_new = self.pop(digest, None) is None
+        self[digest] = source
+        while is_new and (len(self) > SCRIPTS_MAX or sum(map(len, self.values())) > SCRIPTS_BYTES_MAX):
+            del self[next(iter(self))]
 
 
-def _eval(words: Words) -> Job:
-    _arguments(words, 2, "eval")
-    job = _running(words[0], words[1:])
-    _remember(words[0])
-    return job
+def _flags(source: bytes) -> list[bytes]:
+    """Parse the shebang line. Raises: Wrong."""
+    if not source.startswith(b"#!"):
+        return []
+    if b"\n" not in source:
+        raise Wrong("ERR Invalid script shebang")
+    engine, *options = source.partition(b"\n")[0].split()
+    if engine != b"#!lua":
+        raise Wrong(f"ERR Unexpected engine in script shebang: {engine.decode(errors='replace')}")
+    flags: list[bytes] = []
+    for option in options:
+        if not option.startswith(b"flags="):
+            raise Wrong(f"ERR Unknown lua shebang option: {option.decode(errors='replace')}")
+        flags += filter(None, option.removeprefix(b"flags=").split(b","))
+    for flag in flags:
+        if flag not in _FLAGS:
+            raise Wrong(f"ERR Unexpected flag in script shebang: {flag.decode(errors='replace')}")
+    return flags
 
 
-def _eval_by_sum(words: Words) -> Job:
-    _arguments(words, 2, "evalsha")
-    source = _known.get(words[0].lower())
-    if source is None:
-        raise Wrong("NOSCRIPT No matching script. Please use EVAL.")
-    return _running(source, words[1:])
+async def _load(session: Session, source: bytes) -> bytes:
+    """Check a script's syntax, cache it and return its digest. Raises: Wrong."""
+    server, digest = session.server, sha1(source, usedforsecurity=False).hexdigest().encode()
+    if digest not in server.scripts:
+        _flags(source)
+        if (reply := await server.sandboxes.run([source], None)) != OK:
+            raise Wrong(reply[1:].decode(errors="replace"))
+    server.scripts.add(digest, source)
+    return digest
 
 
-def _running(source: bytes, words: Words) -> Job:
-    count = number(words[0])
+async def _eval(session: Session, words: Words, tx: Workspace | None) -> Reply:
+    server, source, count = session.server, words[1], number(words[2])
     if count < 0:
         raise Wrong("ERR Number of keys can't be negative")
-    if count > len(words) - 1:
+    if count > len(words) - 3:
         raise Wrong("ERR Number of keys can't be greater than number of args")
-    names, arguments = words[1 : count + 1], words[count + 1 :]
+    if words[0].startswith(b"EVALSHA"):
+        if source.lower() not in server.scripts:
+            raise Wrong("NOSCRIPT No matching script. Please use EVAL.")
+        source = server.scripts[source.lower()]
+    declared, arguments = words[3 : 3 + count], words[3 + count :]
+    request = [source, await _load(session, source), session.resp3, declared, arguments]
+    read_only = words[0].endswith(b"_RO") or b"no-writes" in _flags(source)
+    if words[0].endswith(b"_RO") and source.startswith(b"#!") and b"no-writes" not in _flags(source):
+        raise Wrong("ERR Can not execute a script with write flag using *_ro command.")
+
+    async def run(workspace: Workspace) -> Reply:
+        return Raw(await server.sandboxes.run(request, partial(_answer, session, workspace, read_only)))
+
+    names = [key for key in declared if 0 < len(key) <= KEY_BYTES_MAX]
+    if tx is not None:
+        await tx.prefetch(names)
+        return await run(tx)
+    return await transact(server, names, run)
+
+
+async def _answer(session: Session, tx: Workspace, read_only: bool, resp3: bool, words: Words) -> object:
+    """Serve `redis.call`."""
     try:
-        for name in names:
-            check_key(name)
-    except ValueError as wrong:
-        raise Wrong(f"ERR {wrong}") from None
-
-    async def run_until_done(store: Store) -> object:
-        for _ in range(RUNS_MAX):
-            found = await _read(store, names)
-            now = store.now_ms()  # after the read, which may be the first contact with a peer
-            reply, writes, watched = await trio.to_thread.run_sync(
-                _sandbox.carry_out, source, names, arguments, found, now, limiter=_turn
-            )
-            if not writes:
-                if len(watched) <= 2:
-                    return reply
-                # While a group divides, keys are read one after the other. They have to be of one moment.
-                writes = [["version", names[0]]]
-            result = await store.propose(names[0], encode_operations(now, writes, watched))
-            if isinstance(result, list) and EXPIRED_EARLY in result:
-                return EXPIRED_EARLY
-            if result is not None:  # else a key has changed
-                return result if isinstance(result, Refused) else reply
-        return Refused("TRYAGAIN others change the keys of the script all the time; nothing was done")
-
-    async def run_script(store: Store) -> object:
-        if len({store.place(name) for name in names}) > 1:
-            return Refused(OTHER_GROUP)
-        async with _lines.setdefault(b"".join(names[:1]), trio.Lock()):
-            return await run_until_done(store)
-
-    return run_script
+        reply = await _run_command(session, tx, read_only, [words[0].upper(), *words[1:]])
+    except Wrong as wrong:
+        reply = Refused(str(wrong))
+    return _to_lua(
+        reply if reply_bytes(reply) <= REPLY_BYTES_MAX else Refused(f"ERR {ReplyTooLarge()}"), resp3
+    )
 
 
-async def _read(store: Store, names: Words) -> Sequence[Any]:
-    if not names:
-        return ()
-    outcome = Outcome()
-    store.read(names[0], [["contents", name] for name in names], outcome)
-    return cast("Sequence[Any]", await outcome.wait())
+async def _run_command(session: Session, tx: Workspace, read_only: bool, words: Words) -> Reply:
+    name = words[0]
+    if name not in ARITIES and name not in CLUSTER_MODE:
+        raise Wrong(UNSUPPORTED.get(name, "ERR Unknown Redis command called from script"))
+    if name not in _ALLOWED:
+        raise Wrong("ERR This Redis command is not allowed from script")
+    try:
+        check_command(name, words)
+    except Wrong:
+        raise Wrong("ERR Wrong number of args calling Redis command from script") from None
+    if read_only and name in WRITES:
+        raise Wrong("ERR Write commands are not allowed from read-only scripts.")
+    if name in COMMANDS:
+        return await COMMANDS[name].make_plan(words[1:], tx.now_ms).run(tx)
+    return await _HANDLERS[name](session, words, tx) if name in _HANDLERS else session.answer_locally(words)
 
 
-def _script(words: Words) -> Job:
-    match [words[0].upper(), *words[1:]] if words else []:
-        case [b"LOAD", source]:
-            answer: object = _remember(source)
-        case [b"EXISTS", *sums] if sums:
-            answer = [int(each.lower() in _known) for each in sums]
-        case [b"FLUSH"] | [b"FLUSH", b"ASYNC" | b"SYNC" | b"async" | b"sync"]:
-            _known.clear()
-            answer = "OK"
-        case _:
-            raise Wrong(
-                "ERR unknown subcommand or wrong number of arguments. SCRIPT has LOAD, EXISTS and FLUSH here"
-            )
+def _to_lua(reply: Any, resp3: bool) -> object:
+    """Convert a reply to what a script sees. Lists and dicts become tables."""
+    match reply:
+        case bytes() | int():
+            return int(reply) if isinstance(reply, bool) else reply
+        case None | NullArray():
+            return None if resp3 else False
+        case Refused():
+            return {b"err": reply.reason.encode()}
+        case str():
+            return reply.encode() if isinstance(reply, Text) else {b"ok": reply.encode()}
+        case float():
+            return {b"double": reply} if resp3 else float_text(reply)
+        case Mapping() if resp3:
+            return {b"map": {key: _to_lua(value, resp3) for key, value in reply.items()}}
+        case Members() if resp3:
+            return {b"set": dict.fromkeys(reply, True)}
+        case Mapping():
+            reply = [each for pair in reply.items() for each in pair]
+        case Pairs() if not resp3:
+            reply = [each for pair in reply for each in pair]
+    return [_to_lua(each, resp3) for each in reply]
 
-    async def say(_: Store) -> object:
-        return answer
 
-    return say
+async def _script(session: Session, words: Words, _: Workspace | None) -> Reply:
+    subcommand, cache = words[1].upper(), session.server.scripts
+    if subcommand == b"LOAD":
+        return await _load(session, words[2])
+    if subcommand == b"EXISTS":
+        return [int(each.lower() in cache) for each in words[2:]]
+    if [word.upper() for word in words[2:]] not in ([], [b"ASYNC"], [b"SYNC"]):
+        raise Wrong("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    cache.clear()
+    return "OK"
 
 
-def _arguments(words: Words, least: int, name: str) -> None:
-    if len(words) < least:
-        raise Wrong(f"ERR wrong number of arguments for '{name}' command")
-
-
-SCRIPTS: Final[dict[bytes, Callable[[Words], Job]]] = {
+HANDLERS: Final[dict[bytes, Handler]] = {
     b"EVAL": _eval,
-    b"EVALSHA": _eval_by_sum,
+    b"EVAL_RO": _eval,
+    b"EVALSHA": _eval,
+    b"EVALSHA_RO": _eval,
     b"SCRIPT": _script,
 }

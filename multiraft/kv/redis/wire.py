@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
-from multiraft.kv.commands import Refused
+from multiraft.kv.redis.commands.reply import Members, NullArray, Pairs, Push, float_text
 from multiraft.kv.redis.limits import REPLY_BYTES_MAX
+from multiraft.ranges import Refused
 
 OK: Final = b"+OK\r\n"
+_RESP3_TYPES: Final = {dict: b"%", Members: b"~", Push: b">"}
 
 COPY_BYTES_MAX: Final = 1024
 """Longer values are copied only once, when the whole reply is known to fit."""
@@ -29,6 +30,18 @@ class Raw(bytes):
 class ReplyTooLarge(Exception):
     """The encoded reply would exceed `REPLY_BYTES_MAX`."""
 
+    def __str__(self) -> str:
+        return f"the reply exceeds {REPLY_BYTES_MAX >> 20} MiB; request fewer values at once"
+
+
+def reply_bytes(value: object) -> int:
+    """The total length of the strings in a reply."""
+    if isinstance(value, (bytes, str)):
+        return len(value)
+    if isinstance(value, dict):
+        value = [*value, *value.values()]
+    return sum(map(reply_bytes, value)) if isinstance(value, (list, tuple)) else 0
+
 
 def error(text: str) -> bytes:
     """The first word is the kind of error. A line, whatever the text says."""
@@ -37,10 +50,12 @@ def error(text: str) -> bytes:
 
 def encode(value: object, resp3: bool) -> bytes:
     """A reply as bytes: text is a status, bytes a value. Raises: ReplyTooLarge."""
+    if type(value) is int:
+        return b":%d\r\n" % value
     parts: list[bytes] = []
     _write(value, resp3, parts)
     if len(parts) > 1 and sum(map(len, parts)) > REPLY_BYTES_MAX:
-        raise ReplyTooLarge(f"the reply exceeds {REPLY_BYTES_MAX >> 20} MiB; request fewer values at once")
+        raise ReplyTooLarge
     return b"".join(parts)
 
 
@@ -64,18 +79,19 @@ def _write(value: object, resp3: bool, parts: list[bytes]) -> None:
             parts.append(head + encoded + b"\r\n")
         case str():
             parts.append(b"+%b\r\n" % value.encode())
-        case Mapping():
-            parts.append(b"%%%d\r\n" % len(value) if resp3 else b"*%d\r\n" % (2 * len(value)))
-            for each, its in value.items():
-                _write(each, resp3, parts)
-                _write(its, resp3, parts)
-        case Sequence():
-            parts.append(b"*%d\r\n" % len(value))
-            for each in value:
-                _write(each, resp3, parts)
+        case float():
+            text = float_text(value)
+            parts.append(b",%b\r\n" % text if resp3 else b"$%d\r\n%b\r\n" % (len(text), text))
+        case NullArray():
+            parts.append(b"_\r\n" if resp3 else b"*-1\r\n")
         case _:
-            raise TypeError(f"{type(value).__name__} is no reply")
+            _write_aggregate(value, resp3, parts)
 
 
-def null_array(resp3: bool) -> bytes:
-    return b"_\r\n" if resp3 else b"*-1\r\n"
+def _write_aggregate(value: Any, resp3: bool, parts: list[bytes]) -> None:
+    kind, count = type(value), len(value)
+    if kind is dict or (kind is Pairs and not resp3):
+        value = [each for pair in (value.items() if kind is dict else value) for each in pair]
+    parts.append(b"%b%d\r\n" % ((_RESP3_TYPES.get(kind, b"*"), count) if resp3 else (b"*", len(value))))
+    for each in value:
+        _write(each, resp3, parts)

@@ -98,6 +98,16 @@ def dump(item: Item) -> tuple[int, int, bytes, list[tuple[bytes, bytes]]] | Refu
     return item.tag, item.expires_ms, item.value, rows
 
 
+@function("key.dump_if_small", read_only=True, frees_space=True, max_fields=None)
+def dump_if_small(item: Item, fields_max: int, bytes_max: int) -> object:
+    """Return what `dump` does, or False if the item is over a limit."""
+    if item.value is None:
+        return None
+    if len(item.fields) > fields_max or isinstance(found := dump(item), Refused) or found is None:
+        return False
+    return len(item.value) + sum([len(name) + len(value) for name, value in found[3]]) <= bytes_max and found
+
+
 @function("key.load", max_fields=None)
 def load(item: Item, tag: int, more: bytes, rows: list[tuple[bytes, bytes]]) -> None:
     """Add one piece of a dump to the item."""

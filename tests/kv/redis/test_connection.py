@@ -6,7 +6,7 @@ import os
 import resource
 import socket
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 
 import pytest
 import trio
@@ -16,9 +16,8 @@ from structlog.testing import capture_logs
 from multiraft.kv.redis import port
 from multiraft.kv.redis.connection import PART_S, Connection
 from multiraft.kv.redis.port import COMMANDS_AT_ONCE, ENDED_S, REPLY_S, open_port
-from multiraft.kv.redis.session import Session
 from tests.kv.redis.servers import packed
-from tests.kv.redis.test_session import Outcomes, Server
+from tests.kv.redis.test_session import Outcomes, begun
 
 
 @pytest.fixture
@@ -27,7 +26,7 @@ def ends() -> Iterator[tuple[socket.socket, Connection]]:
     theirs, ours = socket.socketpair()
     ours.setblocking(False)
     with theirs, ours:
-        yield theirs, Connection(ours, Session(Server(), 1), None)
+        yield theirs, Connection(ours, begun()[0], None)
 
 
 async def test_a_client_that_ended_its_side_is_not_kept_for_long(
@@ -110,10 +109,7 @@ def test_a_reply_that_is_ready_outlives_the_end_of_what_the_client_sends(
     (command,) = taken(connection)
     session = connection.session
     assert session.take(command)
-    session.server.gathered.submit()
-    store = session.server.store
-    assert isinstance(store, Outcomes)
-    store.waiting[0].resolve([1])
+    session.server.db.waiting[0].resolve([1])
     connection.receive()
     assert session.ready() == b":1\r\n"
 
@@ -157,16 +153,6 @@ def test_a_value_that_looks_like_empty_commands_is_parsed_in_one_step(ends):
     assert connection.next() == command
 
 
-class Turns(Outcomes):
-    """Counts them."""
-
-    turns = 0
-
-    def turn(self) -> AbstractContextManager[None]:
-        self.turns += 1
-        return super().turn()
-
-
 @pytest.mark.parametrize(
     "data",
     [
@@ -176,7 +162,7 @@ class Turns(Outcomes):
     ids=["lines", "commands"],
 )
 async def test_thousands_of_empty_commands_leave_others_their_turns(data: bytes) -> None:
-    store = Turns()
+    store = Outcomes()
     with socket.create_server(("127.0.0.1", 0)) as server:
         async with (
             open_port(store, [server.fileno()]),
@@ -188,4 +174,4 @@ async def test_thousands_of_empty_commands_leave_others_their_turns(data: bytes)
                     await trio.lowlevel.checkpoint()
                 store.waiting[0].resolve([1])
                 assert await client.receive_some() == b":1\r\n"
-    assert store.turns >= 10_000 // COMMANDS_AT_ONCE
+    assert store.flushes >= 10_000 // COMMANDS_AT_ONCE

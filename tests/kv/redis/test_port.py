@@ -131,17 +131,48 @@ def test_a_transaction_takes_effect_as_one_or_not_at_all(client: Client, port: i
     other.close()
 
 
-def test_a_transaction_over_several_groups_is_refused_by_name(client: Client) -> None:
+def test_a_transaction_can_span_ranges(client: Client, port: int) -> None:
     far = b"\xffz"
-    replies = client.many([["MULTI"], ["SET", "a", 1], ["SET", far, 1], ["EXEC"]])
-    assert str(replies[2]).startswith("CROSSSLOT the keys of a transaction must lie in one group")
-    assert str(replies[3]).startswith("EXECABORT")
-    client("WATCH", "a")
-    assert str(client.many([["MULTI"], ["SET", far, 1], ["EXEC"]])[1]).startswith("CROSSSLOT")
-    client("UNWATCH")
-    assert client("MSET", "a", 1, far, 2) == b"OK", "group by group"
-    assert client("MGET", "a", far, "b") == [b"1", b"2", None]
-    assert client("DEL", "a", far, "b") == 2
+    move = [["MULTI"], ["SET", "a", 1], ["RENAME", "a", far], ["INCR", far], ["EXEC"]]
+    assert client.many(move)[-1] == [b"OK", b"OK", 2]
+    for commands in (move, [["MULTI"], ["SET", far, 1], ["EXEC"]], [["MULTI"], ["EXEC"]]):
+        client("WATCH", "m", far)
+        Client(port)("INCR", "m")
+        assert client.many(commands)[-1] is None
+    assert client("MGET", "a", far) == [None, b"2"]
+    assert client("DEL", "a", far, "m") == 2
+
+
+def test_readers_never_see_half_a_write(client, port):
+    names = ["0half", "half", b"\xffhalf"]
+
+    def write():
+        writer = Client(port)
+        for number in range(60):
+            assert writer("MSET", *[each for name in names for each in (name, number)]) == b"OK"
+            assert (
+                writer.many([["MULTI"], *[["INCR", name] for name in names], ["EXEC"]])[-1]
+                == [number + 1] * 3
+            )
+            assert writer("DEL", *names) == 3
+
+    with ThreadPoolExecutor() as pool:
+        writing = pool.submit(write)
+        while not writing.done():
+            assert len(set(client("MGET", *names))) == 1
+        writing.result()
+
+
+def test_only_transactions_are_refused_above_the_key_limit(client):
+    names = [b"%c%d" % (number % 256, number) for number in range(10_001)]
+    mset = ["MSET", *[each for name in names for each in (name, name)]]
+    assert "at most 10000 keys" in str(client.many([["MULTI"], mset, ["EXEC"]])[-1])
+    assert client.many([["EXISTS", *names], mset, ["MGET", *names], ["DEL", *names]]) == [
+        0,
+        b"OK",
+        names,
+        10_001,
+    ]
 
 
 NOT_HTTP = b"-ERR this port is for Redis' clients, and does not speak HTTP\r\n"
@@ -194,7 +225,9 @@ def test_a_command_that_is_too_large_ends_the_connection(port: int) -> None:
     assert str(client.receive()) == "ERR Protocol error: the command is too large"
     with pytest.raises(EOFError):
         client.receive()
-    assert "proposal of 3145738 bytes is above the limit" in str(Client(port)("SET", "k", b"x" * (3 << 20)))
+    assert re.search(
+        r"proposal of 314\d{4} bytes is above the limit", str(Client(port)("SET", "k", b"x" * (3 << 20)))
+    )
 
 
 def test_values_may_look_like_commands(client: Client) -> None:

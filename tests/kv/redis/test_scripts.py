@@ -3,23 +3,13 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Sequence
-from pathlib import Path
-from typing import cast
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import hiredis
 import pytest
 import redis
-import trio
 
-from multiraft import Member, open_host
-from multiraft.kv.commands import Operation, encode_multi
-from multiraft.kv.machine import KeyValueMachines
-from multiraft.kv.ranges import Ranges
-from multiraft.kv.redis.scripts import SCRIPTS
-from multiraft.kv.store import LocalStore, Outcome, Waiter
-from multiraft.types import KeyRange
-from tests.kv.hosts import config
 from tests.kv.redis.servers import Client, Word, needs_redis_server, one_host, plain, real_redis
 
 pytest.importorskip("lupa", reason="the extra `scripts` is not installed")
@@ -89,9 +79,7 @@ def test_a_script_that_fails_keeps_what_it_had_done_as_in_redis(client: Client) 
         ("local t = {} t[1] = t return t", [], "too deep"),
         ("return os.execute('true')", [], "nonexistent global variable 'os'"),
         ("return python.eval('1')", [], "nonexistent global variable 'python'"),
-        ("return redis.call('get', 'other')", ["a"], "only use keys that it was given"),
         ("return redis.call('eval', 'return 1', 0)", [], "not allowed from script"),
-        ("return 1", ["a", "z"], "CROSSSLOT"),
         ("return (", [], "Error compiling script"),
         ("\x1bLuaQ", [], "it is bytecode"),
     ],
@@ -130,35 +118,44 @@ def test_no_update_of_scripts_is_lost_that_run_at_the_same_time(port: int) -> No
     client.close()
 
 
-class JustDivided(LocalStore):
-    """Reads one key after the other, as while a group divides. At first others write in between."""
+def test_scripts_are_atomic_over_undeclared_keys_in_several_ranges(client, port):
+    def write():
+        writer = Client(port)
+        for _ in range(30):
+            assert writer("EVAL", "redis.call('incr', '0') redis.call('incr', 'z')", 0) is None
 
-    writes = 3
-
-    def read(self, _: bytes, operations: Sequence[Operation], waiter: Waiter) -> None:
-        self._nursery.start_soon(self._read_in_turn, operations, waiter)
-
-    async def _read_in_turn(self, operations: Sequence[Operation], waiter: Waiter) -> None:
-        results: list[object] = []
-        for operation in operations:
-            outcome = Outcome()
-            super().read(operation[1], [operation], outcome)
-            results += cast("list[object]", await outcome.wait())
-            if self.writes:
-                self.writes -= 1
-                await self.propose(b"a", encode_multi([(key, b"%d" % self.writes) for key in (b"a", b"b")]))
-        waiter.resolve(results)
+    with ThreadPoolExecutor() as pool:
+        writers = [pool.submit(write) for _ in range(3)]
+        while not all(each.done() for each in writers):
+            assert client("EVAL", "return redis.call('get', '0') == redis.call('get', 'z')", 0) == 1
+    assert client("MGET", "0", "z") == [b"90", b"90"]
 
 
-async def test_a_script_sees_its_keys_at_one_moment(tmp_path: Path) -> None:
-    machines = KeyValueMachines(str(tmp_path / "kv"))
-    async with open_host(config(tmp_path / "host"), machines) as host, trio.open_nursery() as nursery:
-        await host.create_groups({1: [Member(1, host.address)]}, key_ranges={1: KeyRange()})
-        store = JustDivided(host, Ranges(), machines, nursery)
-        same = b"return redis.call('get', KEYS[1]) == redis.call('get', KEYS[2])"
-        assert await SCRIPTS[b"EVAL"]([same, b"2", b"a", b"b"])(store) == 1
-        assert not store.writes
-    machines.close()
+def test_a_script_in_multi_sees_earlier_writes_also_in_a_large_item(client):
+    client("RPUSH", "list", *range(2000))
+    script = "for i = 1, 500 do redis.call('rpoplpush', 'list', '0') end return redis.call('keys', '0*')"
+    commands = [
+        ["MULTI"],
+        ["RPUSH", "list", "last"],
+        ["EVAL", script, 0],
+        ["LINDEX", "0", -1],
+        ["DBSIZE"],
+        ["EXEC"],
+    ]
+    assert client.many(commands)[-1] == [2001, [b"0"], b"last", 2]
+    assert client("LRANGE", "0", 0, -2) == [b"%d" % each for each in range(1501, 2000)]
+
+
+@pytest.mark.parametrize(
+    "excess",
+    [
+        "local t = {} for i = 1, 100 do t[i] = string.rep('x', 1e7) .. i end",
+        "while true do redis.pcall('set', 'b', string.rep('x', 1000000)) end",
+    ],
+)
+def test_a_script_over_a_limit_applies_nothing(client, excess):
+    assert str(client("EVAL", f"redis.call('set', 'a', 1) {excess}", 0)).startswith("ERR")
+    assert client("EVAL", "return redis.call('exists', 'a', 'b')", 0) == 0
 
 
 def test_locks_of_redis_py_work(port: int) -> None:

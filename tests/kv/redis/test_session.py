@@ -2,206 +2,71 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from types import SimpleNamespace
 
 import pytest
+from trio.testing import wait_all_tasks_blocked
 
-from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown, ProposalDropped, ProposalTooLarge
+from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown, ProposalDropped
 from multiraft.groups.budget import GROUP_LIMIT_REASON
-from multiraft.kv.commands import TWO_GROUPS, Moved, Operation, Operations, Refused, decode
-from multiraft.kv.redis.about import About
-from multiraft.kv.redis.limits import CLIENT_REPLY_BYTES_HIGH, Buffered
+from multiraft.host.calls import Later
+from multiraft.kv.redis.limits import CLIENT_REPLY_BYTES_HIGH, WINDOW_BYTES, Buffered
+from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session
-from multiraft.kv.redis.together import ENTRY_BYTES, Gathered
-from multiraft.kv.store import Store, Waiter
+from multiraft.ranges import UpgradeInProgress
 
 
 class Outcomes:
-    """A `Store` of one group for each first byte; it keeps what waits."""
+    """A database with a range for each first byte. It only collects the waiters of its requests."""
 
-    def __init__(self) -> None:
-        self.waiting: list[Waiter] = []
-        self.commands: list[bytes] = []
-        self.again: list[bytes] = []
-        self.ranges: object = None
-        self.crowded: Collection[Hashable] = ()
+    upgraded = True
+    node = SimpleNamespace(host=SimpleNamespace(answer=lambda *_: None))
 
-    def now_ms(self) -> int:
+    def __init__(self):
+        self.waiting = []
+        self.flushes = 0
+
+    def now_ms(self):
         return 1_800_000_000_000
 
-    def place(self, key: bytes) -> int:
+    def range_of(self, key):
         return key[0]
 
-    def turn(self) -> AbstractContextManager[None]:
-        return nullcontext()
+    def pipeline(self):
+        return self
 
-    def submit(self, key: bytes, command: bytes, waiter: Waiter) -> None:  # noqa: ARG002 - nothing is stored
-        self.commands.append(command)
+    def flush(self):
+        self.flushes += 1
+
+    def put(self, _key, _value, waiter):
         self.waiting.append(waiter)
 
-    async def propose(self, key: bytes, command: bytes) -> object:
-        raise NotImplementedError
-
-    def moved(self, moved: Moved, waiter: Waiter) -> None:
-        self.again.append(moved.command)
-        self.waiting.append(waiter)
-
-    def in_order(self, keys: Collection[bytes], call: Callable[[], None]) -> None:  # noqa: ARG002
-        call()
-
-    def read(self, key: bytes, operations: Sequence[Operation], waiter: Waiter) -> None:  # noqa: ARG002
-        self.waiting.append(waiter)
-
-    async def names(
-        self, start: int, count: int | None, wanted: Callable[[bytes], object], kind: int | None = None
-    ) -> tuple[int, list[bytes]]:
-        raise NotImplementedError
-
-    async def count(self) -> int:
-        raise NotImplementedError
-
-    async def clear(self) -> None:
-        raise NotImplementedError
-
-
-class Server:
-    def __init__(self) -> None:
-        self.store: Store = Outcomes()
-        self.gathered = Gathered(self.store)
-        self.about = About(6379, None, self.store.now_ms)
-        self.password: str | None = None
-        self.tick = 0
-        self.buffered = Buffered()
-        self.split_transactions = False
-
-    def not_ready(self) -> str | None:
-        return None
-
-    def start(self, job: Callable[[], Awaitable[None]]) -> None:
-        raise NotImplementedError
+    def batch(self, _calls, waiter=None):
+        self.waiting.append(waiter or Later())
+        return self.waiting[-1]
 
 
 def words(text: str) -> list[bytes]:
     return text.encode().split()
 
 
-def begun(*commands: str) -> tuple[Session, list[Waiter]]:
-    session = Session(Server(), 1)
+def begun(*commands, nursery=None, upgraded=True):
+    db = Outcomes()
+    db.upgraded = upgraded
+    session = Session(Server(db, nursery), 1)
     for command in commands:
+        assert session.has_capacity()
         assert session.take(words(command))
-    session.server.gathered.submit()
-    store = session.server.store
-    assert isinstance(store, Outcomes)
-    return session, store.waiting
+    return session, db.waiting
 
 
-def test_a_write_whose_key_has_gone_elsewhere_is_answered_from_there() -> None:
-    session, waiting = begun("SET a 1", "INCR b", "MSET c 1 d 2")
-    store = session.server.store
-    assert isinstance(store, Outcomes)
-    for number, waiter in enumerate([*waiting]):
-        waiter.resolve(Moved(b"%d" % number, 1))
-    assert store.again == [b"0", b"1", b"2", b"3"]
-    assert session.ready() == b""
-    for waiter, value in zip(waiting[4:], (7, [5], [None], [None]), strict=True):
-        waiter.resolve(value)
-    assert session.ready() == b"+OK\r\n:5\r\n+OK\r\n"
-
-
-def test_nothing_overtakes_what_went_to_other_places() -> None:
-    """Places are compared to see what may go on beside what; those of before say nothing of those of now."""
-    session, waiting = begun("SET a 1")
-    store = session.server.store
-    assert isinstance(store, Outcomes)
-    store.ranges = "others"
-    assert not session.take(words("GET b"))
-    waiting[0].resolve(7)
-    assert session.take(words("GET b"))
-
-
-def test_sets_that_come_at_once_share_an_entry_in_each_group() -> None:
-    session, waiting = begun("SET a1 x", "SET b y", "SET a2 z", "SET a1 w")
-    store = session.server.store
-    assert isinstance(store, Outcomes)
-    assert [*map(decode, store.commands)] == [[(b"a1", b"x"), (b"a2", b"z"), (b"a1", b"w")], ((b"b", b"y"),)]
-    assert not session.take(words("SET a2 v")), "it may have to wait for these to go one by one"
-    assert not session.take(words("INCR a2"))
-    assert not session.take(words("GET a2"))
-    waiting[0].resolve(7)
-    assert session.ready() == b"+OK\r\n"
-    assert session.take(words("INCR a2"))
-    waiting[1].resolve(8)
-    assert session.ready() == b"+OK\r\n" * 3
-
-
-def test_sets_of_several_clients_share_an_entry() -> None:
-    """And each hears of its own."""
-    first, waiting = begun()
-    second = Session(first.server, 2)
-    assert first.take(words("SET a1 x"))
-    assert second.take(words("SET a2 y"))
-    first.server.gathered.submit()
-    (waiter,) = waiting
-    for client in (first, second):
-        assert not client.take(words("SET a3 z"))
-    waiter.resolve(7)
-    assert (first.ready(), second.ready()) == (b"+OK\r\n", b"+OK\r\n")
-
-
-@pytest.mark.parametrize("alone", [TWO_GROUPS, ProposalTooLarge(99, 10)], ids=["divided", "too large"])
-def test_sets_that_cannot_share_an_entry_go_one_by_one(alone: Refused | MultiraftError) -> None:
-    """In their order, and before anything that this client sends later."""
-    session, waiting = begun("SET a1 x", "SET a2 y")
-    store = session.server.store
-    assert isinstance(store, Outcomes)
-    if isinstance(alone, Refused):
-        waiting[0].resolve(alone)
-    else:
-        waiting[0].fail(alone)
-    assert session.take(words("SET a1 z"))
-    session.server.gathered.submit()
-    assert [*map(decode, store.commands[1:])] == [((b"a1", b"x"),), ((b"a2", b"y"),), ((b"a1", b"z"),)]
-    for waiter in waiting[1:]:
-        waiter.resolve(7)
-    assert session.ready() == b"+OK\r\n" * 3
-
-
-@pytest.mark.parametrize(
-    ("command", "alone", "reply"),
-    [
-        ("MSET a1 x b y a2 z", [((b"a1", b"x"),), ((b"a2", b"z"),)], b"+OK\r\n"),
-        ("DEL a1 b a2", [["delete", b"a1"], ["delete", b"a2"]], b":3\r\n"),
-    ],
-)
-def test_a_write_of_several_keys_goes_key_by_key_where_they_are_parted(
-    command: str, alone: list[object], reply: bytes
-) -> None:
-    """It came to a group that has divided. Nothing that this client sends later may overtake it."""
-    session, waiting = begun(command)
-    store = session.server.store
-    assert isinstance(store, Outcomes)
-    waiting[1].resolve([1])
-    assert not session.take(words("SET a2 v"))
-    assert not session.take(words("INCR a2"))
-    assert session.take(words("INCR b"))
-    waiting[0].resolve(TWO_GROUPS)
-    assert session.take(words("INCR a2"))
-    parts = [*map(decode, store.commands[3:])]
-    assert [each.operations[0] if isinstance(each, Operations) else each for each in parts[:-1]] == alone
-    assert session.ready() == b""
-    for waiter in waiting[2:]:
-        waiter.resolve([1])
-    assert session.ready() == reply + b":1\r\n" * 2
-
-
-def test_sets_share_an_entry_of_bounded_size() -> None:
-    """What does not fit any more waits until they are done."""
-    session, waiting = begun()
-    more = f"SET a {'v' * (ENTRY_BYTES // 3)}"
-    assert [session.take(words(more)) for _ in range(3)] == [True, True, False]
-    waiting[0].resolve(7)
-    assert session.take(words(more))
+def test_a_pipeline_of_sets_starts_at_once_up_to_a_size():
+    session, waiting = begun(*["SET a 1"] * 200, f"SET a {'v' * WINDOW_BYTES}")
+    assert not session.has_capacity()
+    for waiter in waiting:
+        waiter.resolve([None])
+    assert session.ready() == b"+OK\r\n" * 201
+    assert session.has_capacity()
 
 
 def replies(*commands: str) -> list[str]:
@@ -221,7 +86,7 @@ def test_nothing_of_a_transaction_is_done_after_a_command_with_wrong_arguments(w
 @pytest.mark.parametrize(
     ("command", "error"),
     [
-        ("CLIENT LIST", "'LIST'. CLIENT has ID, GETNAME, SETNAME and SETINFO here"),
+        ("CLIENT PAUSE", "'PAUSE'. CLIENT has ID, GETNAME, SETNAME, SETINFO, INFO, LIST and UNBLOCK here"),
         ("COMMAND HELP", "'HELP'. COMMAND has COUNT, LIST, INFO and GETKEYS here"),
         ("COMMAND DOCS", "unknown subcommand 'DOCS'"),  # so redis-cli completes from its own table
         ("COMMAND GETKEYS PING", "or it has no keys"),
@@ -245,14 +110,13 @@ def test_replies_keep_the_order_of_their_commands() -> None:
     assert session.ready() == b"+OK\r\n+PONG\r\n+OK\r\n"
 
 
-def test_a_read_waits_for_writes_of_its_group_and_a_write_for_reads() -> None:
-    session, waiting = begun("SET a 1", "GET b", "SET a2 1")
-    assert not session.take(words("GET a"))
-    assert not session.take(words("INCR b"))
-    assert not session.take(words("DBSIZE"))
+def test_a_write_waits_for_reads_and_a_task_for_everything() -> None:
+    session, waiting = begun("SET a 1", "GET b")
+    for command in ("INCR b", "SET b 1", "DBSIZE", "PUBLISH c m", "BLPOP a 0", "WATCH a"):
+        assert not session.take(words(command))
     for waiter in waiting:
         waiter.resolve([None])
-    assert session.take(words("GET a"))
+    assert session.take(words("INCR b"))
 
 
 @pytest.mark.parametrize(
@@ -274,14 +138,32 @@ def test_an_error_says_whether_anything_was_applied(
     assert second.startswith(read)
 
 
-def test_what_was_applied_in_part_is_not_said_to_be_undone() -> None:
-    session, waiting = begun("MSET a 1 b 2", "DEL a b")
-    waiting[0].resolve(["OK"])
-    for waiter in waiting[1:]:
-        waiter.fail(NoLeader("there is no leader"))
-    partly, not_at_all, _ = session.ready().split(b"\r\n")
-    assert partly.startswith(b"-UNKNOWN only a part of the keys was reached (there is no leader)")
-    assert not_at_all == b"-TRYAGAIN there is no leader"
+@pytest.mark.parametrize("command", ["MSET a 1 b 2 c 3", "DEL a b c"])
+@pytest.mark.parametrize("position", range(3))
+@pytest.mark.parametrize(
+    ("outcome", "reply"),
+    [([1], b"-UNKNOWN"), (OutcomeUnknown("lost"), b"-UNKNOWN"), (NoLeader("none"), b"-TRYAGAIN none")],
+)
+async def test_may_be_applied_wins_in_any_order(nursery, command, position, outcome, reply):
+    session, waiting = begun(command, nursery=nursery, upgraded=False)
+    await wait_all_tasks_blocked()
+    for number, waiter in enumerate(waiting):
+        each = outcome if number == position else NoLeader("none")
+        (waiter.fail if isinstance(each, Exception) else waiter.resolve)(each)
+        await wait_all_tasks_blocked()
+    assert session.ready().startswith(reply)
+
+
+async def test_keys_go_separately_once_an_old_host_refuses_them_together(nursery):
+    session, waiting = begun("DEL a1 a2", nursery=nursery)
+    for _ in range(2):
+        waiting.pop().fail(UpgradeInProgress("several ranges"))
+        await wait_all_tasks_blocked()
+    for _ in range(2):
+        assert not session.take(words("SET a2 v"))
+        waiting.pop().resolve([1])
+        await wait_all_tasks_blocked()
+    assert session.ready() == b":2\r\n"
 
 
 def test_an_outcome_that_takes_too_long_is_unknown() -> None:
@@ -289,16 +171,18 @@ def test_an_outcome_that_takes_too_long_is_unknown() -> None:
     session.expire(before=0)
     assert session.ready() == b""
     session.expire(before=1)
-    assert session.ready().startswith(b"-UNKNOWN no outcome was heard in time")
+    assert session.ready().startswith(b"-UNKNOWN it may be applied: timed out")
     waiting[0].resolve([1])
     assert session.ready() == b"", "later it is nobody's reply"
     assert session.open == 0
 
 
-def test_a_transaction_waits_for_its_watch_and_for_nothing_else() -> None:
-    session, waiting = begun("WATCH a")
+async def test_a_transaction_waits_for_its_watch_and_for_nothing_else(nursery) -> None:
+    session, waiting = begun("WATCH a", nursery=nursery)
+    await wait_all_tasks_blocked()
     assert not session.take(words("MULTI"))
     waiting[0].resolve([0])
+    await wait_all_tasks_blocked()
     assert session.take(words("GET b"))
     assert session.take(words("MULTI"))
 
@@ -311,51 +195,18 @@ def test_a_reply_has_the_version_in_which_it_was_asked_for() -> None:
     assert session.ready().startswith(b"$-1\r\n%7\r\n")
 
 
-@pytest.mark.parametrize("command", ["MSET a 1 a2 2", "DEL a a2", "EXISTS a a2", "MGET a a2", "WATCH a a2"])
-def test_what_a_group_refuses_is_not_said_to_be_done(command: str) -> None:
-    """As where keys have moved to another group: a write is refused as a whole, and reads one by one."""
-    refused = Refused("ERR the key belongs to another group")
-    session, waiting = begun(command)
-    for waiter in waiting:  # MSET is tried key by key then
-        waiter.resolve(refused if command[0] in "MD" and command != "MGET a a2" else [refused, refused])
-    assert session.ready() == b"-ERR the key belongs to another group\r\n"
-
-
-def test_what_one_of_several_groups_refuses_is_done_in_part() -> None:
-    session, waiting = begun("MSET a 1 b 2")
-    waiting[0].resolve(["OK"])
-    waiting[1].resolve(Refused("ERR the key belongs to another group"))
-    assert session.ready().startswith(b"-UNKNOWN only a part of the keys was reached (ERR the key belongs")
-
-
-@pytest.mark.parametrize("command", ["MSET a 1 b 2 c 3", "DEL a b c"])
-@pytest.mark.parametrize("unknown", range(3))
-@pytest.mark.parametrize("other", [NoLeader("none"), Refused("OOM full")])
-def test_an_unknown_outcome_wins_in_any_order(command, unknown, other):
-    session, waiting = begun(command)
-    for number, waiter in enumerate(waiting):
-        if number == unknown:
-            waiter.fail(OutcomeUnknown("lost"))
-        elif isinstance(other, Refused):
-            waiter.resolve(other)
-        else:
-            waiter.fail(other)
-    assert session.ready().startswith(b"-UNKNOWN")
-
-
 def test_reads_after_a_deferred_read_are_repeated_and_writes_wait():
     session, waiting = begun("GET a", "MGET b c", "GET b")
-    waiting[1].resolve([b"old"])
-    waiting[3].resolve([b"old"])
+    waiting[2].resolve([b"old"])
     waiting[0].resolve([bytes(CLIENT_REPLY_BYTES_HIGH)])
-    waiting[2].resolve([None])
+    waiting[1].resolve([b"old", None])
     assert b"old" not in session.ready()
     assert not session.take(words("SET b x"))
     for expected in (b"*2\r\n" + b"$3\r\nnew\r\n" * 2, b"$3\r\nnew\r\n"):
         waiting.clear()
         session.repeat_deferred()
         for waiter in waiting:
-            waiter.resolve([b"new"])
+            waiter.resolve([b"new"] * 2)
         assert session.ready() == expected
     assert session.server.buffered == Buffered()
     assert session.has_capacity()

@@ -42,8 +42,6 @@ class Plan:
     """Makes the reply from the only result, or from the list of results if there are `several`."""
     write: bool
     several: bool = False
-    pairs: Sequence[tuple[bytes, bytes]] = ()
-    """For MSET: the keys and values of the equivalent plain SETs."""
 
     @property
     def keys(self) -> Words:
@@ -114,6 +112,13 @@ class Command:
     step: int = 1
     first_key: int = 1
     """0 if the positions of the keys depend on the arguments."""
+
+    def make_plan(self, words: Words, now: int) -> AnyPlan:
+        """Raises: Wrong."""
+        try:
+            return self.plan(words, now)
+        except ValueError as wrong:
+            raise Wrong(f"ERR {wrong}") from None
 
 
 def same(result: Any) -> Reply:

@@ -26,5 +26,9 @@ class Pairs(list[Any]):
     """An array of two-element arrays in RESP3, and one flat array in RESP2."""
 
 
+class Push(list[Any]):
+    """Out-of-band data in RESP3, and an array in RESP2."""
+
+
 def float_text(value: float) -> bytes:
     return b"%.17g" % value

@@ -128,7 +128,7 @@ def _put_many(words: Words, _: int) -> Plan:
     for key, _value in pairs:
         check_key(key)
     calls = [(strings.put, key, value, 0, False, None, False) for key, value in pairs]
-    return Plan(calls, done, write=True, several=True, pairs=pairs)
+    return Plan(calls, done, write=True, several=True)
 
 
 def _values(results: Sequence[object]) -> Reply:

@@ -1,0 +1,145 @@
+"""Blocking pops. One task watches each key that clients wait for, and serves them in order of arrival.
+
+Waiting writes nothing to the log. A pop is never cancelled, because its element would be lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import islice
+from typing import Any, Final
+
+import attrs
+import trio
+
+from multiraft.errors import MultiraftError, fresh
+from multiraft.kv.redis.commands.plan import Blocking, Plan
+from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
+from multiraft.kv.types import keys, lists, sorted_sets
+from multiraft.ranges import Database, Pipeline, Refused, Seen
+
+_LENGTH: Final = {"list": lists.length, "zset": sorted_sets.length}
+POPS_AT_ONCE: Final = 64
+
+
+@attrs.define(eq=False)
+class Blocked:
+    """One client's command."""
+
+    plan: Blocking
+    is_gone: Callable[[], bool]
+    outcome: Reply = None
+    """The reply or an exception, once the wait is over."""
+    over: trio.Event = attrs.Factory(trio.Event)
+    pop: _Pop | None = None
+    """The pop in flight."""
+
+    def unblock(self, outcome: Reply = NULL_ARRAY) -> None:
+        """End the wait. A pop in flight can still replace the outcome."""
+        if not self.over.is_set():
+            self.outcome = outcome
+            self.over.set()
+
+
+class _Pop:
+    def __init__(self, client: Blocked, key: bytes) -> None:
+        self._client, self._plan = client, client.plan.take(key)
+        self.done = trio.Event()
+        client.pop = self
+
+    async def start(self, db: Database, pipeline: Pipeline) -> None:
+        try:
+            if isinstance(self._plan, Plan):
+                pipeline.batch(self._plan.calls, self)
+            else:
+                self._end(await db.transact(self._plan.run))
+        except MultiraftError as error:
+            self._end(error)
+
+    def resolve(self, results: Any) -> None:
+        assert isinstance(self._plan, Plan)
+        self._end(self._plan.reply(results))
+
+    def _end(self, outcome: Reply) -> None:
+        if outcome is not None:
+            self._client.outcome = outcome
+            self._client.over.set()
+        self._client.pop = None
+        self.done.set()
+
+    fail = _end
+
+
+@attrs.define
+class _Queue:
+    clients: dict[Blocked, None] = attrs.Factory(dict)
+    scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
+
+
+class BlockedClients:
+    """The blocked clients of one host. `count` is how many of them have found their keys empty."""
+
+    def __init__(self, db: Database, nursery: trio.Nursery) -> None:
+        self._db, self._nursery = db, nursery
+        self._queues: dict[tuple[bytes, str], _Queue] = {}
+        self.count = 0
+
+    async def run(self, client: Blocked) -> Reply:
+        deadline = trio.current_time() + client.plan.timeout_s
+        names = [(key, client.plan.kind) for key in dict.fromkeys(client.plan.keys)]
+        lengths = await self._db.batch([(_LENGTH[kind], key) for key, kind in names])
+        for name, length in zip(names, lengths, strict=True):
+            if isinstance(length, Refused):
+                return length
+            if length > (len(self._queues[name].clients) if name in self._queues else 0):
+                await self._serve(name[0], [client])
+            if client.over.is_set():
+                break
+        else:
+            await self._wait(client, names, deadline)
+        if isinstance(client.outcome, Exception):
+            raise client.outcome
+        return client.outcome
+
+    async def _wait(self, client: Blocked, names: list[tuple[bytes, str]], deadline: float) -> None:
+        for name in names:
+            if name not in self._queues:
+                self._queues[name] = _Queue()
+                self._nursery.start_soon(self._watch, *name, self._queues[name])
+            self._queues[name].clients[client] = None
+        self.count += 1
+        with trio.move_on_at(deadline):
+            await client.over.wait()
+        client.unblock()
+        if client.pop is not None:  # before leaving the queues, which may cancel the task that runs it
+            await client.pop.done.wait()
+        self.count -= 1
+        for name in names:
+            del self._queues[name].clients[client]
+            if not self._queues[name].clients:
+                self._queues.pop(name).scope.cancel()
+
+    async def _watch(self, key: bytes, kind: str, queue: _Queue) -> None:
+        with queue.scope:
+            while True:
+                try:
+                    version, length = await self._db.batch([(keys.version, key), (_LENGTH[kind], key)])
+                    if isinstance(length, int) and length:
+                        await self._serve(key, [*islice(queue.clients, min(length, POPS_AT_ONCE))])
+                    else:
+                        await self._db.wait([Seen(key, version)])
+                except MultiraftError as error:
+                    for client in queue.clients:
+                        client.unblock(fresh(error))
+                    await trio.lowlevel.checkpoint()
+
+    async def _serve(self, key: bytes, clients: list[Blocked]) -> None:
+        pipeline = self._db.pipeline()
+        for client in clients:
+            if client.is_gone():
+                client.unblock()
+            if client.pop is None and not client.over.is_set():
+                await _Pop(client, key).start(self._db, pipeline)
+        for client in clients:
+            if client.pop is not None:
+                await client.pop.done.wait()

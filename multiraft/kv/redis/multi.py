@@ -1,0 +1,121 @@
+"""MULTI and EXEC. Commands whose calls are all known in advance form a batch, and others a transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+import attrs
+import trio
+
+from multiraft.kv.redis import listing, pubsub, scripts
+from multiraft.kv.redis.commands import COMMANDS
+from multiraft.kv.redis.commands.plan import AnyPlan, Plan
+from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
+from multiraft.kv.redis.limits import (
+    COMMAND_BYTES_MAX,
+    COMMAND_WORDS_MAX,
+    REPLY_BYTES_MAX,
+    WORD_OVERHEAD_BYTES,
+)
+from multiraft.kv.redis.piecewise import run_by_range
+from multiraft.kv.redis.wire import ReplyTooLarge, reply_bytes
+from multiraft.kv.redis.words import Words, Wrong
+from multiraft.kv.redis.workspace import Workspace, transact
+from multiraft.kv.types import keys
+from multiraft.ranges import Refused, Seen, WatchConflict
+
+if TYPE_CHECKING:
+    from multiraft.kv.redis.server import Server
+    from multiraft.kv.redis.session import Session
+
+QUEUED_MAX: Final = 10_000
+_IN_TRANSACTION: Final = listing.HANDLERS | scripts.HANDLERS
+
+
+@attrs.define
+class Multi:
+    """The commands since MULTI, with their names in upper case."""
+
+    commands: list[Words] = attrs.Factory(list)
+    size: int = 0
+    word_count: int = 0
+    failed: bool = False
+
+    def add(self, words: Words) -> None:
+        """Raises: Wrong."""
+        if words[0] == b"HELLO" or words[0] in pubsub.SUBSCRIBING:
+            raise Wrong(f"ERR {words[0].decode()} is not possible in a transaction")
+        size = self.size + sum(map(len, words)) + WORD_OVERHEAD_BYTES * len(words)
+        if size > COMMAND_BYTES_MAX or self.word_count + len(words) > COMMAND_WORDS_MAX:
+            raise Wrong(
+                f"ERR a transaction is limited to {COMMAND_BYTES_MAX >> 20} MiB and {COMMAND_WORDS_MAX} words"
+            )
+        if len(self.commands) >= QUEUED_MAX:
+            raise Wrong(f"ERR a transaction has {QUEUED_MAX} commands at most")
+        self.commands.append(words)
+        self.size = size
+        self.word_count += len(words)
+
+
+async def execute(session: Session, commands: Sequence[Words], watched: Sequence[Seen]) -> Reply:
+    server, now = session.server, session.server.db.now_ms()
+    replies: dict[int, Reply] = {}
+    steps: dict[int, AnyPlan | None] = {}
+    for at, words in enumerate(commands):
+        if words[0] in _IN_TRANSACTION:
+            steps[at] = None
+        elif words[0] in COMMANDS:
+            try:
+                steps[at] = COMMANDS[words[0]].make_plan(words[1:], now)
+            except Wrong as wrong:
+                replies[at] = Refused(str(wrong))
+    plans = {at: step for at, step in steps.items() if isinstance(step, Plan)}
+    try:
+        if len(plans) == len(steps):
+            replies |= await _run_batch(server, plans, watched)
+        else:
+            replies |= await _run_transaction(session, commands, steps, watched)
+    except WatchConflict:
+        return NULL_ARRAY
+    # Only now, so that a subscriber who gets a message also sees the writes.
+    for at, words in enumerate(commands):
+        try:
+            if words[0] in pubsub.HANDLERS:
+                replies[at] = await pubsub.HANDLERS[words[0]](session, words, None)
+            elif at not in replies:
+                replies[at] = session.answer_locally(words)
+        except Wrong as wrong:
+            replies[at] = Refused(str(wrong))
+    return [replies[at] for at in range(len(commands))]
+
+
+async def _run_batch(server: Server, plans: dict[int, Plan], watched: Sequence[Seen]) -> dict[int, Reply]:
+    db, calls = server.db, [call for plan in plans.values() for call in plan.calls]
+    if server.split_transactions and not watched:
+        results = await run_by_range(db, calls, divisible=False)
+    else:
+        results = await db.batch(calls or [(keys.version, each.key) for each in watched[:1]], watch=watched)
+    remaining = iter(results)
+    return {at: plan.reply([*islice(remaining, len(plan.calls))]) for at, plan in plans.items()}
+
+
+async def _run_transaction(
+    session: Session, commands: Sequence[Words], steps: dict[int, AnyPlan | None], watched: Sequence[Seen]
+) -> dict[int, Reply]:
+    async def run(tx: Workspace) -> dict[int, Reply]:
+        replies, size = dict[int, Reply](), 0
+        for at, step in steps.items():
+            words = commands[at]
+            try:
+                replies[at] = await (step.run(tx) if step else _IN_TRANSACTION[words[0]](session, words, tx))
+            except Wrong as wrong:
+                replies[at] = Refused(str(wrong))
+            if (size := size + reply_bytes(replies[at])) > REPLY_BYTES_MAX:
+                raise Wrong(f"ERR {ReplyTooLarge()}")
+            await trio.lowlevel.checkpoint()
+        return replies
+
+    names = [key for step in steps.values() if step for key in step.keys]
+    return await transact(session.server, names, run, watched)
