@@ -24,7 +24,7 @@ from multiraft.ranges.item import Effect, Item, OverLimit
 from multiraft.ranges.state.keyspace import Keyspace, ReadFailed
 from multiraft.ranges.values import copied, dumps
 
-RESULT_BYTES_MAX: Final = 128 << 20
+RESULT_BYTES_MAX: Final = 64 << 20
 """Values that the calls of one request return."""
 MESSAGE_MAX: Final = 1000
 LOCAL_ERRORS: Final = (StorageFailed, MemoryError, RecursionError)
@@ -113,10 +113,21 @@ def run_calls(
             if item._value is None or (item._expires_ms != expires and 0 < item._expires_ms <= keys.time):
                 item.delete()
         inline_fields -= len(item._touched or ())
-        if type(result) is bytes and (size := size + len(result)) > RESULT_BYTES_MAX and results:
-            raise Rejected(TOO_LARGE, f"the results have more than {RESULT_BYTES_MAX} bytes")
+        if len(calls) > 1 and (size := size + result_bytes(result)) > RESULT_BYTES_MAX:
+            raise Rejected(
+                TOO_LARGE, f"the result exceeds {RESULT_BYTES_MAX >> 20} MiB; request fewer values at once"
+            )
         results.append(result)
     return results
+
+
+def result_bytes(result: object) -> int:
+    """The total length of the strings in a result."""
+    if isinstance(result, (bytes, str)):
+        return len(result)
+    if isinstance(result, dict):
+        result = [*result, *result.values()]
+    return sum(map(result_bytes, result)) if isinstance(result, (list, tuple)) else 0
 
 
 def effects_of(items: Mapping[bytes, Item], max_bytes: float = inf) -> list[Effect]:

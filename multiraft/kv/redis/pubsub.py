@@ -51,7 +51,7 @@ class Broker:
         async def answer(body: bytes) -> bytes:
             return cbor2.dumps(self._answer(*loads(body)))
 
-        self._db.node.host.answer(RPC, answer)
+        self._db.cluster.host.answer(RPC, answer)
 
     def change(self, session: Session, words: Words) -> None:
         """Run one of the `SUBSCRIBING` commands, which has a reply for each name. Raises: Wrong."""
@@ -92,7 +92,7 @@ class Broker:
 
     async def ask_all(self, verb: str, kind: bytes, arguments: list[Any]) -> list[Any]:
         """Return the answers of this host and of those that answer in time."""
-        host, answers = self._db.node.host, [self._answer(verb, kind, arguments)]
+        host, answers = self._db.cluster.host, [self._answer(verb, kind, arguments)]
         body = cbor2.dumps([verb, kind, arguments])
 
         async def ask(address: str) -> None:

@@ -31,8 +31,13 @@ def get_field(item: Item, field: bytes) -> bytes | None:
 
 
 @typed(HASH, "get_fields", read_only=True)
-def get_fields(item: Item, *fields: bytes) -> list[bytes | None]:
-    return [item.fields.get(stored_name(field)) for field in fields]
+def get_fields(item: Item, *fields: bytes) -> list[bytes | None] | Refused:
+    values, size = list[bytes | None](), 0
+    for field in fields:  # a short request can name a large value many times
+        values.append(item.fields.get(stored_name(field)))
+        if (size := size + len(values[-1] or b"")) > 64 << 20:
+            return Refused("ERR the result exceeds 64 MiB; request fewer values at once")
+    return values
 
 
 @typed(HASH, "delete_fields", frees_space=True)

@@ -20,7 +20,7 @@ class Outcomes:
     """A database with a range for each first byte. It only collects the waiters of its requests."""
 
     upgraded = True
-    node = SimpleNamespace(host=SimpleNamespace(answer=lambda *_: None))
+    cluster = SimpleNamespace(host=SimpleNamespace(answer=lambda *_: None))
 
     def __init__(self):
         self.waiting = []
