@@ -73,7 +73,7 @@ class Coordinator:
         age = self._sender.proposer.new_id()
 
         async def attempt(number: int) -> list[Any]:
-            if number < OPTIMISTIC_ATTEMPTS:
+            if number < OPTIMISTIC_ATTEMPTS or not self._sender.peers.upgraded:
                 return await self._run_body(body, HostTransaction(self._sender, age, None), token)
             await self._sender.replicas.pause.wait()
             with self._new_attempt(age, b"" if token is None else token.anchor) as locking:

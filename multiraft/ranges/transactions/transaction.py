@@ -205,6 +205,7 @@ class HostTransaction(Transaction):
         self._read_requests = 0
 
     async def _page(self, start: bytes, end: bytes | None, limit: int) -> Page:
+        await self._sender.peers.require_upgrade("a scan in a transaction")
         if self._locking is not None:
             _, _, end = next(self._sender.router.ranges.cut(start, end))
             await self._locking.lock([(start, end)])
