@@ -15,7 +15,7 @@ from multiraft.host.identity import begin_anew, known_log_end, note_log_end, sta
 from multiraft.messages import HardState
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.store import Store
-from tests.sim.disk import run_into_death
+from multiraft.testing.simulator.disk import run_into_death
 from tests.storage.helpers import DATA, HeldWriter, point, reopen, run_of, write
 
 GROUP = 7

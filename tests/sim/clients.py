@@ -16,11 +16,11 @@ from multiraft.errors import (
     ProposalDropped,
 )
 from multiraft.groups.group import Group
+from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import GroupId, Index
 from tests.sim.linearizability import Kind
 from tests.sim.machines import ID_BYTES, State
 from tests.sim.recorder import Recorder
-from tests.sim.world import Violation, between
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster

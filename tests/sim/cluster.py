@@ -12,6 +12,8 @@ import attrs
 
 from multiraft.errors import MemberForgotten
 from multiraft.groups.members import Membership, predefined
+from multiraft.testing.simulator.network import Network
+from multiraft.testing.simulator.world import Violation, World
 from multiraft.types import GroupId, Member, MemberId, Role
 from tests.sim import state_rules
 from tests.sim.clients import Clients, Read
@@ -20,11 +22,9 @@ from tests.sim.host import SimHost
 from tests.sim.invariants import Configuration, Invariants
 from tests.sim.members import Members
 from tests.sim.merges import Merges
-from tests.sim.network import Network
 from tests.sim.pieces import small_pieces
 from tests.sim.plan import Plan, draw_plan
 from tests.sim.splits import Splits
-from tests.sim.world import Violation, World
 
 RECOVERY_ELECTIONS = 30
 """Longest election timeouts that everything may take to work again once all is whole."""

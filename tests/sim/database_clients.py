@@ -12,11 +12,11 @@ import trio
 
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.ranges import Abort, Conflict, function
+from multiraft.testing.simulator.world import Violation, between
 from tests.sim.clients import CERTAIN, LEFT
 from tests.sim.linearizability import Outcome
 from tests.sim.serializability import ListTransaction, check_lists
 from tests.sim.store_clients import PREFIXES
-from tests.sim.world import Violation, between
 
 CLIENTS = 8
 ACCOUNTS = [prefix + b"b" for prefix in PREFIXES[::2]]

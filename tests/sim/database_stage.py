@@ -10,10 +10,10 @@ from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.host.calls import Later
 from multiraft.ranges import commands
 from multiraft.ranges.proposer import ID_AT, PROPOSE, QUEUE
+from multiraft.testing.simulator.world import Violation
 from tests.sim.fleet import run_fleet
 from tests.sim.fleet_database import BUSY, DatabaseFleet
 from tests.sim.fleet_store import draw_store_plan
-from tests.sim.world import Violation
 
 
 class WrongResult(Violation):

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from multiraft.raft.core import RaftRole
-from tests.sim.disk import fails_at
-from tests.sim.world import between
+from multiraft.testing.simulator.disk import fails_at
+from multiraft.testing.simulator.world import between
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster

@@ -14,51 +14,32 @@ from typing import Final
 import pytest
 import trio
 
-from multiraft.cluster import overseer, reconciler
+from multiraft.cluster import reconciler
 from multiraft.cluster.machines import DIRECTORY, Directory
 from multiraft.cluster.moves import VOTERS_MAX, voters_for
 from multiraft.cluster.routing import verbs
 from multiraft.cluster.table import GroupRow, Table
 from multiraft.errors import MultiraftError
 from multiraft.groups.members import Membership
-from multiraft.host import group_calls
+from multiraft.testing.simulator.network import FleetNetwork
+from multiraft.testing.simulator.node import without_real_resources
+from multiraft.testing.simulator.tasks import run_tasks, run_until
+from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import Entry, GroupId, Member, MemberId
 from tests.sim import state_rules
 from tests.sim.cluster import STEPS_MAX, Cluster, Outcome, SimulationFailed
 from tests.sim.fleet_clients import FleetClients
 from tests.sim.fleet_faults import FleetFaults, Reaper, voters
-from tests.sim.fleet_host import FleetHost, in_simulated_thread
+from tests.sim.fleet_host import FleetHost
 from tests.sim.fleet_invariants import FleetInvariants
 from tests.sim.fleet_merges import FleetMerges
 from tests.sim.fleet_plan import FleetPlan, draw_fleet_plan
 from tests.sim.fleet_splits import FleetSplits
 from tests.sim.host import SimHost
-from tests.sim.network import LinkState, Network
 from tests.sim.pieces import small_pieces
-from tests.sim.tasks import run_tasks, run_until
-from tests.sim.world import Violation, between
 
 SETTLED_S: Final = 60.0
 """Within so long of healing everything is where it is to be."""
-
-
-class FleetNetwork(Network):
-    """Whoever dials a host that is down hears of that."""
-
-    def _try(self, link: LinkState, session: int) -> None:
-        super()._try(link, session)
-        source, target = link.source, link.target
-        if link.up or not link.wanted or source.scheduler is None:
-            return
-        absent = target is None or target.scheduler is None
-        if absent or (target is not None and self._parted(source, target)):
-            source.receiver.peer_down(link.address, link.lane, "nobody answers")
-        if absent:
-            self._world.after(0.3, lambda: self._again(link))
-
-    def _again(self, link: LinkState) -> None:
-        if link.wanted and not link.up and link.source.scheduler is not None and not link.telling:
-            self._try(link, link.session)
 
 
 class Fleet(Cluster):
@@ -333,10 +314,7 @@ def run_fleet(fleet: Fleet, lines: int = 60) -> Outcome:
         with ExitStack() as stack:
             stack.enter_context(small_pieces(wanted=drawn.clock_step_s > 0))
             patch = stack.enter_context(pytest.MonkeyPatch.context())
-            for module in (group_calls, overseer):
-                patch.setattr(module, "run_in_thread", in_simulated_thread)
-            patch.setattr(overseer, "_no_room", lambda _: None)  # it would look at a real disk
-            patch.setattr(overseer, "thread_time", lambda: 0.0)  # and at a real clock
+            stack.enter_context(without_real_resources())
             patch.setattr("multiraft.cluster.voters.SILENT_S", 5.0)
             patch.setattr(reconciler, "PIECE_GROUPS", 2)  # these hosts have few
             if seed % 2:  # what a host knows of keys may be old; then those behind the log are asked

@@ -6,13 +6,13 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from multiraft.errors import MultiraftError, OutcomeUnknown
+from multiraft.testing.simulator.world import Violation
 from multiraft.types import GroupId, Index
 from tests.sim.clients import CERTAIN, LEFT, Clients
 from tests.sim.fleet_host import FleetHost
 from tests.sim.linearizability import Kind
 from tests.sim.machines import State
 from tests.sim.recorder import Recorded
-from tests.sim.world import Violation
 
 if TYPE_CHECKING:
     from tests.sim.fleet import Fleet

@@ -1,27 +1,20 @@
 """`multiraft.ranges` on the simulated cluster of `fleet_store.py`: exactly-once writes and transactions."""
 
-from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import attrs
 import pytest
 import trio
 
-from multiraft.cluster import Node
-from multiraft.cluster.machines import machines_of
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import OutcomeUnknown
 from multiraft.ranges import housekeeping, proposer
-from multiraft.ranges.functions import by_name
-from multiraft.ranges.machine import RangeMachines
-from multiraft.ranges.open import KIND, running
-from multiraft.ranges.state.cleaner import Cleaner
 from multiraft.ranges.state.rows import KEY_AT
-from multiraft.ranges.state.shared import SharedState
+from multiraft.testing.simulator.database import DatabaseProcess
+from multiraft.testing.simulator.world import Violation
 from tests.sim.database_clients import FUNCTIONS, WORKLOADS, DatabaseClients
 from tests.sim.fleet import run_fleet
 from tests.sim.fleet_store import StoreFleet, StoreHost, draw_store_plan
-from tests.sim.world import Violation
 
 BUSY = {
     "hosts": 3,
@@ -40,18 +33,9 @@ BUSY = {
 
 
 class DatabaseHost(StoreHost):
-    def _factory(self):
-        rows = self.drive.rows
-        cleaner = Cleaner(rows)
-        cleaner._add = self._clean
-        self._machines = RangeMachines(lambda: SharedState(rows, cleaner), by_name(FUNCTIONS))
-        return machines_of(self._machines, self._observed)
-
-    @asynccontextmanager
-    async def _running(self, host, config):
-        node = Node(host, config, KIND)
-        async with node.running() as cluster, running(node, self._machines) as self.server:
-            yield cluster
+    functions = FUNCTIONS
+    _factory = DatabaseProcess._factory
+    _running = DatabaseProcess._running
 
 
 class DatabaseFleet(StoreFleet):

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any, cast
 import trio
 
 from multiraft.cluster import reconciler
+from multiraft.testing.simulator.node import HERE
+from multiraft.testing.simulator.world import between
 from multiraft.types import Role
 from tests.sim.faults import Faults
-from tests.sim.fleet_host import HERE, FleetHost
-from tests.sim.world import between
+from tests.sim.fleet_host import FleetHost
 
 if TYPE_CHECKING:
     from tests.sim.fleet import Fleet

@@ -10,9 +10,9 @@ from multiraft.cluster.machines import DIRECTORY, Directory
 from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Verb
 from multiraft.messages import ConfChange, Run
+from multiraft.testing.simulator.world import Violation
 from multiraft.types import Entry, GroupId, Index, MemberId, Role
 from tests.sim.invariants import Invariants
-from tests.sim.world import Violation
 
 if TYPE_CHECKING:
     from tests.sim.fleet import Fleet

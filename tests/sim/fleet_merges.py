@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
+from multiraft.testing.simulator.world import between
 from multiraft.types import GroupId
-from tests.sim.world import between
 
 if TYPE_CHECKING:
     from tests.sim.fleet import Fleet

@@ -20,8 +20,8 @@ from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
 from multiraft.groups.members import Membership
 from multiraft.host import group_calls
+from multiraft.testing.simulator.node import HERE
 from multiraft.types import Entry, GroupId, Member, MemberId
-from tests.sim.fleet_host import HERE
 from tests.sim.mutants import replaced
 
 FLEET_MUTANTS: dict[str, Callable[[], AbstractContextManager[None]]] = {}

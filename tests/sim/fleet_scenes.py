@@ -16,13 +16,13 @@ from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.standing import is_member, version_for_good
 from multiraft.cluster.table import HostState
+from multiraft.testing.simulator.world import Violation
 from multiraft.types import GroupId, Role
 from tests.sim.cluster import Outcome
 from tests.sim.fleet import Fleet
 from tests.sim.fleet_host import FleetHost
 from tests.sim.fleet_plan import FleetPlan, draw_fleet_plan
 from tests.sim.stage import QUIET
-from tests.sim.world import Violation
 
 Scene = Callable[["FleetStage"], Awaitable[None]]
 

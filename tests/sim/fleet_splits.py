@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from multiraft.groups.group import Group
+from multiraft.testing.simulator.world import between
 from multiraft.types import GroupId
-from tests.sim.world import between
 
 if TYPE_CHECKING:
     from tests.sim.fleet import Fleet

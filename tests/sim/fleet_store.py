@@ -14,6 +14,10 @@ import trio
 from multiraft.cluster.machines import machines_of
 from multiraft.cluster.standing import key_range
 from multiraft.errors import MultiraftError
+from multiraft.testing.simulator.database import DatabaseProcess
+from multiraft.testing.simulator.node import simulated_threads
+from multiraft.testing.simulator.rows import RowDisk
+from multiraft.testing.simulator.world import Violation, between
 from tests.sim import store_glue
 from tests.sim.fleet import Fleet, run_fleet
 from tests.sim.fleet_host import FleetHost
@@ -21,25 +25,17 @@ from tests.sim.fleet_plan import draw_fleet_plan
 from tests.sim.linearizability import Outcome
 from tests.sim.machines import State
 from tests.sim.store_clients import KEYS, PREFIXES, StoreClients
-from tests.sim.store_rows import RowDisk
-from tests.sim.world import Violation, between
 
 
-class StoreHost(FleetHost):
+class StoreHost(FleetHost, DatabaseProcess):
     def __init__(self, fleet, number):
         super().__init__(fleet, number)
         self.drive = RowDisk(self.world.random(f"{self.name}/rows"))
         self.server = None
-        self._cleaned_at = 0.0
 
     def _factory(self):
         self._machines = store_glue.make_machines(self.fleet.patch, self.drive.rows, self._clean)
         return machines_of(self._machines, self._observed)
-
-    def _clean(self, job):
-        """Run the cleaner's jobs in order, and late enough for a crash or a merge to come first."""
-        self._cleaned_at = max(self._cleaned_at, self.world.now) + between(self._random, 0.001, 0.5)
-        self.world.at(self._cleaned_at, self._mine(job))
 
     def _observed(self, machine):
         """Tell the invariants about the groups that splits create and merges end."""
@@ -73,13 +69,8 @@ class StoreFleet(Fleet):
         super().__init__(plan, sink)
         self.patch = patch
         self.clients = self.clients_type(self)
-        self._threads = self.world.random("threads")
-        patch.setattr(trio.to_thread, "run_sync", self._in_thread)
+        patch.setattr(trio.to_thread, "run_sync", simulated_threads(self.world))
         store_glue.patch_clocks(patch, self.world)
-
-    async def _in_thread(self, function, *arguments, **_):
-        await trio.sleep(between(self._threads, 0.0001, 0.01))
-        return function(*arguments)
 
     def _aim(self):
         if self.calm:

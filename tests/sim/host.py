@@ -2,120 +2,70 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from multiraft.agreement import HostSettings
-from multiraft.environment import Environment, MemoryDeparted
+from multiraft.environment import MemoryDeparted
 from multiraft.errors import HostClosed, MemberRemoved, MultiraftError, StorageFailed
 from multiraft.events import EventReader
 from multiraft.groups.meta import GroupMeta
 from multiraft.host.identity import (
     NAME,
     Identity,
-    begin_anew,
     forget_promise,
-    known_log_end,
     note_log_end,
-    start_identity,
 )
-from multiraft.host.registry import Registry
 from multiraft.host.replace import replace_file
-from multiraft.host.runner import Receiver
-from multiraft.interfaces import MachineFactory, SnapshotOffer
-from multiraft.messages import PROTOCOL_NEWEST, Envelope, Hello, Lane, Run
+from multiraft.interfaces import MachineFactory
+from multiraft.messages import Run
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.memory import MemoryFiles
-from multiraft.storage.snapshots import SnapshotFiles
-from multiraft.storage.store import open_store
-from multiraft.storage.writer import Work
+from multiraft.testing.simulator.disk import dies_after
+from multiraft.testing.simulator.process import DATA_DIR, Process
+from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import GroupId
-from tests.sim.disk import OPERATIONS_BEFORE_DEATH, SimExecutor, SimWriter, dies_after
 from tests.sim.journal import Journal, LogModel, RecordingStore
 from tests.sim.machines import Chain, Drive, SharedDrive
-from tests.sim.world import Violation, between, keep_everything
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
 
-DATA_DIR = "/data"
 EVENTS_MAX = 100_000
 
 Backup = tuple[MemoryFiles, Mapping[GroupId, LogModel]]
 """A folder, and what its logs hold."""
 
 
-class SimHost:
-    """A machine with a disk, and the host that runs on it, as long as it is up.
-
-    Attributes:
-        scheduler: None while the host is down.
-        incarnation: Counts starts; whatever belongs to an earlier one is dead.
-    """
+class SimHost(Process):
+    """A process with the faults of a plan, whose every step the invariants check."""
 
     machine_type = Chain
 
     def __init__(self, cluster: Cluster, number: int) -> None:
-        self.cluster = cluster
-        self.world = cluster.world
+        super().__init__(cluster, number)
         self.plan = cluster.plan
         """What the present start goes by."""
         self.settings: dict[str, Any] = {}
         """Of the plan: those that a scene has this host start with."""
-        self.number = number
-        self.name = f"h{number}"
-        self.address = self.first_address = f"{self.name}:1"
+        self.first_address = self.address
         self.config = self.plan.config(self.address)
-        self.files = MemoryFiles()
         self.journal = Journal()
         self.drive = Drive()
         self.lost: dict[GroupId, LogModel] | None = None
         """Its folder was lost, with these logs: since then it is another host at the same address."""
-        self.replaced = False
-        """Another machine has its address, and this one never starts again."""
-        self.incarnation = 0
-        self.scheduler: Scheduler | None = None
-        self.hello = Hello("sim", 0, 0, self.address)
         self.machines: dict[GroupId, Chain] = {}
-        self.departed = MemoryDeparted()
-        """What `departed.json` says."""
         self.founded: set[GroupId] = set()
         """Groups that were made here as the cluster's; never again, once they are durable."""
-        self.receiver = Receiver()
-        """What the network calls."""
         self.events: EventReader | None = None
         """What happened on the host that the invariants have not seen yet."""
-        self.ended = False
-        """Its process was killed, and the machine is still there: whoever dials it is refused."""
         self.disk_factor = 1.0
         self.disk_stuck_until = 0.0
         self.work_stuck_until = 0.0
         self.disk_failing = False
-        self._random = self.world.random(f"{self.name}")
-        self._paused_until = 0.0
-        self._clock_ahead = 0.0
         self._in_pass = False
-        self._pass_asked = False
-        self._writer: SimWriter | None = None
-        self._store: RecordingStore | None = None
-        self._executors: list[SimExecutor] = []
-
-    @property
-    def alive(self) -> bool:
-        return self.scheduler is not None
-
-    @property
-    def serves(self) -> bool:
-        """Whether programs may call it now."""
-        scheduler = self.scheduler
-        return scheduler is not None and not (self.paused or scheduler.closing or scheduler.failure)
-
-    @property
-    def paused(self) -> bool:
-        return self.alive and self.world.now < self._paused_until
 
     # --- the machine's own doings ------------------------------------------------------------
 
@@ -136,43 +86,12 @@ class SimHost:
         """Of a job of the workers, which state machines may keep busy while the log goes on."""
         return max(self.disk_delay(), 0.0 if self.cluster.calm else self.work_stuck_until - self.world.now)
 
-    def hand_delay(self) -> float:
-        return between(self._random, 0.0, 0.0005)
-
-    def when_running(self, event: Callable[[], None]) -> None:
-        incarnation = self.incarnation
-        if not self.paused:
-            event()
-            return
-
-        def later() -> None:
-            if self.incarnation == incarnation:
-                self.when_running(event)
-
-        # Everything that waited comes at about the same time, in no particular order.
-        self.world.at(self._paused_until + between(self._random, 0.0, 0.002), later)
-
-    def _mine(self, event: Callable[[], None]) -> Callable[[], None]:
-        """`event`, unless the host was stopped meanwhile; after its pause if it is paused."""
-        incarnation = self.incarnation
-
-        def guarded() -> None:
-            if self.incarnation == incarnation and self.scheduler is not None:
-                if self.world.now < self._paused_until:
-                    self.when_running(event)
-                else:
-                    event()
-
-        return guarded
-
     # --- up and down -----------------------------------------------------------------------------
 
     def start(self) -> None:
         """Recover from the disk and go to work; or die once more on the way."""
         assert not self.alive
         self.incarnation += 1
-        self._clock_ahead = 0.0
-        self._pass_asked = False
         source = self.world.random(f"{self.name}/settings/{self.incarnation}")
         self.plan = attrs.evolve(self.cluster.plan.redrawn(source), **self.settings)
         self.config = self.plan.config(self.address)
@@ -192,94 +111,33 @@ class SimHost:
             self.world.after(0.1, self.restart)
             return
         self.files.fault = None
-        self.world.log(self.name, f"up, epoch {self.hello.epoch}, {len(scheduler.groups)} groups")
-        self.scheduler = self.receiver.scheduler = scheduler
+        self._go(scheduler)
+
+    def _started(self, scheduler):
         self.cluster.invariants.host_up(self)
         self._create_groups(scheduler)
         if "move" in self.plan.faults:
             for other in self.cluster.hosts:  # as the list that it is started with says
                 if other is not self:
                     scheduler.look_at(other.address)
-        self.wake()
-        self._tick_at(scheduler.next_wake_at)
-        self.cluster.network.host_up(self)
 
-    def restart(self) -> None:
-        if not self.alive and not self.replaced:
-            self.start()
-
-    def _open(self) -> Scheduler:
-        random = self.world.random(f"{self.name}/{self.incarnation}").randrange
+    def _log_sizes(self):
         plan = self.plan
-        incarnation = self.incarnation
+        return plan.segment_bytes, plan.cache_bytes, max(plan.total_bytes, 4 * plan.segment_bytes)
 
-        def writer(work: Work) -> SimWriter:
-            self._writer = SimWriter(_Incarnation(self), work)
-            return self._writer
-
-        def failed(error: MultiraftError) -> None:
-            if self.incarnation == incarnation and self.scheduler is not None:
-                self.scheduler.fail(error)
-
-        store = open_store(
-            self.files,
-            DATA_DIR,
-            random=random,
-            on_failure=failed,
-            writer=writer,
-            segment_bytes=plan.segment_bytes,
-            cache_bytes=plan.cache_bytes,
-            total_bytes=max(plan.total_bytes, 4 * plan.segment_bytes),
-            reached=known_log_end(self.files, DATA_DIR),
-            before_first=partial(begin_anew, self.files, DATA_DIR, random),
-        )
-        settings = HostSettings.of(self.config)
-        identity = start_identity(
-            self.files,
-            DATA_DIR,
-            "sim",
-            random,
-            promise_us=settings.promise_us,
-            log_end=store.end,
-        )
-        newest = PROTOCOL_NEWEST + self.incarnation % 3
-        self.hello = Hello(
-            identity.cluster_id,
-            identity.host_id,
-            identity.epoch,
-            self.address,
-            settings,
-            newest=newest,
-            starts=identity.starts,
-        )
+    def _opened(self, store, identity, settings):
         self._outlive_promise(identity, settings.promise_us)
-        self._executors = [SimExecutor(_Incarnation(self)) for _ in range(2)]
-        self._store = RecordingStore(store, self.journal, self._appended)
-        self.environment = environment = Environment(
-            clock=self,
-            random=random,
-            store=self._store,
-            snapshots=SnapshotFiles(self.files, DATA_DIR),
-            transport=_Transport(self),
-            apply_executor=self._executors[0],
-            snapshot_executor=self._executors[1],
-            machines=self._factory(),
-            hello=self.hello,
-            promised_us=identity.promise_us,
-            departed=self.departed,
-            runner=self,
-        )
+        return RecordingStore(store, self.journal, self._appended)
+
+    def _load(self, scheduler, store):
         self.machines = {}
-        scheduler = Scheduler(self.config, environment)
-        self.registry = Registry(scheduler, environment)
         if self.plan.seed % 2:
             scheduler._requests.crowd_groups = 1  # a simulated host has few groups; these are a crowd, too
         if self.plan.seed % 3 == 0:
             scheduler._results.piece = 1  # nor do they ever have that many proposals under way
         self.events = scheduler.events.reader(EVENTS_MAX)
         self.journal.begin(store.groups())
-        self.registry.load_groups()
-        return scheduler
+        super()._load(scheduler, store)
 
     def _outlive_promise(self, identity: Identity, promise_us: int) -> None:
         """As `open_host` does."""
@@ -330,27 +188,10 @@ class SimHost:
         if missing:
             self.registry.create_groups(missing, _Founder(self))
 
-    def stop(self, *, power_lost: bool) -> None:
-        """The host is gone at once, in the middle of whatever it was doing."""
-        assert self.alive
-        self.world.log(self.name, "power lost" if power_lost else "killed")
-        self.ended = not power_lost
+    def _stopping(self):
         self.cluster.clients.host_down(self)
         self.cluster.members.host_down(self)
-        self.cluster.network.host_down(self)
-        self.scheduler = None
-        self.receiver = Receiver()
-        self.incarnation += 1
-        self._paused_until = 0.0
-        self.files.fault = None
         self.disk_failing = False
-        assert self._writer is not None
-        self._writer.die(self._random.randrange(OPERATIONS_BEFORE_DEATH))
-        for executor in self._executors:
-            executor.die(self._random.randrange(OPERATIONS_BEFORE_DEATH))
-        random = self._random.randrange if power_lost else keep_everything
-        self.files.crash(random)
-        self.drive.crash(random)
 
     def close(self, drain_s: float) -> None:
         """Leave the host as programs do: what they wait for has that long; whatever is left is told."""
@@ -413,13 +254,6 @@ class SimHost:
         self.files, self.journal = backup[0].copy(), Journal()
         self.journal.durable = {group: log.copy() for group, log in backup[1].items()}
 
-    def pause(self, seconds: float) -> None:
-        self.world.log(self.name, f"paused for {seconds:.3f}")
-        self._paused_until = max(self._paused_until, self.world.now + seconds)
-
-    def resume(self) -> None:
-        self._paused_until = min(self._paused_until, self.world.now)
-
     def fail(self, error: MultiraftError) -> None:
         if not self.disk_failing:
             raise Violation(f"{self.name} failed though its disk did not: {error!r}")
@@ -440,12 +274,6 @@ class SimHost:
         self.world.after(0.0, die)
 
     # --- passes ----------------------------------------------------------------------------------
-
-    def wake(self) -> None:
-        if not self._pass_asked:
-            self._pass_asked = True
-            delay = max(0.0, self._clock_ahead - self.world.now) + between(self._random, 0.0, 0.0003)
-            self.world.after(delay, self._mine(self._run_pass))
 
     def _run_pass(self) -> None:
         scheduler = self.scheduler
@@ -475,33 +303,6 @@ class SimHost:
         elif more:
             self.wake()
 
-    def _tick_at(self, time: float) -> None:
-        self.world.at(time, self._mine(self._tick))
-
-    def _tick(self) -> None:
-        scheduler = self.scheduler
-        assert scheduler is not None
-        if scheduler.next_wake_at <= self.now():  # as the engine does: a pass may have seen to it meanwhile
-            scheduler.need_pass()
-        self._tick_at(max(scheduler.next_wake_at, self.world.now + 0.2 * self.plan.tick_interval_s))
-
-
-class _Incarnation:
-    """A host as its disks see it: once it was stopped, nothing of theirs happens any more."""
-
-    def __init__(self, host: SimHost) -> None:
-        self._host = host
-        self._number = host.incarnation
-        self.world = host.world
-        self.files = host.files
-        self.disk_delay = host.disk_delay
-        self.work_delay = host.work_delay
-        self.hand_delay = host.hand_delay
-
-    def when_running(self, event: Callable[[], None]) -> None:
-        if self._host.incarnation == self._number:
-            self._host.when_running(event)
-
 
 class _Founder:
     """Waits for the groups that a host of the first members makes."""
@@ -517,38 +318,3 @@ class _Founder:
     def fail(self, error: Exception) -> None:
         if not isinstance(error, HostClosed) and not self._host.disk_failing:
             raise Violation(f"groups could not be made: {error!r}")
-
-
-class _Transport:
-    """A host's end of the network."""
-
-    def __init__(self, host: SimHost) -> None:
-        self._host = host
-        self._incarnation = host.incarnation
-        self.address = host.address
-
-    def send(self, address: str, lane: Lane, items: Sequence[Envelope]) -> bool:
-        if self._host.incarnation != self._incarnation:
-            return False  # a task that ends with its host
-        return self._host.cluster.network.send(self._host, address, lane, items)
-
-    def refusal(self, address: str) -> str:
-        return self._host.cluster.network.refusal(self._host, address)
-
-    def one_way(self, address: str) -> str:  # noqa: ARG002 - as the real one
-        return ""  # here both directions of a link open and break together
-
-    def send_snapshot(
-        self,
-        address: str,
-        offer: SnapshotOffer,
-        chunks: Callable[[int], Iterator[bytes]],
-        done: Callable[[BaseException | None], None],
-    ) -> None:
-        self._host.cluster.network.send_snapshot(self._host, address, offer, chunks, done)
-
-    def connect(self, address: str) -> None:
-        self._host.cluster.network.connect(self._host, address)
-
-    def release(self, address: str) -> None:
-        self._host.cluster.network.release(self._host, address)

@@ -33,8 +33,8 @@ from multiraft.snapshots.take import Snapshots
 from multiraft.storage.group import StoredGroup
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import Store
+from multiraft.testing.simulator import process
 from multiraft.types import GroupId, Index, MemberId
-from tests.sim import host
 from tests.sim.mutants import FOCUS, planted, replaced
 
 __all__ = ["FOCUS"]
@@ -344,5 +344,5 @@ def starts_are_counted_in_memory() -> Iterator[None]:
 @planted
 def a_host_without_its_log_keeps_its_name() -> Iterator[None]:
     """The file that names it is still there, so the others believe it, though it forgot what it promised."""
-    with replaced(host, "begin_anew", lambda *_: None):
+    with replaced(process, "begin_anew", lambda *_: None):
         yield

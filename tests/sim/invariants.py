@@ -19,10 +19,10 @@ from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Membership, Verb
 from multiraft.messages import ConfChange, Envelope, Message, MessageType, Run
 from multiraft.raft.core import RaftRole
+from multiraft.testing.simulator.world import Violation, World
 from multiraft.types import Entry, GroupId, Index, Member, MemberId, Role, Term
 from tests.sim import state_rules
 from tests.sim.machines import ID_BYTES, Chain, State
-from tests.sim.world import Violation, World
 
 if TYPE_CHECKING:
     from tests.sim.host import SimHost

@@ -15,9 +15,9 @@ from multiraft.messages import HardState, Run, Snapshot
 from multiraft.storage.collector import Collection
 from multiraft.storage.pace import Pace
 from multiraft.storage.store import Store
+from multiraft.testing.simulator.world import Violation
 from multiraft.types import GroupId, Index, Term
 from tests.sim import state_rules
-from tests.sim.world import Violation
 
 
 @attrs.define(eq=False)

@@ -14,8 +14,8 @@ import attrs
 import cbor2
 
 from multiraft.interfaces import StateMachine
+from multiraft.testing.simulator.world import Violation
 from multiraft.types import Entry, GroupId, Index
-from tests.sim.world import Violation
 
 ID_BYTES = 8
 

@@ -22,9 +22,9 @@ from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.groups.proposals import QueuedChange
 from multiraft.messages import JoinRequest
+from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import GroupId, Member, MemberId, Role
 from tests.sim.clients import CERTAIN, LEFT
-from tests.sim.world import Violation, between
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster

@@ -14,10 +14,10 @@ from multiraft.groups.unions import Thaw, Unite
 from multiraft.host.unions import _Ending
 from multiraft.membership.merges import Merges
 from multiraft.messages import EntryKind, Envelope, Lane, Message, MessageType, Run
+from multiraft.testing.simulator.network import Network
 from tests.sim.host import SimHost
 from tests.sim.members import Unheard
 from tests.sim.mutants import replaced
-from tests.sim.network import Network
 from tests.sim.scenes import _require
 from tests.sim.split_scenes import SCENES, SHORT_LOG, _divide, _writes
 from tests.sim.splits import FIRST_NEW

@@ -13,10 +13,10 @@ from multiraft.groups.group import Group
 from multiraft.groups.members import Change
 from multiraft.groups.proposals import QueuedChange
 from multiraft.groups.unions import Freeze
+from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import Entry, GroupId
 from tests.sim.machines import Chain, State
 from tests.sim.members import ChangeCall
-from tests.sim.world import Violation, between
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from multiraft.testing.simulator.world import Violation
 from multiraft.types import GroupId, Index
 from tests.sim.linearizability import Answer, AppendList, Kind, Operation, Outcome, Verdict, check
 from tests.sim.machines import ID_BYTES, State
-from tests.sim.world import Violation
 
 if TYPE_CHECKING:
     from tests.sim.invariants import GroupHistory

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from multiraft.liveness import session_changes
 from multiraft.liveness.leader_balance import first_voter
 from multiraft.messages import PLACED, Lane, Message, MessageType
+from multiraft.testing.simulator.world import Violation
 from tests.sim.host import SimHost
 from tests.sim.mutants import replaced
 from tests.sim.stage import Stage
-from tests.sim.world import Violation
 
 Scene = Callable[[], None]
 

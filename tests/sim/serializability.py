@@ -12,8 +12,8 @@ from math import inf
 
 import attrs
 
+from multiraft.testing.simulator.world import Violation
 from tests.sim.linearizability import Outcome
-from tests.sim.world import Violation
 
 
 @attrs.define(eq=False)

@@ -9,11 +9,11 @@ from typing import Any
 from multiraft.groups.members import Step, Verb
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import Lane, Message, MessageType
+from multiraft.testing.simulator.network import Network
 from tests.sim.address_scenes import SCENES
 from tests.sim.host import SimHost
 from tests.sim.members import Unheard
 from tests.sim.mutants import replaced
-from tests.sim.network import Network
 from tests.sim.scenes import _require
 from tests.sim.splits import FIRST_NEW
 from tests.sim.stage import Stage

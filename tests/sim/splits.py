@@ -14,11 +14,11 @@ from multiraft.groups.group import Group
 from multiraft.groups.halves import Split
 from multiraft.groups.members import Change
 from multiraft.groups.proposals import QueuedChange
+from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import Entry, GroupId, MemberId, Role
 from tests.sim.invariants import Configuration, GroupHistory
 from tests.sim.machines import Chain, State
 from tests.sim.members import ChangeCall
-from tests.sim.world import Violation, between
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster

@@ -16,13 +16,13 @@ from multiraft.groups.members import Step, Verb
 from multiraft.groups.meta import GroupMeta
 from multiraft.messages import Lane, Message
 from multiraft.raft.core import RaftRole
+from multiraft.testing.simulator.disk import PowerLost
+from multiraft.testing.simulator.world import Violation
 from multiraft.types import MemberId, Role
 from tests.sim.cluster import Cluster
-from tests.sim.disk import PowerLost
 from tests.sim.host import SimHost
 from tests.sim.members import Unheard
 from tests.sim.plan import draw_plan
-from tests.sim.world import Violation
 
 QUIET: dict[str, Any] = {
     "hosts": 3,

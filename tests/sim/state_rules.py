@@ -14,8 +14,8 @@ from multiraft.groups.group import Group
 from multiraft.interfaces import GroupLog
 from multiraft.raft.core import RaftRole
 from multiraft.raft.leader_reads import _holds_lease
+from multiraft.testing.simulator.world import Violation
 from multiraft.types import Entry, GroupId, Index
-from tests.sim.world import Violation
 
 if TYPE_CHECKING:
     from multiraft.liveness.sessions import Attachment

@@ -9,9 +9,9 @@ from math import inf
 
 import attrs
 
+from multiraft.testing.simulator.world import Violation, between
 from tests.sim import store_glue
 from tests.sim.linearizability import READS, Answer, AppendList, Kind, Operation, Outcome, Register, check
-from tests.sim.world import Violation, between
 
 CLIENTS = 5
 PREFIXES = [bytes([first]) for first in range(16, 256, 32)]

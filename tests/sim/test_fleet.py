@@ -7,6 +7,7 @@ from typing import Final
 import attrs
 import pytest
 
+from multiraft.testing.simulator.world import Violation
 from tests.sim.cluster import SimulationFailed
 from tests.sim.fleet import Fleet, run_fleet, simulate_fleet
 from tests.sim.fleet_faults import awaits
@@ -18,7 +19,6 @@ from tests.sim.fleet_scenes import (
     a_copy_goes_that_others_united_while_its_host_was_away,
     groups_move_and_disks_are_lost,
 )
-from tests.sim.world import Violation
 
 SEEDS: Final = range(3)
 

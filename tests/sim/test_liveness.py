@@ -8,13 +8,13 @@ from functools import partial
 import pytest
 
 from multiraft.liveness import session_changes
+from multiraft.testing.simulator.world import Violation
 from tests.sim.member_scenes import power_is_cut_while_a_snapshot_replaces_a_log
 from tests.sim.merge_mutants import SHOWN_BY
 from tests.sim.merge_scenes import power_is_cut_while_a_half_is_taken_back
 from tests.sim.mutants import MUTANTS, replaced
 from tests.sim.split_scenes import a_host_is_away_while_ranges_divide, power_is_cut_while_a_group_divides
 from tests.sim.witness_scenes import SCENES
-from tests.sim.world import Violation
 
 CUTS_MAX = 100
 """Operations on a disk that no scene takes."""

@@ -8,6 +8,7 @@ from functools import partial
 import attrs
 import pytest
 
+from multiraft.testing.simulator.world import Violation
 from tests.sim.address_mutants import FOCUS
 from tests.sim.call_mutants import STALE_READS
 from tests.sim.cluster import Outcome, SimulationFailed, simulate
@@ -17,7 +18,6 @@ from tests.sim.mutants import MUTANTS, replaced
 from tests.sim.plan import draw_plan
 from tests.sim.rest_mutants import BY_SEEDS
 from tests.sim.test_simulation import SEEDS
-from tests.sim.world import Violation
 
 SEEDS_MAX = 100
 

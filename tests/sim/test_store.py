@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from multiraft.testing.simulator.world import Violation
 from tests.sim import store_glue
 from tests.sim.cluster import SimulationFailed
 from tests.sim.fleet_store import simulate_store
-from tests.sim.world import Violation
 
 pytestmark = pytest.mark.slow
 

@@ -9,12 +9,12 @@ from multiraft.groups.members import Step, Verb
 from multiraft.host.unions import _Ending
 from multiraft.membership.merges import STUCK_TIMEOUTS, Merges
 from multiraft.messages import Envelope, Lane
+from multiraft.testing.simulator.network import Network
 from multiraft.types import Role
 from tests.sim.host import SimHost
 from tests.sim.members import Unheard
 from tests.sim.merge_scenes import LEFT, RIGHT, SCENES, Cast, _groups
 from tests.sim.mutants import replaced
-from tests.sim.network import Network
 from tests.sim.scenes import _require
 from tests.sim.split_scenes import _writes
 from tests.sim.stage import Stage

@@ -17,7 +17,7 @@ from multiraft.errors import StorageFailed
 from multiraft.storage.files import storage_error
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.writer import Job, Work
-from tests.sim.world import World
+from multiraft.testing.simulator.world import World
 
 T = TypeVar("T")
 

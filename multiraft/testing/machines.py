@@ -343,7 +343,7 @@ def _elsewhere(make: MakeOne, proposals: Sequence[bytes], queries: list[object])
     """
     try:
         done = subprocess.run(
-            [sys.executable, "-P", "-c", "from multiraft import testing; testing._live_here()"],
+            [sys.executable, "-P", "-c", "from multiraft.testing import machines; machines._live_here()"],
             input=pickle.dumps((make, list(proposals), queries)),
             capture_output=True,
             timeout=ELSEWHERE_S_MAX,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 from zlib import crc32
 
 import attrs
@@ -18,20 +18,25 @@ import attrs
 from multiraft.errors import MultiraftError, SnapshotInvalid
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
 from multiraft.messages import Envelope, Lane, Message, MessageType
+from multiraft.testing.simulator.world import World, between
 from multiraft.transport.handshake import mismatch
 from multiraft.transport.starts import KnownStarts
 from multiraft.transport.wire import decode, encode
-from tests.sim.plan import Plan
-from tests.sim.world import World, between
 
 if TYPE_CHECKING:
-    from tests.sim.host import SimHost
+    from multiraft.testing.simulator.process import Process
 
 OUTBOX_FRAMES = 200
 """Frames in a lane, sent or not; above it the sender is refused."""
 
 Chunks = Callable[[int], Iterator[bytes]]
 Done = Callable[[BaseException | None], None]
+
+
+class Conditions(Protocol):
+    latency_s: float
+    jitter_s: float
+    lossy: bool
 
 
 class TransferBroken(MultiraftError):
@@ -42,11 +47,11 @@ class TransferBroken(MultiraftError):
 class LinkState:
     """One lane from a host to an address, whoever is there."""
 
-    source: SimHost
+    source: Process
     address: str
     lane: Lane
     name: str
-    hosts: dict[str, SimHost]
+    hosts: dict[str, Process]
     """Who is at which address now."""
     wanted: bool = False
     """The source has asked for it."""
@@ -61,19 +66,21 @@ class LinkState:
     """The source has not heard yet that it went down."""
 
     @property
-    def target(self) -> SimHost | None:
+    def target(self) -> Process | None:
         return self.hosts.get(self.address)
 
 
 class Network:
     """All links of a cluster, and who cannot reach whom."""
 
-    def __init__(self, world: World, plan: Plan, check_sent: Callable[[SimHost, Envelope], None]) -> None:
+    def __init__(
+        self, world: World, plan: Conditions, check_sent: Callable[[Process, Envelope], None]
+    ) -> None:
         self._world = world
         self._plan = plan
         self._random = world.random("network")
         self._check_sent = check_sent
-        self._hosts: dict[str, SimHost] = {}
+        self._hosts: dict[str, Process] = {}
         """By address."""
         self._links: dict[tuple[str, str, Lane], LinkState] = {}
         """By the source's name, and the address that it dials."""
@@ -88,14 +95,14 @@ class Network:
 
     # --- hosts come and go -----------------------------------------------------------------------
 
-    def add(self, host: SimHost) -> None:
+    def add(self, host: Process) -> None:
         for other in self._hosts.values():
             for source, target in ((host, other), (other, host)):
                 for lane in Lane:
                     self.link(source, target.address, lane)
         self._hosts[host.address] = host
 
-    def link(self, source: SimHost, address: str, lane: Lane) -> LinkState:
+    def link(self, source: Process, address: str, lane: Lane) -> LinkState:
         link = self._links.get((source.name, address, lane))
         if link is None:
             name = f"{source.name}>{address.removesuffix(':1')}.{lane.name[0]}"
@@ -103,13 +110,13 @@ class Network:
             self._links[source.name, address, lane] = link
         return link
 
-    def replace(self, host: SimHost, new: SimHost) -> None:
+    def replace(self, host: Process, new: Process) -> None:
         """Another machine has the address of one that is down."""
         assert not host.alive
         del self._hosts[host.address]
         self.add(new)
 
-    def move(self, places: dict[str, SimHost]) -> None:
+    def move(self, places: dict[str, Process]) -> None:
         """These hosts, which are down, will be at those addresses."""
         for host in places.values():
             assert not host.alive
@@ -120,31 +127,31 @@ class Network:
             host.address = address
             self._hosts[address] = host
 
-    def host_up(self, host: SimHost) -> None:
+    def host_up(self, host: Process) -> None:
         for link in self._links_of(host):
             if link.source is host:
                 link.telling = False
             if not link.up:
                 self._dial(link)
 
-    def host_down(self, host: SimHost) -> None:
+    def host_down(self, host: Process) -> None:
         for link in self._links_of(host):
             link.wanted = link.wanted and link.source is not host
             self._break(link, "the host went down")
         for transfer in [t for t in self._transfers.values() if host in (t.source, t.target)]:
             transfer.fail("a host went down")
 
-    def _links_of(self, host: SimHost) -> list[LinkState]:
+    def _links_of(self, host: Process) -> list[LinkState]:
         return [link for link in self._links.values() if host in (link.source, link.target)]
 
-    def connect(self, source: SimHost, address: str) -> None:
+    def connect(self, source: Process, address: str) -> None:
         for lane in Lane:
             link = self.link(source, address, lane)
             link.wanted = True
             if not link.up:
                 self._dial(link)
 
-    def release(self, source: SimHost, address: str) -> None:
+    def release(self, source: Process, address: str) -> None:
         """The source needs its lanes there no more, and is told nothing of their end."""
         for lane in Lane:
             link = self.link(source, address, lane)
@@ -154,10 +161,10 @@ class Network:
 
     # --- faults ----------------------------------------------------------------------------------
 
-    def blocked(self, source: SimHost, target: SimHost) -> bool:
+    def blocked(self, source: Process, target: Process) -> bool:
         return (source.name, target.name) in self._blocked
 
-    def block(self, pairs: Sequence[tuple[SimHost, SimHost]]) -> None:
+    def block(self, pairs: Sequence[tuple[Process, Process]]) -> None:
         """Nothing gets from the first to the second of each pair; streams stall, then break."""
         for source, target in pairs:
             if not self.blocked(source, target):
@@ -191,7 +198,7 @@ class Network:
 
     # --- lanes -----------------------------------------------------------------------------------
 
-    def send(self, source: SimHost, address: str, lane: Lane, items: Sequence[Envelope]) -> bool:
+    def send(self, source: Process, address: str, lane: Lane, items: Sequence[Envelope]) -> bool:
         for item in items:
             self._check_sent(source, item)
         link = self.link(source, address, lane)
@@ -325,14 +332,14 @@ class Network:
             self._world.log(link.name, "nobody listens")
             source.when_running(lambda: source.receiver.host_ended(link.address))
 
-    def refusal(self, source: SimHost, address: str) -> str:
+    def refusal(self, source: Process, address: str) -> str:
         """Why the host at `address` is none that `source` may speak to."""
         target = self._hosts.get(address)
         if target is None or target.scheduler is None:
             return ""
         return mismatch(source.hello, target.hello) or ""
 
-    def _is_copy(self, source: SimHost, target: SimHost) -> bool:
+    def _is_copy(self, source: Process, target: Process) -> bool:
         """Whether `target` heard of a start that the folder of `source` knows nothing of."""
         starts = self._starts.setdefault((target.name, target.incarnation), KnownStarts())
         refusal = starts.refusal(source.hello)
@@ -340,13 +347,13 @@ class Network:
             self._world.log(target.name, f"refuses {source.name}: {refusal}")
         return refusal is not None
 
-    def _parted(self, source: SimHost, target: SimHost) -> bool:
+    def _parted(self, source: Process, target: Process) -> bool:
         return self.blocked(source, target) or self.blocked(target, source)
 
     # --- snapshots -------------------------------------------------------------------------------
 
     def send_snapshot(
-        self, source: SimHost, address: str, offer: SnapshotOffer, chunks: Chunks, done: Done
+        self, source: Process, address: str, offer: SnapshotOffer, chunks: Chunks, done: Done
     ) -> None:
         target = self._hosts.get(address)
         if target is None:
@@ -381,14 +388,33 @@ class Network:
         self._world.after(self._latency(), lambda: self._step(transfer))
 
 
+class FleetNetwork(Network):
+    """Whoever dials a host that is down hears of that."""
+
+    def _try(self, link: LinkState, session: int) -> None:
+        super()._try(link, session)
+        source, target = link.source, link.target
+        if link.up or not link.wanted or source.scheduler is None:
+            return
+        absent = target is None or target.scheduler is None
+        if absent or (target is not None and self._parted(source, target)):
+            source.receiver.peer_down(link.address, link.lane, "nobody answers")
+        if absent:
+            self._world.after(0.3, lambda: self._again(link))
+
+    def _again(self, link: LinkState) -> None:
+        if link.wanted and not link.up and link.source.scheduler is not None and not link.telling:
+            self._try(link, link.session)
+
+
 class Transfer:
     """One snapshot on its way."""
 
     def __init__(
         self,
         world: World,
-        source: SimHost,
-        target: SimHost,
+        source: Process,
+        target: Process,
         offer: SnapshotOffer,
         chunks: Chunks,
         done: Done,

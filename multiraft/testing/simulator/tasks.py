@@ -11,13 +11,13 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from math import inf
 from typing import TypeVar
+from unittest.mock import patch
 
-import pytest
 import trio
-from trio._core import _run  # tests alone: trio has no public way to make the order of tasks repeatable
+from trio._core import _run  # trio has no public way to make the order of tasks repeatable
 from trio.testing import wait_all_tasks_blocked
 
-from tests.sim.world import World
+from multiraft.testing.simulator.world import World
 
 T = TypeVar("T")
 
@@ -47,10 +47,10 @@ def repeatable(world: World) -> Iterator[None]:
     drawn = world.random("drawn")
     before = random.getstate()
     random.seed(drawn.getrandbits(64))
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)
-        patch.setattr(_run, "_r", world.random("order of tasks"))
-        patch.setattr(random, "SystemRandom", lambda: drawn)
+    with (
+        patch.multiple(_run, _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=world.random("order of tasks")),
+        patch.object(random, "SystemRandom", lambda: drawn),
+    ):
         try:
             yield
         finally:

@@ -1,0 +1,1 @@
+"""Real hosts on a simulated clock, network and disk. Internal: `check_database` and tests/sim build on it."""
