@@ -423,7 +423,7 @@ class Calls:
             self._answer_left(peer, place, kind, answer, self._say(peer.address, ANSWER, word))
 
     def _answer_left(self, peer: Hello, place: tuple[int, int], kind: int, answer: bytes, left: bool) -> None:
-        if left:
+        if left or self.farewell.has_left(peer):
             self._at_work.discard(place)
         else:
             self._nursery.start_soon(self._give_late, peer, place, kind, answer)

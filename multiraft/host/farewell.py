@@ -54,6 +54,8 @@ class Farewell:
         self._at_work = at_work
         self._closing: dict[str, tuple[int, int]] = {}
         """Other hosts that take none, by address: their ids, and which start of theirs it was."""
+        self._left: dict[str, tuple[int, int]] = {}
+        """The same for those whose link has gone down since."""
         questions.responds[CLOSES] = self._heard
 
     async def say(self, patience_s: float) -> None:
@@ -108,9 +110,15 @@ class Farewell:
 
     def link_down(self, address: str) -> None:
         """It may have ended. Who calls it from now on finds out, or finds it started again."""
-        self._closing.pop(address, None)
+        if address in self._closing:
+            self._left[address] = self._closing.pop(address)
+
+    def has_left(self, peer: Hello) -> bool:
+        """Whether that process has closed, so that answers to it need not be retried."""
+        return self._left.get(peer.address) == (peer.host_id, peer.epoch)
 
     def link_up(self, peer: Hello) -> None:
         """There is a link to that host. It may have started again."""
+        self._left.pop(peer.address, None)
         if self._closing.get(peer.address) != (peer.host_id, peer.epoch):
             self._closing.pop(peer.address, None)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import trio
 
+from multiraft.testing.simulator.world import Violation
 from tests.nemesis.faults import FAULTS
 from tests.nemesis.hosts import CAN_STALL, open_hosts
 from tests.nemesis.run import Run, say
-from tests.sim.world import Violation
 
 
 def positive(text):

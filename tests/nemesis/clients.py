@@ -5,9 +5,9 @@ from functools import partial
 
 import trio
 
+from multiraft.testing.simulator.world import Violation
 from tests.sim.linearizability import Outcome
 from tests.sim.serializability import ListTransaction, check_lists
-from tests.sim.world import Violation
 
 ACCOUNTS, COUNTERS, LISTS, RETRIED = (
     [b"%s/%d" % (name, number) for number in range(size)]

@@ -15,11 +15,11 @@ import trio
 
 from multiraft.cli.ports import free_ports
 from multiraft.host.calls import Later
+from multiraft.testing.simulator.world import Violation
 from tests.cluster.proxy import open_proxy
 from tests.field.mishaps.hardware import HANGING_SYNC
 from tests.nemesis.wire import Wire
 from tests.sim.linearizability import Outcome
-from tests.sim.world import Violation
 
 TIMEOUT_S = 150
 SMALL_LOG = {"snapshot_interval_entries": 200, "snapshot_keep_entries": 50, "segment_bytes": 4 << 20}

@@ -7,11 +7,11 @@ from random import Random
 
 import trio
 
+from multiraft.testing.simulator.world import Violation
 from tests.nemesis.clients import ACCOUNTS, COUNTERS, LISTS, RETRIED, TOTAL, Clients
 from tests.nemesis.faults import FAULTS, MINORITY
 from tests.nemesis.hosts import TIMEOUT_S
 from tests.sim.linearizability import Outcome
-from tests.sim.world import Violation
 
 BOUNDARIES = ACCOUNTS + COUNTERS + LISTS + RETRIED
 SETTINGS = {"gone_after_s": 10, "ready_after_s": 1, "spread_s": 1, "merge_after_s": 0}

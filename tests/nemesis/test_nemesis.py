@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from multiraft.testing.simulator.world import Violation
 from tests.nemesis.clients import ACCOUNTS, TOTAL, check_bank, check_counter
 from tests.nemesis.faults import FAULTS
 from tests.sim.linearizability import Outcome
 from tests.sim.serializability import ListTransaction, check_lists
-from tests.sim.world import Violation
 
 
 def nemesis(folder, *arguments):

@@ -136,6 +136,20 @@ async def test_wait_returns_after_a_write_and_after_expiry(tmp_path):
         assert await b.get(b"z") is None
 
 
+async def test_a_poll_of_a_host_that_has_left_does_not_delay_closing(tmp_path, monkeypatch):
+    monkeypatch.setattr("multiraft.host.calls.REACH_S", 3600)
+    async with one_host(tmp_path / "a") as a:
+        await a.cluster.configure(copies=1, paused=True, ready_after_s=0)
+        joining, calls = config(tmp_path / "b", join=[a.cluster.host.address]), a.cluster.host._calls
+        async with open_database(joining) as b, trio.open_nursery() as nursery:
+            nursery.start_soon(b.wait, [await b.watch(b"a")])
+            await until(lambda: a._waiting._long_polls._held)
+            nursery.cancel_scope.cancel()
+        await until(lambda: not calls.farewell.closes(b.cluster.host.address))
+        await a.put(b"a", b"1")
+        await until(lambda: not calls._at_work)
+
+
 async def test_a_range_recovers_from_a_clock_that_was_ahead(tmp_path, monkeypatch):
     async with one_host(tmp_path) as db:
         await db.call(lease, b"a", b"old", 3_600_000)

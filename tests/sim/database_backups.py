@@ -16,7 +16,7 @@ from multiraft.ranges.backup.chain import Chain
 from multiraft.ranges.machine import RangeMachines
 from multiraft.ranges.state.cleaner import Cleaner
 from multiraft.ranges.state.shared import SharedState
-from tests.sim.store_rows import MemoryRows
+from multiraft.testing.simulator.rows import MemoryRows
 
 
 def make_deterministic(patch, world):
