@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
     from multiraft.ranges.errors import (
         Abort,
+        AccessDenied,
         BackupFailed,
         Compacted,
         Conflict,
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
     from multiraft.ranges.item import Fields, Item
     from multiraft.ranges.limits import KEY_BYTES_MAX, check_key
     from multiraft.ranges.open import open_database
+    from multiraft.ranges.remote.client import connect
+    from multiraft.ranges.remote.server import serve_clients
     from multiraft.ranges.requests import Seen
     from multiraft.ranges.scans import Page
     from multiraft.ranges.transactions.transaction import Transaction
@@ -34,6 +37,7 @@ if TYPE_CHECKING:
 __all__ = [
     "KEY_BYTES_MAX",
     "Abort",
+    "AccessDenied",
     "BackupFailed",
     "Change",
     "ChangePage",
@@ -56,8 +60,10 @@ __all__ = [
     "UpgradeInProgress",
     "WatchConflict",
     "check_key",
+    "connect",
     "function",
     "open_database",
+    "serve_clients",
 ]
 
 # Imported on first use, so that reading a configuration file does not load the engine and RocksDB.
@@ -65,6 +71,7 @@ _EXPORTS = {
     "database": ("Database", "DatabaseStatistics", "Pipeline"),
     "errors": (
         "Abort",
+        "AccessDenied",
         "BackupFailed",
         "Compacted",
         "Conflict",
@@ -80,6 +87,8 @@ _EXPORTS = {
     "item": ("Fields", "Item"),
     "limits": ("KEY_BYTES_MAX", "check_key"),
     "open": ("open_database",),
+    "remote.client": ("connect",),
+    "remote.server": ("serve_clients",),
     "requests": ("Seen",),
     "scans": ("Page",),
     "transactions.transaction": ("Transaction",),

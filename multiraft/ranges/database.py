@@ -19,7 +19,7 @@ from multiraft.ranges.feeds.reader import ChangePage, Feed
 from multiraft.ranges.feeds.service import Feeds
 from multiraft.ranges.functions import GET, PUT, VERSION
 from multiraft.ranges.housekeeping import Housekeeping
-from multiraft.ranges.idempotency import IdempotencyKey, Token, make_token
+from multiraft.ranges.idempotency import IdempotencyKey, Token, digest_of, make_token
 from multiraft.ranges.item import Item, Pair
 from multiraft.ranges.limits import check_bytes, check_key
 from multiraft.ranges.listing import Listing
@@ -31,7 +31,7 @@ from multiraft.ranges.sender import Sender
 from multiraft.ranges.state.rows import SUMS
 from multiraft.ranges.transactions.recovery import Recovery
 from multiraft.ranges.transactions.transaction import Transaction
-from multiraft.ranges.values import SCALARS, dumps, loads
+from multiraft.ranges.values import dumps, loads
 from multiraft.ranges.waiting import Waiting
 
 R = TypeVar("R")
@@ -193,8 +193,7 @@ class Database:
         await trio.lowlevel.checkpoint_if_cancelled()
         token = None
         if idempotency_key is not None:
-            plain = [each for each in args if type(each) in SCALARS or type(each) is str]
-            token = self._token(idempotency_key, None, plain)
+            token = self._token(idempotency_key, None, digest_of(args))
         result: R = await self._sender.coordinator.transact(lambda tx: body(tx, *args), token)
         return result
 
@@ -388,6 +387,11 @@ class _Scan:
             self._items, self._next, _ = await self._database.scan_page(self._next, self._end)
             self._items.reverse()
         return self._items.pop()
+
+    def take(self) -> list[Pair]:
+        """Return the rest of the current page without waiting."""
+        items, self._items = self._items, []
+        return items[::-1]
 
     async def aclose(self) -> None:
         self._items, self._next = [], None

@@ -30,6 +30,10 @@ class Compacted(MultiraftError):
     """A change feed cannot continue from its cursor without a gap. Start it again without one."""
 
 
+class AccessDenied(MultiraftError):
+    """A host refused a client's token, or the name by which the client addressed it."""
+
+
 class Conflict(MultiraftError):
     """A watched key has changed, or other transactions kept the request from finishing."""
 

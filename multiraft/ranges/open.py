@@ -29,7 +29,7 @@ from multiraft.ranges.state.shared import open_directory
 from multiraft.ranges.tasks import Tasks
 from multiraft.ranges.transactions.queue import LockQueue
 from multiraft.ranges.transactions.recovery import Recovery
-from multiraft.threads import run_in_thread
+from multiraft.threads import require_trio, run_in_thread
 
 KIND: Final = "a database of multiraft.ranges"
 FOLDER: Final = "ranges"
@@ -55,6 +55,7 @@ async def open_database(
             kind of application.
         ClusterMismatch, AddressInUse, DataDirInUse: As for `open_cluster`.
     """
+    require_trio("open_database")
     if not isinstance(config, ClusterConfig):
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")
     table, path = by_name(functions), os.path.join(config.host.data_dir, FOLDER)

@@ -1,0 +1,255 @@
+"""multiraft for asyncio. The calls are those of the trio API, which runs in a thread of its own.
+
+async with multiraft.aio.connect(["10.0.0.1:8001", "10.0.0.2:8001"]) as db:
+    await db.put(b"greeting", b"hello")
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Set
+from contextlib import (
+    AbstractAsyncContextManager,
+    asynccontextmanager,
+    suppress,
+)
+from functools import partial, wraps
+from typing import Any, Generic, ParamSpec, Self, TypeVar, TypeVarTuple, cast
+
+import anyio
+
+from multiraft import cluster, public, ranges
+from multiraft.bridge import members
+from multiraft.bridge.portal import Job, Portal
+from multiraft.bridge.proxy import Attribute, Awaited, Buffer, Proxy
+from multiraft.errors import HostClosed
+from multiraft.ranges import Item
+from multiraft.ranges.idempotency import IdempotencyKey
+
+__all__ = [
+    "Cluster",
+    "Database",
+    "Group",
+    "Host",
+    "Stream",
+    "Transaction",
+    "connect",
+    "open_cluster",
+    "open_database",
+    "open_host",
+]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
+Opened = TypeVar("Opened", bound=Proxy)
+
+
+class _Batches:
+    """Wakes each portal once per iteration of an event loop, and the loop once per batch of results."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.portals: set[Portal] = set()
+
+    def flush(self) -> None:
+        while self.portals:
+            self.portals.pop().wake()
+
+    def __call__(self, jobs: list[Job]) -> None:
+        self.soon(partial(_resume, jobs))
+
+    def soon(self, function: Callable[[], None]) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self.loop.call_soon_threadsafe(function)
+
+
+def _resume(jobs: list[Job]) -> None:
+    for job in jobs:
+        if not job.waker.done():
+            job.waker.set_result(None)
+
+
+class _Current(threading.local):
+    batches: _Batches | None = None
+
+
+_current = _Current()
+
+
+class AsyncProxy(Proxy):
+    """The base of this module's classes."""
+
+    async def _call(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
+        loop, batches, portal = asyncio.get_running_loop(), _current.batches, self._portal
+        if batches is None or batches.loop is not loop:
+            batches = _current.batches = _Batches(loop)
+        job = Job(portal, batches, loop.create_future(), function, args, options)
+        portal.queue(job)
+        if not batches.portals:
+            loop.call_soon(batches.flush)
+        batches.portals.add(portal)
+        try:
+            await job.waker
+        except BaseException:
+            job.cancel()
+            raise
+        if job.error is not None:
+            raise job.error
+        return job.value
+
+    async def run_in_trio(self, function: Callable[[Any], Awaitable[R]]) -> R:
+        """Run a trio function in the host's thread. Its argument is the trio object behind this proxy."""
+        return cast("R", await self._call(function, self._target))
+
+
+class Stream(AsyncProxy, Generic[R]):
+    """An iterator over a scan, a change feed or events. An interrupted wait loses no item."""
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> R:
+        while not self._target.items:
+            if self._target.has_ended:
+                raise StopAsyncIteration
+            await self._call(self._target.fill)
+        return cast("R", self._target.items.popleft())
+
+    async def aclose(self) -> None:
+        with suppress(HostClosed):
+            await self._call(self._target.aclose)
+
+
+class Group(AsyncProxy, members.GroupMembers):
+    """A `multiraft.Group`."""
+
+    split = Awaited(public.Group.split, cast("type[Group]", Proxy))
+
+
+class Host(AsyncProxy, members.HostMembers):
+    """A `multiraft.Host`. `groups` and `leading` are copies."""
+
+    groups = Attribute[Mapping[int, Group]]()
+    leading = Attribute[Set[Group]]()
+    join_group = Awaited(public.Host.join_group, Group)
+    wait_group = Awaited(public.Host.wait_group, Group)
+    force_new_group = Awaited(public.Host.force_new_group, Group)
+    # mypy objects that their `**limits` could contain "self", but infers the right signatures.
+    start_group = Awaited(public.Host.start_group, Group)  # type: ignore[arg-type]
+    create_group = Awaited(public.Host.create_group, Group)  # type: ignore[arg-type]
+    restore_group = Awaited(public.Host.restore_group, Group)  # type: ignore[arg-type]
+    create_groups = Awaited(public.Host.create_groups, cast("Callable[[], dict[int, Group]]", dict))  # type: ignore[arg-type]
+
+    def group(self, group_id: int) -> Group:
+        """Return a group of this host. Raises: GroupNotFound."""
+        return Group(self._portal, self._portal.evaluate(partial(self._target.group, group_id)))
+
+
+class Cluster(AsyncProxy, members.ClusterMembers):
+    """A `multiraft.cluster.Cluster`."""
+
+    host = Attribute[Host](constant=True)
+
+
+class Transaction(AsyncProxy, members.TransactionMembers):
+    """A `multiraft.ranges.Transaction`."""
+
+    async def _call(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
+        self._reads += 1
+        result = await super()._call(function, *args, **options)
+        self._reads -= 1  # not in `finally`: an interrupted read may still be running
+        return result
+
+    async def query(self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts) -> R:
+        """Return the result of a read-only function."""
+        return cast("R", await self._call(self._target.query, function, key, *args))
+
+    async def preview(self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts) -> R:
+        """Like `call`, but also return the result that the call will have."""
+        return cast("R", await self._call(self._target.preview, function, key, *args))
+
+
+class Database(AsyncProxy, members.DatabaseMembers):
+    """A `multiraft.ranges.Database`, embedded or connected."""
+
+    cluster = Attribute[Cluster](constant=True)
+
+    async def call(
+        self,
+        function: Callable[[Item, *Ts], R],
+        key: bytes,
+        *args: *Ts,
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> R:
+        """Run a function on an item and return its result."""
+        result: R = await self._call_function((function, key, *args), idempotency_key)
+        return result
+
+    async def query(
+        self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts, stale: bool = False
+    ) -> R:
+        """`call` for a read-only function, which can also be `stale` like `get`."""
+        return cast("R", await self._call(self._target.query, function, key, *args, stale=stale))
+
+    async def transact(
+        self,
+        body: Callable[[Transaction, *Ts], Awaitable[R]],
+        *args: *Ts,
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> R:
+        """Run `await body(tx, *args)` as a transaction, in the calling task, and again after a conflict."""
+        with self._steps(args, idempotency_key) as steps:
+            tx = await self._call(steps.attempt)
+            while tx is not None:
+                try:
+                    result, error = await body(Transaction(self._portal, tx), *args), None
+                except Exception as raised:
+                    result, error = None, raised
+                tx = await self._call(steps.report, result, error)
+        return cast("R", steps.result)
+
+
+AsyncProxy._classes = {Buffer: Stream, public.Group: Group, public.Host: Host, cluster.Cluster: Cluster}
+
+
+async def _close(portal: Portal, exited: asyncio.Event) -> None:
+    """Defer cancellation until the thread has released the ports and the data directory."""
+    portal.stop()
+    cancelled = None
+    with anyio.CancelScope(shield=True):  # anyio would cancel again at every iteration
+        while not exited.is_set():
+            try:
+                await exited.wait()
+            except asyncio.CancelledError as error:
+                cancelled = error
+    portal.close()
+    if cancelled is not None:
+        raise cancelled
+
+
+def _bridged(
+    opener: Callable[P, AbstractAsyncContextManager[Any]], kind: type[Opened]
+) -> Callable[P, AbstractAsyncContextManager[Opened]]:
+    @asynccontextmanager
+    @wraps(opener, assigned=("__name__", "__qualname__", "__doc__"))
+    async def bridged(*args: P.args, **options: P.kwargs) -> AsyncIterator[Opened]:
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            raise RuntimeError("multiraft.aio needs asyncio; under trio, use the API without .aio") from None
+        exited = asyncio.Event()
+        portal = Portal(opener(*args, **options), partial(_Batches(loop).soon, exited.set))
+        try:
+            yield kind(portal, await AsyncProxy(portal, None)._call(portal.target))
+        finally:
+            await _close(portal, exited)
+
+    return bridged
+
+
+open_database = _bridged(ranges.open_database, Database)
+connect = _bridged(ranges.connect, Database)
+open_host = _bridged(public.open_host, Host)
+open_cluster = _bridged(cluster.open_cluster, Cluster)

@@ -1,0 +1,256 @@
+"""A trio thread that keeps one context manager open and runs calls from other threads.
+
+Waking a thread costs more than a write does, so calls and results cross in batches.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Any, Final
+
+import trio
+
+from multiraft.bridge.shortcuts import SHORTCUTS
+from multiraft.errors import HostClosed, outcome_unknown
+
+GRACE_S: Final = 0.1
+"""After closing, how long calls have to end with an error of their own before they are cancelled."""
+
+Deliver = Callable[[list["Job"]], None]
+"""Wakes the callers of finished jobs. Called from any thread."""
+
+_open: set[Portal] = set()
+
+
+class Job:
+    """One call of an async function. `waker` belongs to `deliver`."""
+
+    error: BaseException | None = None
+    value: Any = None
+    scope: trio.CancelScope | None = None
+    listening = True
+    """False once the caller has left."""
+
+    def __init__(
+        self,
+        portal: Portal,
+        deliver: Deliver,
+        waker: Any,
+        function: Callable[..., Awaitable[Any]],
+        args: Sequence[Any],
+        options: Mapping[str, Any],
+    ) -> None:
+        self.portal, self.deliver, self.waker = portal, deliver, waker
+        self.function, self.args, self.options = function, args, options
+
+    def resolve(self, value: object) -> None:
+        self.value = value
+        self.portal.finish(self)
+
+    def fail(self, error: BaseException) -> None:
+        self.error = error
+        self.portal.finish(self)
+
+    def cancel(self) -> None:
+        """Called from the caller's thread."""
+        # The flag comes first: `run` sets the scope and then reads the flag, so one side sees the other.
+        self.listening = False
+        if self.scope is not None:
+            self.portal.soon(self.scope.cancel)
+
+    async def run(self) -> None:
+        value = None
+        with trio.CancelScope() as self.scope:
+            try:
+                if self.listening:
+                    value = await self.function(*self.args, **self.options)
+            except Exception as error:
+                self.error = error
+        self.resolve(value)
+
+
+def _release(jobs: list[Job]) -> None:
+    for job in jobs:
+        job.waker.release()
+
+
+class Portal:
+    """The thread. Its queues are bounded by the number of callers, as each one waits for its job.
+
+    Attributes:
+        failure: The exception that ended the context manager.
+    """
+
+    def __init__(self, context: AbstractAsyncContextManager[Any], on_exit: Callable[[], None] | None) -> None:
+        self.failure: BaseException | None = None
+        self.is_closed = False
+        self._context, self._on_exit = context, on_exit
+        self._target: Any = None
+        self._inbox: deque[Job] = deque()
+        self._running: set[Job] = set()
+        self._finished: dict[Deliver, list[Job]] = {}
+        self._opening, self._opened, self._stop = trio.CancelScope(), trio.Event(), trio.Event()
+        self._is_forked = False
+        self._started = threading.Event()
+        self._token: trio.lowlevel.TrioToken | None = None
+        self._thread = threading.Thread(target=self._run, name="multiraft", daemon=True)
+        _open.add(self)
+        self._thread.start()
+        self._started.wait()
+
+    # --- in other threads -------------------------------------------------------------------------
+
+    def queue(self, job: Job) -> None:
+        """Add a job to the batch that the next `wake` starts."""
+        if self._is_forked:
+            raise RuntimeError("this was opened before fork(); open or connect in each worker process")
+        self._inbox.append(job)
+
+    def wake(self) -> None:
+        if not self.soon(self._start_jobs):
+            self._start_jobs()  # fails them
+
+    def soon(self, function: Callable[[], object]) -> bool:
+        """Schedule a function in the trio thread. Returns False if the thread has ended."""
+        if self._token is not None and not self._is_forked:
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(function, idempotent=True)
+                return True
+        return False
+
+    def start(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Job:
+        """Start a job for a thread that may block on it."""
+        if threading.current_thread() is self._thread:
+            raise RuntimeError("this call would deadlock: it was made in the host's own thread")
+        job = Job(self, _release, threading.Lock(), function, args, options)
+        job.waker.acquire()
+        self.queue(job)
+        self.wake()
+        return job
+
+    def block(self, job: Job, timeout_s: float = -1) -> Any:
+        """Return the result of `start`. A timeout or a signal handler's exception cancels the job."""
+        is_done = False
+        try:
+            is_done = job.waker.acquire(timeout=timeout_s)
+        finally:
+            if not is_done:
+                job.cancel()
+        if not is_done:
+            raise TimeoutError("the call timed out; a write may still be applied")
+        if job.error is not None:
+            raise job.error
+        return job.value
+
+    def evaluate(self, function: Callable[[], Any]) -> Any:
+        """Run a plain function in the trio thread, and block until it returns."""
+
+        async def run() -> Any:
+            return function()
+
+        return function() if threading.current_thread() is self._thread else self.block(self.start(run))
+
+    def stop(self) -> None:
+        """Start closing, or cancel opening."""
+        self.soon(self._begin_closing)
+
+    def close(self) -> None:
+        """Stop, and wait for the thread. Raises: `failure`."""
+        self.stop()
+        self._thread.join()
+        if self.failure is not None:
+            raise self.failure from self.failure.__cause__
+
+    # --- in the trio thread -----------------------------------------------------------------------
+
+    async def target(self) -> Any:
+        """Wait for the context manager's value."""
+        await self._opened.wait()
+        return self._target
+
+    def _run(self) -> None:
+        try:
+            trio.run(self._main)
+        except BaseException as error:
+            self.failure = error
+        self.is_closed = True
+        self._started.set()
+        for job in [*self._running]:
+            job.fail(outcome_unknown(self._closed_error(), "closed while the call was in progress"))
+        self._deliver()
+        _open.discard(self)
+        if self._on_exit is not None:
+            self._on_exit()
+
+    async def _main(self) -> None:
+        # Jobs run outside the context manager, so that closing drains them as it does trio callers.
+        async with trio.open_nursery() as self._nursery:
+            self._token = trio.lowlevel.current_trio_token()
+            self._started.set()
+            try:
+                with self._opening:
+                    async with self._context as self._target:
+                        self._opened.set()
+                        await self._stop.wait()
+            except Exception as error:
+                self.failure = error
+            finally:
+                self.is_closed = True
+            self._nursery.cancel_scope.deadline = trio.current_time() + GRACE_S
+
+    def _begin_closing(self) -> None:
+        self._stop.set()
+        if not self._opened.is_set():
+            self._opening.cancel()
+
+    def _closed_error(self) -> HostClosed:
+        reason = "already closed: the `with` block has ended"
+        error = HostClosed(reason if self.failure is None else f"the host has stopped: {self.failure}")
+        error.__cause__ = self.failure
+        return error
+
+    def _start_jobs(self) -> None:
+        with suppress(IndexError):  # after closing, several threads may empty the inbox
+            for _ in range(len(self._inbox)):
+                job = self._inbox.popleft()
+                if self.is_closed:
+                    job.error = self._closed_error()
+                    job.deliver([job])
+                elif job.listening:
+                    self._running.add(job)
+                    shortcut = None if job.options else SHORTCUTS.get(job.function)
+                    try:
+                        if shortcut is None or not shortcut(job, *job.args):
+                            self._nursery.start_soon(job.run, name="call")
+                    except Exception as error:
+                        job.fail(error)
+
+    def finish(self, job: Job) -> None:
+        self._running.discard(job)
+        if not self._finished:
+            self.soon(self._deliver)
+        self._finished.setdefault(job.deliver, []).append(job)
+
+    def _deliver(self) -> None:
+        finished, self._finished = self._finished, {}
+        for deliver, jobs in finished.items():
+            deliver(jobs)
+
+
+def _close_all() -> None:
+    for portal in [*_open]:
+        portal.close()
+
+
+def _disown_all() -> None:
+    while _open:
+        _open.pop()._is_forked = True
+
+
+atexit.register(_close_all)
+os.register_at_fork(after_in_child=_disown_all)

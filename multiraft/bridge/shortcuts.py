@@ -1,0 +1,68 @@
+"""The most frequent calls, started with a callback: a trio task for each would cost as much as the call.
+
+A shortcut takes a waiter and the call's positional arguments, and returns False if the call needs a task.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from multiraft.cluster.routing.batching import Waiter
+from multiraft.groups.group import Group
+from multiraft.ranges.commands import Call
+from multiraft.ranges.database import Database
+from multiraft.ranges.functions import GET, PUT
+from multiraft.ranges.limits import check_bytes, check_key
+from multiraft.ranges.requests import Request
+
+
+class _OnlyResult:
+    __slots__ = ("_waiter",)
+
+    def __init__(self, waiter: Waiter) -> None:
+        self._waiter = waiter
+
+    def resolve(self, results: Any) -> None:
+        self._waiter.resolve(results[0])
+
+    def fail(self, error: Exception) -> None:
+        self._waiter.fail(error)
+
+
+def _submit(waiter: Waiter, db: Database, call: Call, write: bool) -> bool:
+    if type(db) is not Database:
+        return False
+    db._sender.submit(Request([call], write, _OnlyResult(waiter)))
+    return True
+
+
+def get(waiter: Waiter, db: Database, key: bytes) -> bool:
+    check_key(key)
+    return _submit(waiter, db, (GET, key), False)
+
+
+def put(waiter: Waiter, db: Database, key: bytes, value: bytes) -> bool:
+    check_key(key)
+    check_bytes(value, "a value")
+    return _submit(waiter, db, (PUT, key, value), True)
+
+
+def call(waiter: Waiter, db: Database, *invocation: Any) -> bool:
+    made = db._peers.make_call(invocation)
+    return _submit(waiter, db, made, db._peers.writes([made]))
+
+
+def propose(waiter: Any, group: Group, data: bytes) -> bool:
+    if group.leader is None:  # only a task withdraws its proposal when it is cancelled
+        return False
+    group.start_proposal(data, waiter)
+    return True
+
+
+SHORTCUTS: Final[dict[object, Callable[..., bool]]] = {
+    Database.get: get,
+    Database.put: put,
+    Database.call: call,
+    Group.propose: propose,
+}

@@ -1,0 +1,207 @@
+"""multiraft for blocking code. The calls are those of the trio API, without `async` and `await`.
+
+    with multiraft.sync.connect(["10.0.0.1:8001", "10.0.0.2:8001"]) as db:
+        db.put(b"greeting", b"hello")
+
+Any number of threads can share a database, host or cluster.
+"""
+
+from __future__ import annotations
+
+import inspect
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Set
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    contextmanager,
+    suppress,
+)
+from contextvars import ContextVar
+from functools import partial, wraps
+from typing import Any, Generic, ParamSpec, Self, TypeVar, TypeVarTuple, cast
+
+from multiraft import cluster, public, ranges
+from multiraft.bridge import members
+from multiraft.bridge.portal import Portal
+from multiraft.bridge.proxy import Attribute, Awaited, Buffer, Proxy
+from multiraft.errors import HostClosed
+from multiraft.ranges import Item
+from multiraft.ranges.idempotency import IdempotencyKey
+
+__all__ = [
+    "Cluster",
+    "Database",
+    "Group",
+    "Host",
+    "Stream",
+    "Transaction",
+    "connect",
+    "open_cluster",
+    "open_database",
+    "open_host",
+    "timeout",
+]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+Ts = TypeVarTuple("Ts")
+Opened = TypeVar("Opened", bound=Proxy)
+
+_deadline: ContextVar[float | None] = ContextVar("multiraft_deadline", default=None)
+
+
+@contextmanager
+def timeout(seconds: float) -> Iterator[None]:
+    """Cancel calls of this module in the block after `seconds` in total. They raise `TimeoutError`."""
+    deadline, outer = time.monotonic() + min(seconds, threading.TIMEOUT_MAX / 2), _deadline.get()
+    token = _deadline.set(deadline if outer is None else min(deadline, outer))
+    try:
+        yield
+    finally:
+        _deadline.reset(token)
+
+
+class BlockingProxy(Proxy):
+    """The base of this module's classes."""
+
+    def _call(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
+        deadline = _deadline.get()
+        left_s = -1 if deadline is None else max(deadline - time.monotonic(), 0)
+        if not left_s:
+            raise TimeoutError("the timeout had expired before the call")
+        return self._portal.block(self._portal.start(function, *args, **options), left_s)
+
+    def run_in_trio(self, function: Callable[[Any], Awaitable[R]]) -> R:
+        """Run a trio function in the host's thread. Its argument is the trio object behind this proxy."""
+        return cast("R", self._call(function, self._target))
+
+
+class Stream(BlockingProxy, Generic[R]):
+    """An iterator over a scan, a change feed or events. An interrupted wait loses no item."""
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> R:
+        while not self._target.items:
+            if self._target.has_ended:
+                raise StopIteration
+            self._call(self._target.fill)
+        return cast("R", self._target.items.popleft())
+
+    def close(self) -> None:
+        with suppress(HostClosed):
+            self._call(self._target.aclose)
+
+
+class Group(BlockingProxy, members.GroupMembers):
+    """A `multiraft.Group`."""
+
+    split = Awaited(public.Group.split, cast("type[Group]", Proxy))
+
+
+class Host(BlockingProxy, members.HostMembers):
+    """A `multiraft.Host`. `groups` and `leading` are copies."""
+
+    groups = Attribute[Mapping[int, Group]]()
+    leading = Attribute[Set[Group]]()
+    join_group = Awaited(public.Host.join_group, Group)
+    wait_group = Awaited(public.Host.wait_group, Group)
+    force_new_group = Awaited(public.Host.force_new_group, Group)
+    # mypy objects that their `**limits` could contain "self", but infers the right signatures.
+    start_group = Awaited(public.Host.start_group, Group)  # type: ignore[arg-type]
+    create_group = Awaited(public.Host.create_group, Group)  # type: ignore[arg-type]
+    restore_group = Awaited(public.Host.restore_group, Group)  # type: ignore[arg-type]
+    create_groups = Awaited(public.Host.create_groups, cast("Callable[[], dict[int, Group]]", dict))  # type: ignore[arg-type]
+
+    def group(self, group_id: int) -> Group:
+        """Return a group of this host. Raises: GroupNotFound."""
+        return Group(self._portal, self._portal.evaluate(partial(self._target.group, group_id)))
+
+
+class Cluster(BlockingProxy, members.ClusterMembers):
+    """A `multiraft.cluster.Cluster`."""
+
+    host = Attribute[Host](constant=True)
+
+
+class Transaction(BlockingProxy, members.TransactionMembers):
+    """A `multiraft.ranges.Transaction`."""
+
+    def _call(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
+        self._reads += 1
+        result = super()._call(function, *args, **options)
+        self._reads -= 1  # not in `finally`: an interrupted read may still be running
+        return result
+
+    def query(self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts) -> R:
+        """Return the result of a read-only function."""
+        return cast("R", self._call(self._target.query, function, key, *args))
+
+    def preview(self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts) -> R:
+        """Like `call`, but also return the result that the call will have."""
+        return cast("R", self._call(self._target.preview, function, key, *args))
+
+
+class Database(BlockingProxy, members.DatabaseMembers):
+    """A `multiraft.ranges.Database`, embedded or connected."""
+
+    cluster = Attribute[Cluster](constant=True)
+
+    def call(
+        self,
+        function: Callable[[Item, *Ts], R],
+        key: bytes,
+        *args: *Ts,
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> R:
+        """Run a function on an item and return its result."""
+        result: R = self._call_function((function, key, *args), idempotency_key)
+        return result
+
+    def query(self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts, stale: bool = False) -> R:
+        """`call` for a read-only function, which can also be `stale` like `get`."""
+        return cast("R", self._call(self._target.query, function, key, *args, stale=stale))
+
+    def transact(
+        self, body: Callable[[Transaction, *Ts], R], *args: *Ts, idempotency_key: IdempotencyKey | None = None
+    ) -> R:
+        """Run `body(tx, *args)` as a transaction, in the calling thread, and again after a conflict."""
+        with self._steps(args, idempotency_key) as steps:
+            tx = self._call(steps.attempt)
+            while tx is not None:
+                try:
+                    result, error = body(Transaction(self._portal, tx), *args), None
+                except Exception as raised:
+                    result, error = None, raised
+                if inspect.iscoroutine(result):
+                    result.close()
+                    raise TypeError("with multiraft.sync, a transaction's body must not be async")
+                tx = self._call(steps.report, result, error)
+        return cast("R", steps.result)
+
+
+BlockingProxy._classes = {Buffer: Stream, public.Group: Group, public.Host: Host, cluster.Cluster: Cluster}
+
+
+def _bridged(
+    opener: Callable[P, AbstractAsyncContextManager[Any]], kind: type[Opened]
+) -> Callable[P, AbstractContextManager[Opened]]:
+    @contextmanager
+    @wraps(opener, assigned=("__name__", "__qualname__", "__doc__"))
+    def bridged(*args: P.args, **options: P.kwargs) -> Iterator[Opened]:
+        portal = Portal(opener(*args, **options), None)
+        try:
+            yield kind(portal, BlockingProxy(portal, None)._call(portal.target))
+        finally:
+            portal.close()
+
+    return bridged
+
+
+open_database = _bridged(ranges.open_database, Database)
+connect = _bridged(ranges.connect, Database)
+open_host = _bridged(public.open_host, Host)
+open_cluster = _bridged(cluster.open_cluster, Cluster)

@@ -1,0 +1,199 @@
+"""Opening, closing, cancellation and errors across the trio thread."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import ContextVar
+
+import pytest
+
+import multiraft
+from multiraft import (
+    ConfigError,
+    DataDirInUse,
+    GroupCreated,
+    GroupNotFound,
+    HostClosed,
+    OutcomeUnknown,
+    StateMachine,
+    aio,
+    cluster,
+    ranges,
+    sync,
+)
+from multiraft.cli.ports import free_ports
+from tests.ranges.hosts import add, config
+
+pytestmark = [pytest.mark.slow, pytest.mark.timing]
+
+
+class Counter(StateMachine):
+    total = 0
+
+    def __init__(self, _group):
+        pass
+
+    def apply(self, entries):
+        self.total += len(entries)
+        return [*range(self.total - len(entries) + 1, self.total + 1)]
+
+    def query(self, _request):
+        return self.total
+
+    def snapshot(self):
+        return [b"%d" % self.total]
+
+    def restore(self, chunks):
+        self.total = int(b"".join(chunks))
+
+
+@pytest.fixture(autouse=True)
+def no_thread_is_left():
+    before = set(threading.enumerate())
+    yield
+    assert not [each for each in set(threading.enumerate()) - before if each.name == "multiraft"]
+
+
+def under_asyncio(check):
+    def test(tmp_path):
+        asyncio.run(check(tmp_path))
+
+    return test
+
+
+@under_asyncio
+async def test_the_trio_api_points_to_the_bridge(folder):
+    for opener, *args in [
+        (multiraft.open_host, config(folder).host, Counter),
+        (cluster.open_cluster, config(folder), Counter),
+        (ranges.open_database, config(folder)),
+        (ranges.connect, []),
+    ]:
+        with pytest.raises(RuntimeError, match=f"multiraft.aio.{opener.__name__} "):
+            await opener(*args).__aenter__()
+
+
+@under_asyncio
+async def test_a_host_under_asyncio(folder):
+    async with aio.open_host(config(folder).host, Counter) as host:
+        events = host.events()
+        group = await host.create_group(1)
+        assert await group.wait_leader() == group.leader == await anext(group.leadership())
+        assert sorted(await asyncio.gather(*(group.propose(b"x") for _ in range(100)))) == [*range(1, 101)]
+        assert await group.query(None) == group.stale_query(None) == 100
+        assert (host.groups, host.leading, host.group(1)) == ({1: group}, {group}, group)
+        assert isinstance(await anext(events), GroupCreated)
+        with pytest.raises(GroupNotFound):
+            host.group(2)
+    with pytest.raises(HostClosed):
+        await group.propose(b"x")
+
+
+def test_a_cluster_shared_by_threads(tmp_path):
+    async def reenter(_cluster):
+        shared.query(b"a", None)
+
+    with (
+        sync.open_cluster(config(tmp_path, boundaries=[b"m"]), Counter) as shared,
+        ThreadPoolExecutor(8) as pool,
+    ):
+        assert sorted(pool.map(shared.propose, [b"a"] * 50, [b"x"] * 50)) == [*range(1, 51)]
+        assert [part.answer for part in shared.scan(b"", None, None)] == [50, 0]
+        assert [each.address for each in shared.hosts.values()] == [shared.host.address]
+        with pytest.raises(RuntimeError, match="deadlock"):
+            shared.run_in_trio(reenter)
+
+
+def test_errors_leave_the_block_bare(tmp_path):
+    settings = config(tmp_path)
+    with pytest.raises(ConfigError), sync.open_database(settings.host):
+        pass
+    with pytest.raises(KeyboardInterrupt), sync.open_database(settings):
+        raise KeyboardInterrupt
+    with sync.open_database(settings), pytest.raises(DataDirInUse), sync.open_database(config(tmp_path)):
+        pass
+
+
+@under_asyncio
+async def test_opening_and_closing_can_be_cancelled(folder):
+    async def serve(settings):
+        async with aio.open_database(settings):
+            opened.set()
+            await asyncio.Future()
+
+    opened = asyncio.Event()
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(serve(config(folder / "a", join=[f"127.0.0.1:{free_ports(1)[0]}"])), 0.2)
+    task = asyncio.create_task(serve(settings := config(folder / "b")))
+    await opened.wait()
+    while task.cancel():
+        await asyncio.wait([task], timeout=0.001)
+    assert task.cancelled()
+    async with aio.open_database(settings) as db:
+        assert await db.count() == 0
+
+
+@under_asyncio
+async def test_closing_ends_every_call_with_a_true_outcome(folder):
+    async def write(key):
+        done = 0
+        try:
+            while True:
+                done = await db.call(add, key, 1)
+        except HostClosed as error:
+            return {done, done + isinstance(error, OutcomeUnknown)}
+
+    async with aio.open_database(settings := config(folder), [add]) as db:
+        waiting = asyncio.create_task(db.wait([await db.watch(b"idle")]))
+        writers = {b"%d" % n: asyncio.create_task(write(b"%d" % n)) for n in range(32)}
+        await db.wait([await db.watch(b"0")])
+    with pytest.raises(HostClosed):
+        await waiting
+    async with aio.open_database(settings, [add]) as reopened:
+        for key, writer in writers.items():
+            assert int(await reopened.get(key) or 0) in await writer
+
+
+@under_asyncio
+async def test_a_body_runs_in_the_callers_task_and_is_cancelled_with_it(folder):
+    async def body(tx):
+        await asyncio.gather(tx.get(b"a"), tx.get(b"b"))
+        tx.put(b"a", user.get())
+        scope.reschedule(0)
+        await asyncio.Future()
+
+    user = ContextVar("user")
+    async with aio.open_database(config(folder)) as db:
+        user.set(b"caller")
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(None) as scope:
+                await db.transact(body)
+        assert await db.get(b"a") is None
+        async with asyncio.timeout(30):
+            while db._portal._running:
+                await db.count()
+
+
+def test_timeouts_lose_no_change(tmp_path):
+    with sync.open_database(config(tmp_path), [add]) as db, ThreadPoolExecutor(1) as pool:
+        with pytest.raises(TimeoutError), sync.timeout(0.05):
+            db.wait([db.watch(b"a")])
+        db.retain_changes(b"", None, 600)
+        feed, values = db.changes(b"", None), []
+        assert next(feed).changes == []
+        pool.map(db.call, [add] * 50, [b"a"] * 50, [1] * 50)
+        limit_s = 0.0001
+        while 50 not in values:
+            with suppress(TimeoutError), sync.timeout(limit_s := 2 * limit_s):
+                values += [int(each.value) for each in next(feed).changes]
+                limit_s = 0.0001
+        assert values == [*range(1, 51)]
+
+
+def test_blocking_code_refuses_an_async_body(tmp_path):
+    async def body(tx):
+        tx.put(b"a", b"1")
+
+    with sync.open_database(config(tmp_path)) as db, pytest.raises(TypeError, match="async"):
+        db.transact(body)

@@ -1,0 +1,209 @@
+"""One contract for the database under trio, asyncio and threads, embedded and connected."""
+
+from contextlib import ExitStack, suppress
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from uuid import UUID
+
+import anyio
+import pytest
+from anyio.from_thread import start_blocking_portal
+
+from multiraft import ProposalTooLarge, aio, ranges, sync
+from multiraft.ranges import (
+    Abort,
+    FunctionFailed,
+    IdempotencyError,
+    Refused,
+    TransactionTooLarge,
+    UnknownFunction,
+    WatchConflict,
+    function,
+)
+from tests.clients.forms import FUNCTIONS, InThreads, config, echo, server
+from tests.ranges.hosts import add, lease, listed, misbehave, push
+
+pytestmark = [pytest.mark.slow, pytest.mark.timing]
+APIS = {"trio": ranges, "aio": aio, "sync": sync}
+
+
+@pytest.fixture(scope="module", params=[f"{api}-{way}" for api in APIS for way in ("embedded", "connected")])
+def form(request, tmp_path_factory):
+    name, way = request.param.split("-")
+    api, folder = APIS[name], tmp_path_factory.mktemp(name)
+    with ExitStack() as stack:
+        enter = stack.enter_context
+        if way == "connected":
+            address, *_ = enter(
+                enter(start_blocking_portal("trio")).wrap_async_context_manager(server(folder))
+            )
+            opening = api.connect([address])
+        else:
+            opening = api.open_database(config(folder), FUNCTIONS)
+        loop = enter(start_blocking_portal("asyncio" if api is aio else "trio"))
+        yield (
+            loop,
+            InThreads(enter(opening)) if api is sync else enter(loop.wrap_async_context_manager(opening)),
+        )
+
+
+def contract(check):
+    def test(form):
+        loop, db = form
+        loop.call(db.clear)
+        loop.call(check, db)
+
+    return test
+
+
+@contract
+async def test_keys_and_functions(db):
+    assert await db.put(b"a", b"1") is None
+    assert await db.call(add, b"a", 2) == 3
+    assert await db.get(b"a") == await db.get(key=b"a", stale=True) == b"3"
+    assert await db.call(push, b"q", b"x", b"y") == 2
+    assert await db.query(listed, b"q", stale=True) == await db.call(listed, b"q") == [b"x", b"y"]
+    await db.delete(b"a")
+    assert (await db.get(b"a"), await db.count(), await db.list_keys()) == (None, 1, (0, [b"q"]))
+
+
+@contract
+async def test_values_keep_their_types(db):
+    numbers = [1 << 70, -(1 << 70), 0.5, Decimal("1.10")]
+    value = [*numbers, UUID(int=5), date(2030, 1, 2), datetime.now(UTC), {1: {2}, "é": None}, Refused("no")]
+    assert await db.call(echo, b"a", tuple(value)) == value
+
+
+@contract
+async def test_errors_keep_their_types(db):
+    with pytest.raises(Abort) as aborted:
+        await db.batch([(add, b"a", 5), (add, b"z", -5)])
+    assert aborted.value.value == {"missing": 5}
+    for kind, method, *args in [
+        (Abort, db.call, add, b"a", -1),
+        (FunctionFailed, db.call, misbehave, b"a", "text"),
+        (UnknownFunction, db.call, function("other")(add.run), b"a", 1),
+        (TypeError, db.call, add.run, b"a", 1),
+        (TypeError, db.call, add, b"a", object()),
+        (TypeError, db.get, "a"),
+        (TypeError, db.put, b"a", None),
+        (ValueError, db.get, b""),
+        (ValueError, db.query, add, b"a", 1),
+        (ValueError, db.wait, []),
+        (ProposalTooLarge, db.put, b"a", bytes(2 << 20)),
+        (TransactionTooLarge, db.batch, [(push, b"a", bytes(1 << 19))] * 24),
+    ]:
+        with pytest.raises(kind):
+            await method(*args)
+    assert await db.count() == 0
+
+
+@contract
+async def test_watch_and_wait(db):
+    seen = await db.watch(b"a")
+    with anyio.move_on_after(0.05) as waiting:
+        await db.wait([seen])
+    assert waiting.cancelled_caught
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(db.wait, [seen])
+        assert await db.batch([(add, b"a", 1), (add, b"z", 2)], watch=[seen]) == [1, 2]
+    with pytest.raises(WatchConflict):
+        await db.batch([(add, b"z", 1)], watch=[seen])
+
+
+@contract
+async def test_idempotency_keys(db):
+    async def pay(tx, _not_cbor, amounts):
+        return [await tx.preview(add, key, amount) for key, amount in amounts.items()]
+
+    for _ in range(2):
+        assert await db.call(add, b"a", 1, idempotency_key=UUID(int=1)) == 1
+        assert await db.transact(pay, object(), {b"a": 1, b"z": 5}, idempotency_key="pay") == [2, 5]
+    with pytest.raises(IdempotencyError):
+        await db.call(add, b"a", 2, idempotency_key=UUID(int=1))
+    with pytest.raises(IdempotencyError):
+        await db.transact(pay, object(), {b"a": 1, b"z": 6}, idempotency_key="pay")
+    assert await db.get(b"a") == b"2"
+
+
+@contract
+async def test_scans_cross_pages_and_ranges(db):
+    pairs = [(b"a%04d" % n, b"") for n in range(1100)] + [(b"z%d" % n, bytes(600_000)) for n in range(3)]
+
+    async def fill(tx):
+        for pair in pairs:
+            tx.put(*pair)
+
+    async def read(tx):
+        tx.delete(pairs[0][0])
+        return await tx.scan(b"", None)
+
+    await db.transact(fill)
+    assert [pair async for pair in db.scan()] == pairs
+    assert await db.transact(read) == pairs[1:]
+    await db.call(lease, b"b", b"tagged", 600_000)
+    assert (await db.scan_page(b"", b"c", tag=7)).items == [(b"b", b"tagged")]
+
+
+@contract
+async def test_contended_transactions_lose_no_update(db):
+    async def increment(tx):
+        total = int(await tx.get(b"a") or 0) + 1
+        tx.put(b"a", b"%d" % total)
+        tx.call(add, b"z", 1)
+
+    async with anyio.create_task_group() as tasks:
+        for _ in range(10):
+            tasks.start_soon(db.transact, increment)
+    assert await db.get(b"a") == await db.get(b"z") == b"10"
+
+
+@contract
+async def test_only_a_consistent_attempt_raises(db):
+    attempts = []
+
+    async def body(tx):
+        first = await tx.get(b"a")
+        if not attempts:
+            await db.batch([(add, b"a", 1), (add, b"z", 1)])
+        attempts.append(tx)
+        tx.put(b"h", b"never")
+        raise LookupError(first, await tx.get(b"z"))
+
+    with pytest.raises(LookupError) as raised:
+        await db.transact(body)
+    assert (raised.value.args, await db.get(b"h")) == ((b"1", b"1"), None)
+    with pytest.raises(RuntimeError, match="has ended"):
+        attempts[-1].put(b"a", b"late")
+
+
+@contract
+async def test_a_body_returns_any_object_and_can_catch_an_abort(db):
+    async def body(tx, amount):
+        with suppress(Abort):
+            await tx.preview(add, b"a", -1)
+        assert await tx.query(listed, b"q") == []
+        tx.call(add, b"z", amount)
+        return body
+
+    assert await db.transact(body, 1) is body
+    with pytest.raises(Abort):
+        await db.transact(body, -2)
+    assert [pair async for pair in db.scan()] == [(b"z", b"1")]
+
+
+@contract
+async def test_feeds_resume_and_follow(db):
+    await db.put(b"a", b"0")
+    await db.retain_changes(b"", None, 600)
+    pages = [page async for page in db.changes(b"", None, follow=False)]
+    assert [(each.key, each.value) for page in pages for each in page.changes] == [(b"a", b"0")]
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(db.call, push, b"z", b"x")
+        async for page in db.changes(b"", None, after=pages[-1].cursor):
+            if page.changes:
+                break
+    assert [(each.key, each.fields) for each in page.changes] == [(b"z", {bytes(4): b"x"})]
+    with pytest.raises(ValueError, match="cursor"):
+        await anext(db.changes(b"", None, after=b"nonsense"))
+    await db.retain_changes(b"", None, 0)
