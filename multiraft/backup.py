@@ -26,6 +26,10 @@ INDEX_FORMAT: Final = 1
 INCREMENT_SUFFIX: Final = ".delta"
 MANIFEST: Final = "manifest.json"
 MANIFEST_FORMAT: Final = 1
+STAGING: Final = "restoring"
+"""In a data directory, until a restore has finished. An increment is merged with its bases there."""
+CLIENT_CALL: Final = "backup-client"
+"""The call by which the admin API hands a backup's requests to the database on its host."""
 
 
 @attrs.frozen
@@ -173,6 +177,10 @@ def groups_in(folder: str | os.PathLike[str]) -> dict[int, Path]:
         for file in Path(folder).glob(f"*{SUFFIX}")
         if file.stem.isascii() and file.stem.isdecimal()
     }
+    if not found and (manifest := read_manifest(Path(folder))) is not None:
+        for file in (manifest.file(Path(folder), each) for each in manifest.ranges):
+            if not file.exists():
+                raise ConfigError("restore", f"{file} is missing")
     if not found and any(Path(folder).glob(f"*{INCREMENT_SUFFIX}")):
         reason = "is an incremental backup, which only a database with an empty data directory can restore"
         raise ConfigError("restore", f"{os.fspath(folder)} {reason}")

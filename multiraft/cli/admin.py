@@ -196,6 +196,12 @@ class Api:
         # The host's answer says more than our own timeout would.
         return self._ask("POST", path, (), timeout_s + TIMEOUT_S, {**given, "timeout_s": timeout_s})
 
+    def post_for_cbor(self, path: str, body: dict[str, Any], timeout_s: float) -> bytes:
+        answer = self._exchange("POST", path, timeout_s, body)
+        if (answer.status, answer.kind) != (200, "application/cbor"):
+            raise self._not_done(answer)
+        return answer.body
+
     def status(self) -> dict[str, Any]:
         """The host and all of its groups."""
         return self._all("status", "address", "statistics", "groups", "next")
@@ -249,6 +255,13 @@ class Api:
     def _ask(
         self, method: str, path: str, expected: tuple[str, ...], limit_s: float, given: object = None
     ) -> dict[str, Any]:
+        answer = self._exchange(method, path, limit_s, given)
+        body = answer.object()
+        if answer.status >= 300 or not body.keys() >= set(expected) or not body:
+            raise self._not_done(answer)
+        return body
+
+    def _exchange(self, method: str, path: str, limit_s: float, given: object) -> Answer:
         try:
             with self._send(method, path, given, limit_s) as response:
                 kind = response.getheader("content-type", "no content type")
@@ -262,10 +275,7 @@ class Api:
             ) from None
         except (OSError, HTTPException) as error:
             raise self._broken(error) from None
-        body = answer.object()
-        if answer.status >= 300 or not body.keys() >= set(expected) or not body:
-            raise self._not_done(answer)
-        return body
+        return answer
 
     @contextmanager
     def _send(
@@ -333,7 +343,7 @@ class Api:
         if name == "GroupNotFound":
             _, separator, where = reason.partition(": ")
             return NotHere(f"group {body.get('group')} is not on the host at {self.place}{separator}{where}")
-        if name == "NoDirectory" or (name == "NotFound" and "/admin/cluster" in reason):
+        if name in ("NoDirectory", "NoDatabase") or (name == "NotFound" and "/admin/cluster" in reason):
             return NoCluster(
                 f"{self.place}: there is no directory group, because no host has joined with --join yet. "
                 "Run `multiraft cluster init` to create one for a store, or use `multiraft status`"

@@ -1,4 +1,4 @@
-"""`multiraft backup` and `restore`: the state of all groups of a host as files, a snapshot each."""
+"""`multiraft backup`, `verify` and `restore`."""
 
 from __future__ import annotations
 
@@ -6,19 +6,33 @@ import io
 import os
 import shutil
 from datetime import datetime
+from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import BinaryIO
 
 import click
 
 from multiraft import system
-from multiraft.backup import INDEX, SUFFIX, BackupIndex, file_of, groups_in, read_index
-from multiraft.cli.admin import Api, HostRefused, asks_host, timeout_option
+from multiraft.backup import (
+    INCREMENT_SUFFIX,
+    INDEX,
+    SUFFIX,
+    BackupIndex,
+    file_of,
+    groups_in,
+    read_chain,
+    read_index,
+    read_manifest,
+    sync_directory,
+)
+from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host, json_option, timeout_option
 from multiraft.cli.exits import DONE, INCOMPLETE
 from multiraft.cli.host import for_each
+from multiraft.cli.output import print_json
 from multiraft.counts import count
-from multiraft.errors import ConfigError
-from multiraft.host.saved import first_lacking, overlapping, why_incomplete
+from multiraft.errors import ConfigError, SnapshotInvalid
+from multiraft.host.saved import first_lacking, has_group_snapshots, overlapping, range_files, why_incomplete
 from multiraft.types import DIRECTORY
 
 MADE_FIRST_INDEX = 2
@@ -28,21 +42,143 @@ folder_argument = click.argument("folder", metavar="FOLDER", type=click.Path(pat
 
 
 @click.command("backup")
+@click.option("--base", type=click.Path(path_type=Path), help="Save only the changes since this backup.")
+@click.option(
+    *("--pause", "pause_s"),
+    type=Seconds(0, 30),
+    default=2.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="Longest time that writes are held back to find a consistent moment.",
+)
+@click.option("--per-group", is_flag=True, help="Copy this host's groups one by one, on its own machine.")
 @folder_argument
 @timeout_option
 @asks_host
-def backup(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
-    """Copy a snapshot of each group of a host into FOLDER, on the machine of that host.
+def backup(
+    folder: Path,
+    base: Path | None,
+    pause_s: float,
+    per_group: bool,
+    timeout_s: float,
+    api: Api,
+    as_json: bool,
+) -> int:
+    """Back up a running cluster into FOLDER. Use a new directory for each backup.
 
-    It has all that was acknowledged before, group by group. Groups that FOLDER has already are left out: so
-    give the command for one host after the other where they carry different groups, and again where it was
-    interrupted; and a new folder for each backup.
+    For a store or database, run it on any machine, with any host. The backup is the state of one moment.
 
-    The exit status is 3 while FOLDER lacks groups that only other hosts have.
+    Plain state machines, and clusters with hosts of an earlier release, are saved as with --per-group: run
+    the command on each host's machine in turn, with the same FOLDER. The exit status is 3 while groups of
+    other hosts are missing.
 
     \b
       multiraft backup /backup/monday --host 10.0.0.1:8001
+      multiraft backup /backup/tuesday --base /backup/monday --host 10.0.0.1:8001
     """
+    if base is not None and per_group:
+        raise click.UsageError("--base cannot be combined with --per-group")
+    if base is None and read_manifest(folder) is not None:
+        return _keep(folder, as_json)
+    if base is not None or not (per_group or has_group_snapshots(folder)):
+        from multiraft.ranges.backup.copy import BackupExists
+        from multiraft.ranges.errors import UpgradeInProgress
+
+        try:
+            return _save_consistently(folder, base, pause_s, timeout_s, api, as_json)
+        except BackupExists:  # a command for another host was faster
+            if base is not None:
+                raise
+            if read_manifest(folder) is not None:
+                return _keep(folder, as_json)
+        except UpgradeInProgress as error:
+            if base is not None:
+                raise
+            click.echo(f"warning: saving this host's groups one by one: {error}", err=True)
+        except NoCluster:
+            if base is not None:
+                raise HostRefused(
+                    f"--base needs a store or database of this release at {api.place}"
+                ) from None
+    return _save_groups(folder, timeout_s, api, as_json)
+
+
+def _keep(folder: Path, as_json: bool) -> int:
+    """Scripts for earlier releases run the command once for each host, with the same directory."""
+    if (reason := why_incomplete(folder)) is not None:
+        raise HostRefused(f"{folder} already has a backup, and {reason}. Use another directory")
+    ids = [each.group for each in read_chain(folder)[0][1].ranges]
+    return for_each(ids, lambda _: None, as_json, nothing=_saved_before(folder))
+
+
+def _save_consistently(
+    folder: Path, base: Path | None, pause_s: float, timeout_s: float, api: Api, as_json: bool
+) -> int:
+    import trio
+    from rich.console import Console
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
+
+    from multiraft.cli.interrupt import bare
+    from multiraft.ranges.backup.copy import write_backup
+
+    async def request(body: bytes) -> bytes:
+        ask = partial(api.post_for_cbor, "cluster/backup", {"request": body.hex()}, timeout_s + 5 * pause_s)
+        return await trio.to_thread.run_sync(ask, abandon_on_cancel=True)
+
+    def show(done: int, total: int, received: int) -> None:
+        bar.update(task, completed=done, total=total, description=f"ranges, {received / 1e6:,.0f} MB")
+
+    console = Console(stderr=True)
+    columns = BarColumn(), MofNCompleteColumn(), "{task.description}", TimeElapsedColumn()
+    with Progress(
+        *columns, console=console, transient=True, disable=as_json or not console.is_terminal
+    ) as bar:
+        task = bar.add_task("preparing", total=None)
+        try:
+            saved = trio.run(
+                partial(write_backup, request, folder, base=base, pause_s=pause_s, progress=show)
+            )
+        except BaseExceptionGroup as group:
+            raise bare(group) from None
+    ids, size = sorted(each.group for each in saved.ranges), sum(each.size for each in saved.ranges)
+    if as_json:
+        print_json({"groups": len(ids), "changed": ids, "failed": [], "bytes": size, "base": saved.base})
+    else:
+        kind = "consistent backup" if base is None else f"increment on {base}"
+        print(f"{len(ids)} of {count(len(ids), 'group')} saved: {kind}, {size / 1e6:,.1f} MB")
+    return DONE
+
+
+@click.command("verify")
+@folder_argument
+@json_option
+def verify(folder: Path, as_json: bool) -> int:
+    """Check every file of the backup in FOLDER, and of its bases. No host is needed.
+
+    The exit status is 1 if a file is missing or damaged.
+
+    \b
+      multiraft verify /backup/tuesday
+    """
+    if (reason := why_incomplete(folder)) is not None:
+        raise SnapshotInvalid(f"the backup cannot be restored: {reason}")
+    manifest = read_manifest(folder)
+    if manifest is None:
+        _check_keys(folder, "take another backup")
+    bases = [] if manifest is None else [str(path) for path, _ in read_chain(folder)[1:]]
+    groups = len(groups_in(folder) if manifest is None else manifest.ranges)
+    if as_json:
+        print_json({"groups": groups, "created": manifest and manifest.created, "bases": bases})
+    else:
+        when = "saved one by one" if manifest is None else f"as of {manifest.created}"
+        print(f"{folder} is complete: {count(groups, 'group')} {when}", *bases, sep="\n  based on ")
+    return DONE
+
+
+def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
+    if not has_group_snapshots(folder):
+        for left in range_files(folder):  # by an interrupted consistent backup
+            left.unlink(missing_ok=True)
     try:
         folder.mkdir(0o700, parents=True, exist_ok=True)
     except OSError as error:
@@ -100,6 +236,24 @@ def restore(folder: Path, partial: bool, timeout_s: float, api: Api, as_json: bo
     \b
       multiraft restore /backup/monday --host 10.0.0.1:8001
     """
+    if not any(folder.glob(f"*{INCREMENT_SUFFIX}")):
+        return _restore_groups(folder, partial, timeout_s, api, as_json)
+    from multiraft.ranges.backup.chain import Chain
+
+    if (reason := why_incomplete(folder)) is not None:
+        raise HostRefused(f"the backup is incomplete, and nothing was restored: {reason}")
+    beside = folder.resolve().parent  # the host can read there, which may not hold for /tmp
+    try:
+        with TemporaryDirectory(
+            prefix="restoring-", dir=beside if os.access(beside, os.W_OK) else None
+        ) as full:
+            Chain(folder).write_full(Path(full))
+            return _restore_groups(Path(full), partial, timeout_s, api, as_json)
+    except OSError as error:
+        raise HostRefused(f"cannot merge {folder} with its bases: {error}") from None
+
+
+def _restore_groups(folder: Path, partial: bool, timeout_s: float, api: Api, as_json: bool) -> int:
     files = groups_in(folder)
     _check_keys(folder, "restore another backup, or single groups with `multiraft recover restore`")
     here = {row["id"] for row in api.groups()}
@@ -178,7 +332,7 @@ def _write(source: BinaryIO, file: Path, suffix: str = ".part") -> None:
         writing.flush()
         system.sync_all(writing.fileno())
     part.rename(file)
-    _sync(file.parent)
+    sync_directory(file.parent)
 
 
 def _copy(source: Path, file: Path, place: str) -> None:
@@ -189,12 +343,3 @@ def _copy(source: Path, file: Path, place: str) -> None:
     except OSError as error:
         reason = f"cannot copy {source} to {file}: {error.strerror}"
         raise HostRefused(f"{reason}; run this on the machine of {place}, as its user") from None
-
-
-def _sync(folder: Path) -> None:
-    """Have the names in it on disk."""
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        system.sync_all(descriptor)
-    finally:
-        os.close(descriptor)

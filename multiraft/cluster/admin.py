@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from itertools import chain
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import quote_from_bytes
 
@@ -22,11 +23,12 @@ from multiraft.admin.kinds import BadRequest
 from multiraft.admin.live import with_text_ids
 from multiraft.admin.status import described_keys
 from multiraft.admin.web import HttpApp
+from multiraft.backup import CLIENT_CALL
 from multiraft.cluster import by_hand
 from multiraft.cluster.range_list import PAGE_MAX
 from multiraft.cluster.status import OUTDATED, UNLED
 from multiraft.cluster.table import HostState
-from multiraft.errors import MultiraftError
+from multiraft.errors import HostUnreachable, MultiraftError
 from multiraft.threads import run_in_thread
 
 if TYPE_CHECKING:
@@ -51,6 +53,7 @@ def install(app: HttpApp, cluster: Cluster, guard: Guard) -> None:
     app.add_url_rule(f"{PATH}/init", "cluster init", routes.init, methods=["POST"])
     app.add_url_rule(f"{PATH}/split", "cluster split", routes.split, methods=["POST"])
     app.add_url_rule(f"{PATH}/merge", "cluster merge", routes.merge, methods=["POST"])
+    app.add_url_rule(f"{PATH}/backup", "cluster backup", routes.backup, methods=["POST"])
     changes: Mapping[str, Change] = {
         "move": routes.move,
         "settings": routes.configure,
@@ -87,6 +90,24 @@ class _Routes:
 
     async def merge(self) -> Response:
         return await self._answer(self._merge, changes=True)
+
+    async def backup(self) -> Response:
+        """Relay one request of `multiraft backup`. Each has its own time limit."""
+        return await self._answer(self._backup, changes=True, outside=True, timeout_s=inf)
+
+    async def _backup(self) -> bytes:
+        try:
+            body = bytes.fromhex(cast("str", (await _body()).get("request")))
+        except (TypeError, ValueError):
+            raise _bad("request must be a string of hexadecimal digits") from None
+        host = self._cluster.host
+        try:
+            if host.groups:
+                return await host.call(host.address, CLIENT_CALL, body)
+        except HostUnreachable:
+            if self._cluster.router.starting or host.is_closing:
+                raise
+        raise Refused(Failure(409, "NoDatabase", "this host has no database to take a consistent backup of"))
 
     async def change(self, change: Change) -> Response:
         """Carry out one of the changes below; the answer is the cluster as it is then."""
@@ -178,7 +199,12 @@ class _Routes:
         return await described(self._cluster, self._looking, *listing)
 
     async def _answer(
-        self, run: Callable[[], Awaitable[object]], *, changes: bool, outside: bool = False
+        self,
+        run: Callable[[], Awaitable[object]],
+        *,
+        changes: bool,
+        outside: bool = False,
+        timeout_s: float | None = None,
     ) -> Response:
         """What `run` returns, or why it failed. `outside`: a host that is in no cluster yet may do it."""
         try:
@@ -189,7 +215,7 @@ class _Routes:
                     "--join ADDRESS"
                 )
                 raise Refused(Failure(409, "NoDirectory", reason))  # noqa: TRY301 - as all others
-            with trio.move_on_after(TIMEOUT_S):
+            with trio.move_on_after(timeout_s or TIMEOUT_S):
                 return _answer(await run(), 200)
             failure = timed_out(TIMEOUT_S, changes=changes)
         except Refused as refused:
@@ -300,4 +326,6 @@ def _answer(value: object, status: int) -> Response:
     if request.headers.get("Accept") == TEXT_IDS:
         value = with_text_ids(value)
     headers = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+    if isinstance(value, bytes):
+        return Response(value, status, content_type="application/cbor", headers=headers)
     return Response(json.dumps(value), status, content_type="application/json", headers=headers)

@@ -69,7 +69,9 @@ def saved_chunks(path: Path, saved: SavedRange) -> Iterator[tuple[int, bytes]]:
             for chunk in reader:
                 yield reader.chunk_offset, chunk
     except FileNotFoundError:
-        raise ConfigError("backup", f"{path} is missing, with the keys from {saved.start!r} on") from None
+        raise ConfigError(
+            "backup", f"{path} is missing: the backup lacks the keys from {saved.start!r} on"
+        ) from None
     except (ValueError, OSError) as error:
         raise ConfigError("backup", f"{path} is damaged: {error}") from None
 

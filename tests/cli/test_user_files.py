@@ -67,12 +67,12 @@ def test_config_show_in_an_ascii_locale(tmp_path):
 
 
 @pytest.fixture
-async def backup(tmp_path):
+async def backup(tmp_path, request):
     before = os.umask(0)
     try:
         async with open_kv(config(tmp_path / "data"), groups=3) as served, Client([served.http]) as client:
             await client.write_many((bytes([first]), os.urandom(100)) for first in range(256))
-            assert await cli(served, "backup", tmp_path / "backup") == 0
+            assert await cli(served, "backup", tmp_path / "backup", *getattr(request, "param", ())) == 0
     finally:
         os.umask(before)
     return tmp_path / "backup"
@@ -85,7 +85,11 @@ async def test_data_and_backups_are_private(tmp_path, backup):
     assert [path for path in paths if path.stat().st_mode & 0o077] == []
 
 
-@pytest.mark.parametrize("indexed", [True, False])
+@pytest.mark.parametrize(
+    ("backup", "indexed"),
+    [([], True), (["--per-group"], True), (["--per-group"], False)],
+    indirect=["backup"],
+)
 async def test_incomplete_backup_restores_nothing(tmp_path, backup, capsys, indexed):
     if not indexed:
         (backup / "groups.json").unlink()

@@ -143,7 +143,7 @@ async def test_files_of_different_times_are_no_backup(
             words = [*map(str, line), "--host", served.http]
             return await trio.to_thread.run_sync(main.run, words)
 
-        assert await run("backup", folder) == 0
+        assert await run("backup", folder, "--per-group") == 0
         assert await run("split", 1, "--at", "m", "--id", 2) == 0
         for command, cure in (("backup", "with another folder"), ("restore", "restore another backup")):
             assert await run(command, folder) == 1

@@ -17,6 +17,7 @@ import cbor2
 import trio
 
 from multiraft import cbor
+from multiraft.backup import CLIENT_CALL
 from multiraft.cluster.routing.router import BARRIER, Router
 from multiraft.cluster.standing import is_member, key_range, present
 from multiraft.cluster.table import HostState
@@ -79,6 +80,7 @@ class Backups:
 
     def __init__(self, router: Router, tasks: Tasks) -> None:
         self._router, self._host, self._tasks = router, router.host, tasks
+        self._host.answer(CLIENT_CALL, self.serve)
 
     async def serve(self, body: bytes) -> bytes:
         self._tasks.check_open()

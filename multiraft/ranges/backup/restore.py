@@ -5,15 +5,11 @@ from __future__ import annotations
 import os
 import shutil
 from pathlib import Path
-from typing import Final
 
-from multiraft.backup import read_manifest, sync_directory
+from multiraft.backup import STAGING, read_manifest, sync_directory
 from multiraft.errors import ConfigError
 from multiraft.host.saved import why_incomplete
 from multiraft.ranges.backup.chain import Chain
-
-STAGING: Final = "restoring"
-"""In the data directory, until a restore has finished. An increment is merged with its bases there."""
 
 
 def stage(backup: str | None, data_dir: str) -> str | None:
