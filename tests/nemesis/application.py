@@ -3,6 +3,7 @@
 import json
 import sys
 from functools import partial
+from math import inf
 
 import trio
 
@@ -63,6 +64,16 @@ class Requests:
 
     async def dump(self):
         return {key: value async for key, value in self.db.scan()}
+
+    async def retain_changes(self, seconds):
+        await self.db.retain_changes(b"", None, seconds)
+
+    async def changes(self, cursor, follow_s=inf):
+        pages = []
+        with trio.move_on_after(follow_s):
+            async for page in self.db.changes(after=cursor, follow=follow_s < inf):
+                pages.append(page)  # noqa: PERF401 - kept when cancelled
+        return pages
 
     async def status(self):
         """The ranges as `(id, first key, hosts)`, and what keeps the cluster from being healthy."""

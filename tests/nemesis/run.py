@@ -10,6 +10,7 @@ import trio
 from multiraft.testing.simulator.world import Violation
 from tests.nemesis.clients import ACCOUNTS, COUNTERS, LISTS, RETRIED, TOTAL, Clients
 from tests.nemesis.faults import FAULTS, MINORITY
+from tests.nemesis.feed import FeedReader
 from tests.nemesis.hosts import TIMEOUT_S
 from tests.sim.linearizability import Outcome
 
@@ -17,7 +18,7 @@ BOUNDARIES = ACCOUNTS + COUNTERS + LISTS + RETRIED
 SETTINGS = {"gone_after_s": 10, "ready_after_s": 1, "spread_s": 1, "merge_after_s": 0}
 CALM_S = 3
 """Between two faults. Hosts get this long to reconnect."""
-EVIDENCE = ("audits", "splits", "merges", "moves")
+EVIDENCE = ("audits", "splits", "merges", "moves", "changes")
 """A run that has none of one of these shows nothing."""
 
 
@@ -30,6 +31,7 @@ class Run:
         self.cluster, self.options = cluster, options
         self.clients = Clients(cluster, self._random("clients"), options.stale_reads)
         self.counts = self.clients.outcomes
+        self._feed = FeedReader(cluster.hosts, self._random("feed"), self.counts)
         self._stop = trio.Event()
         self._outages = []
         """Hosts that could not count on a majority, from when and until when."""
@@ -42,7 +44,9 @@ class Run:
         await first.require("configure", SETTINGS)
         await cluster.wait_healthy()
         await first.require("add", dict.fromkeys(ACCOUNTS, TOTAL // len(ACCOUNTS)))
+        await self._feed.start()
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._feed.run, self._stop)
             nursery.start_soon(self.clients.run, self.options.rate, self._stop)
             nursery.start_soon(self._count_moves)
             for number in range(2):
@@ -132,6 +136,7 @@ class Run:
         if any(each != final for each in others):
             raise Violation("the hosts read different final states")
         self.clients.check(final)
+        await self._feed.check(final)
         say("the history is consistent; errors:", dict(self.clients.errors))
         found = self._unexplained()
         found += [f"{host.log} has a traceback" for host in hosts if "Traceback" in host.log.read_text()]
