@@ -75,6 +75,9 @@ class Requests:
                 pages.append(page)  # noqa: PERF401 - kept when cancelled
         return pages
 
+    async def backup(self, folder, base):
+        await self.db.backup(folder, base=base)
+
     async def status(self):
         """The ranges as `(id, first key, hosts)`, and what keeps the cluster from being healthy."""
         groups = self.db.cluster.status().groups

@@ -41,6 +41,8 @@ class Clients:
         self.outcomes, self.errors = Counter(), Counter()
         self.unknown = []
         """Host, start, end and error of each request with an unknown outcome."""
+        self.snapshots = []
+        """Name, start, end and items of each backup. It counts as a transaction that reads all lists."""
         self._in_flight = Counter()
         self._history, self._increments = [], defaultdict(list)
 
@@ -122,6 +124,10 @@ class Clients:
 
     def check(self, final):
         check_bank(final, "the final state")
-        check_lists(self._history, {key: final[key].split() for key in final if key.startswith(b"list/")})
+        lists = {key: final[key].split() for key in final if key.startswith(b"list/")}
+        for name, called, returned, items in self.snapshots:
+            reads = {key: items.get(key, b"").split() for key in lists}
+            self._history.append(ListTransaction(name, [], called, returned, Outcome.DONE, reads))
+        check_lists(self._history, lists)
         for key in COUNTERS + RETRIED:
             check_counter(key, int(final.get(key, 0)), self._increments[key])

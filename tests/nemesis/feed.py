@@ -2,9 +2,9 @@
 
 import trio
 
+from multiraft.testing.simulator.world import Violation
 from tests.nemesis.clients import COUNTERS, RETRIED
 from tests.sim.linearizability import Outcome
-from tests.sim.world import Violation
 
 RETAIN_S = 300
 

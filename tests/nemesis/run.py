@@ -8,6 +8,7 @@ from random import Random
 import trio
 
 from multiraft.testing.simulator.world import Violation
+from tests.nemesis.backups import run_backups
 from tests.nemesis.clients import ACCOUNTS, COUNTERS, LISTS, RETRIED, TOTAL, Clients
 from tests.nemesis.faults import FAULTS, MINORITY
 from tests.nemesis.feed import FeedReader
@@ -18,7 +19,7 @@ BOUNDARIES = ACCOUNTS + COUNTERS + LISTS + RETRIED
 SETTINGS = {"gone_after_s": 10, "ready_after_s": 1, "spread_s": 1, "merge_after_s": 0}
 CALM_S = 3
 """Between two faults. Hosts get this long to reconnect."""
-EVIDENCE = ("audits", "splits", "merges", "moves", "changes")
+EVIDENCE = ("audits", "splits", "merges", "moves", "changes", "backups")
 """A run that has none of one of these shows nothing."""
 
 
@@ -48,6 +49,7 @@ class Run:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._feed.run, self._stop)
             nursery.start_soon(self.clients.run, self.options.rate, self._stop)
+            nursery.start_soon(run_backups, cluster, self.clients, self._random("backups"), self._stop)
             nursery.start_soon(self._count_moves)
             for number in range(2):
                 nursery.start_soon(self._reshape, self._random(f"operator {number}"))
