@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
     from multiraft.ranges.errors import (
         Abort,
+        AccessDenied,
         BackupFailed,
         Compacted,
         Conflict,
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
     from multiraft.ranges.legacy.claims import StoreState
     from multiraft.ranges.limits import KEY_BYTES_MAX, KEYS_MAX, check_key
     from multiraft.ranges.open import open_database
+    from multiraft.ranges.remote.client import connect
+    from multiraft.ranges.remote.server import serve_clients
     from multiraft.ranges.requests import Seen
     from multiraft.ranges.scans import Page
     from multiraft.ranges.transactions.transaction import Transaction
@@ -36,6 +39,7 @@ __all__ = [
     "KEYS_MAX",
     "KEY_BYTES_MAX",
     "Abort",
+    "AccessDenied",
     "BackupFailed",
     "Change",
     "ChangePage",
@@ -59,8 +63,10 @@ __all__ = [
     "UpgradeInProgress",
     "WatchConflict",
     "check_key",
+    "connect",
     "function",
     "open_database",
+    "serve_clients",
 ]
 
 # Imported on first use, so that reading a configuration file does not load the engine and RocksDB.
@@ -68,6 +74,7 @@ _EXPORTS = {
     "database": ("Database", "DatabaseStatistics", "Pipeline"),
     "errors": (
         "Abort",
+        "AccessDenied",
         "BackupFailed",
         "Compacted",
         "Conflict",
@@ -84,6 +91,8 @@ _EXPORTS = {
     "legacy.claims": ("StoreState",),
     "limits": ("KEYS_MAX", "KEY_BYTES_MAX", "check_key"),
     "open": ("open_database",),
+    "remote.client": ("connect",),
+    "remote.server": ("serve_clients",),
     "requests": ("Seen",),
     "scans": ("Page",),
     "transactions.transaction": ("Transaction",),
