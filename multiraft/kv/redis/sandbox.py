@@ -6,25 +6,23 @@ exhausts memory could hang all threads. A separate process just dies, and the ne
 
 from __future__ import annotations
 
+import marshal
 import subprocess
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from typing import Any, Final
 
-import cbor2
 import trio
 
-from multiraft.cbor import loads
 from multiraft.errors import ProposalDropped
 from multiraft.kv.redis.limits import REPLY_BYTES_MAX
-from multiraft.kv.redis.lua.process import CPU_S_MAX, HEADER_BYTES, MEMORY_BYTES_MAX
+from multiraft.kv.redis.lua.process import CPU_S_MAX, ELAPSED_S_MAX, HEADER_BYTES, MEMORY_BYTES_MAX
 from multiraft.kv.redis.words import Words
 from multiraft.ranges import TransactionTooLarge
 from multiraft.spawn import python_command, python_environment
 
 PROCESSES_MAX: Final = 4
 """A script keeps its process while it waits for a read."""
-ELAPSED_S_MAX: Final = 20
 TOO_MUCH: Final = (
     f"the script takes more than {CPU_S_MAX} s of CPU time, {ELAPSED_S_MAX} s in all or "
     f"{MEMORY_BYTES_MAX >> 20} MiB; nothing was applied"
@@ -51,7 +49,7 @@ class _Process:
 
     async def exchange(self, message: object) -> Any:
         """Raises: TransactionTooLarge if the process has died."""
-        data, received, size = cbor2.dumps(message), bytearray(), 0
+        data, received, size = marshal.dumps(message), bytearray(), 0
         try:
             await self._stream.send_all(len(data).to_bytes(HEADER_BYTES) + data)
             while len(received) < HEADER_BYTES + size:
@@ -64,7 +62,7 @@ class _Process:
                     )
         except trio.BrokenResourceError:
             raise TransactionTooLarge(TOO_MUCH) from None
-        return loads(bytes(received[HEADER_BYTES:]))
+        return marshal.loads(memoryview(received)[HEADER_BYTES:])
 
     def close(self) -> None:
         self._stream.socket.close()
@@ -89,11 +87,9 @@ class Sandboxes:
             process = self._take()
             with ExitStack() as on_failure:
                 on_failure.callback(process.close)
-                message, deadline = await process.exchange(request), trio.current_time() + ELAPSED_S_MAX
+                message = await process.exchange(request)
                 while not isinstance(message, bytes):
                     assert answer is not None
-                    if trio.current_time() > deadline:
-                        raise TransactionTooLarge(TOO_MUCH)
                     message = await process.exchange(await answer(*message))
                 on_failure.pop_all()
             self._idle.append(process)

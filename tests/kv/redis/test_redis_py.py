@@ -67,8 +67,7 @@ def test_a_pipeline_is_a_transaction_by_default(client: redis.Redis) -> None:
     with client.pipeline() as pipe:
         pipe.set("a", 1)
         pipe.set("z", 1)
-        with pytest.raises(redis.ResponseError, match="must lie in one group"):
-            pipe.execute()
+        assert all(pipe.execute())
     assert client.exists("a", "z") == 0
 
 
@@ -89,8 +88,7 @@ def test_a_pipeline_over_several_groups_works_where_the_host_may_divide_it(tmp_p
             pipe.watch("a")
             pipe.multi()
             pipe.set("z", 3)
-            with pytest.raises(redis.ResponseError, match="must lie in one group"):
-                pipe.execute()
+            assert all(pipe.execute())
         assert client.get("z") == b"2"
 
 

@@ -52,13 +52,36 @@ SAME = [
     "return {redis.call('del', KEYS[1], KEYS[2]), redis.call('exists', KEYS[1])}",
     "local ok, error = pcall(redis.call, 'hget', KEYS[1]); return {ok, type(error), error.err ~= nil}",
     "return string.format('%05d', 42)",
+    "error()",
+    "error({err = 'MY error'})",
+    "local a = 1\nerror('no')",
+    "redis.call('incrby', KEYS[1], 'x')",
+    "return redis.call('nothing')",
+    "return missing",
+    "return redis.sha1hex()",
+    "return {{double = 1.5}, {map = {a = 1}}, {set = {a = true}}, {big_number = '12'}, 1e30, -2.9}",
+    "return {'not enough memory', redis.call('ping'), redis.REDIS_VERSION, type(_G)}",
+    "#!lua flags=no-writes\nreturn redis.pcall('del', KEYS[1])",
+    "redis.call('zadd', 'z', 1.5, 'a') return redis.call('zrange', 'z', 0, -1, 'withscores')",
+    "redis.setresp(3) return {redis.call('zrange', 'z', 0, -1, 'withscores'), true, redis.call('get', 'no')}",
+    r"return cjson.encode{1, 0.1, 2^53, 'a/\n\127\255', {}, {a = cjson.null}, {[3] = true}, {[1.5] = 1}}",
+    r"""return cjson.encode(cjson.decode('[null, {"a": [[], "\\u00e9\\ud83d\\ude00"]}, 1e3, false]'))""",
+    "return {cjson.decode('null') == cjson.null, (pcall(cjson.decode, '{')), (pcall(cjson.encode, {[99] = 1}))}",
+    r"return cmsgpack.pack({1, -200, 2^40, 0.5, 0.1, 1e300, {}, {a = false}}, string.rep('\255', 40), nil)",
+    "return {cmsgpack.unpack_limit(cmsgpack.pack(1, {'a', {2}}, 'b', 4), 2, 1)}",
+    "return {struct.pack('>!4bi4Hsc2x<dl', -1, 2, 3, 'ab', 'cde', 1.5, -2), struct.size('!bdh')}",
+    "return {struct.unpack('>hBc0sf', struct.pack('>bhBc0sf', 0, -5, 3, 'abc', 'd', 2), 2)}",
+    "return {bit.bnot(0), bit.lshift(1, 63), bit.arshift(-256, 4), bit.rshift(-1, 4), bit.ror(1, 1)}",
+    "return {bit.bxor(1, '3', 2^32 + 4), bit.rol(-2, 0), bit.bswap(1), bit.tohex(255, -4), bit.tohex(-1)}",
 ]
 
 
 @needs_redis_server
-def test_scripts_get_the_same_replies(client: Client, tmp_path_factory: pytest.TempPathFactory) -> None:
+@pytest.mark.parametrize("resp3", [False, True])
+def test_scripts_get_the_same_replies(client, tmp_path_factory, resp3):
+    client("HELLO", 2 + resp3)
     with real_redis(tmp_path_factory.mktemp("theirs")) as theirs:
-        other = Client(theirs)
+        other = Client(theirs, resp3=resp3)
         for script in SAME:
             words: list[Word] = ["EVAL", script, 2, "a1", "a2", 3, "more"]
             ours, wanted = client(*words), other(*words)

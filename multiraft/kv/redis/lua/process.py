@@ -1,12 +1,14 @@
 """Runs one script after another, each in a new interpreter.
 
-Standard input is a socket with length-prefixed CBOR messages. The host sends `[source]` for a syntax check,
+Standard input is a socket with length-prefixed messages. The host sends `[source]` for a syntax check,
 or `[source, digest, resp3, KEYS, ARGV]`. This process sends `[resp3, words]` for each command and gets its
-result, and finally sends the script's reply, encoded as RESP.
+result, and finally sends the script's reply, encoded as RESP. Messages use `marshal`, because cbor2 can hang
+when memory runs out.
 """
 
 from __future__ import annotations
 
+import marshal
 import os
 import random
 import resource
@@ -19,9 +21,8 @@ from io import BufferedRWPair
 from pathlib import Path
 from typing import Any, Final
 
-import cbor2
-
 CPU_S_MAX: Final = 2
+ELAPSED_S_MAX: Final = 20
 MEMORY_BYTES_MAX: Final = 256 << 20
 HEADER_BYTES: Final = 4
 
@@ -86,7 +87,7 @@ def _evaluate(host: BufferedRWPair, request: list[Any]) -> Any:
 
 
 def _send(host: BufferedRWPair, message: object) -> None:
-    data = cbor2.dumps(message)
+    data = marshal.dumps(message)
     host.write(len(data).to_bytes(HEADER_BYTES) + data)
     host.flush()
 
@@ -95,7 +96,7 @@ def _receive(host: BufferedRWPair) -> Any:
     size = int.from_bytes(host.read(HEADER_BYTES))
     if len(data := host.read(size)) < max(size, 1):
         raise EOFError
-    return cbor2.loads(data)
+    return marshal.loads(data)
 
 
 def main() -> None:
@@ -106,9 +107,11 @@ def main() -> None:
     try:
         while True:
             request = _receive(host)
-            signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)  # the signal kills the process
+            signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)  # either signal kills the process
+            signal.alarm(ELAPSED_S_MAX)
             if (reply := _evaluate(host, request)) is None:
                 return
+            signal.alarm(0)
             _send(host, reply)
     except (EOFError, MemoryError, OSError):
         os._exit(0)
