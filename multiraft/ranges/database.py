@@ -328,6 +328,10 @@ class Database:
         """Answer a client that writes a backup on another machine. This gives it access to all data."""
         return await self._backups.serve(request)
 
+    def peers(self) -> list[str]:
+        """The addresses of the other hosts, for `Host.call`."""
+        return self._peers.addresses()
+
     def now_ms(self) -> int:
         """The time in milliseconds since 1970: this host's, or the majority's if its clock is an outlier."""
         return self._sender.host.now_ms()

@@ -86,7 +86,7 @@ class Peers:
     def _index(self) -> None:
         self._lacking = {name: address for address, names in self._missing.items() for name in names}
 
-    def _addresses(self) -> list[str]:
+    def addresses(self) -> list[str]:
         hosts = self._router.table.hosts.values()
         found = {each.address for each in hosts if each.state is not HostState.GONE}
         if not found:
@@ -102,7 +102,7 @@ class Peers:
     async def refresh(self) -> None:
         """Exchange functions with the hosts that have not answered yet. One that restarts calls us."""
         async with self._refreshing:
-            addresses = self._addresses()
+            addresses = self.addresses()
             if self._missing.keys() - addresses:
                 self._missing = {each: self._missing[each] for each in addresses if each in self._missing}
                 self._index()

@@ -3,6 +3,7 @@
 local call, seed, source, digest, client_resp3, KEYS, ARGV = ...
 local format, gsub, find, sub, concat = string.format, string.gsub, string.find, string.sub, table.concat
 local DEPTH_MAX = 100
+local HEAP_KIB_MAX = 160 * 1024
 
 local function line(prefix, text) return prefix .. gsub(text, '[\r\n]', ' ') .. '\r\n' end
 
@@ -15,7 +16,11 @@ local function checked(ok, ...)
     if not ok then error((...), 0) end
     return ...
 end
-local function python(...) return checked(call(...)) end
+local function python(...)
+    -- Running out of memory during a call of Python can deadlock, so leave some.
+    if gcinfo() > HEAP_KIB_MAX and collectgarbage() and gcinfo() > HEAP_KIB_MAX then os.exit(1) end
+    return checked(call(...))
+end
 
 local function field(value, name, kind)
     if type(value) == 'table' and type(rawget(value, name)) == kind then return rawget(value, name) end
