@@ -11,9 +11,10 @@ import attrs
 import pytest
 import trio
 
-from multiraft.cluster.machines import machines_of
 from multiraft.cluster.standing import key_range
 from multiraft.errors import MultiraftError
+from multiraft.kv.redis.server import Server
+from multiraft.kv.types import FUNCTIONS
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.node import simulated_threads
 from multiraft.testing.simulator.rows import RowDisk
@@ -28,14 +29,12 @@ from tests.sim.store_clients import KEYS, PREFIXES, StoreClients
 
 
 class StoreHost(FleetHost, DatabaseProcess):
+    functions = FUNCTIONS
+    _factory = DatabaseProcess._factory
+
     def __init__(self, fleet, number):
         super().__init__(fleet, number)
         self.drive = RowDisk(self.world.random(f"{self.name}/rows"))
-        self.server = None
-
-    def _factory(self):
-        self._machines = store_glue.make_machines(self.fleet.patch, self.drive.rows, self._clean)
-        return machines_of(self._machines, self._observed)
 
     def _observed(self, machine):
         """Tell the invariants about the groups that splits create and merges end."""
@@ -56,7 +55,8 @@ class StoreHost(FleetHost, DatabaseProcess):
 
     @asynccontextmanager
     async def _running(self, host, config):
-        async with store_glue.open_on(host, config, self._machines) as (cluster, self.server):
+        async with DatabaseProcess._running(self, host, config) as cluster, trio.open_nursery() as nursery:
+            self.redis = Server(self.server, nursery)
             yield cluster
 
 
@@ -70,7 +70,6 @@ class StoreFleet(Fleet):
         self.patch = patch
         self.clients = self.clients_type(self)
         patch.setattr(trio.to_thread, "run_sync", simulated_threads(self.world))
-        store_glue.patch_clocks(patch, self.world)
 
     def _aim(self):
         if self.calm:

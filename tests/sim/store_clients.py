@@ -75,12 +75,12 @@ class StoreClients:
                 self.world.log(host.name, f"client {client} gets {reply and reply[-100:]}")
                 answered = places.popleft()
                 for place in answered:
-                    history[place] = _answered(history[place], reply, self.world.now, len(answered))
+                    history[place] = _answered(history[place], reply, self.world.now)
                     self.outcomes[history[place].outcome.name.lower()] += 1
                 if not places:
                     del self.pending[client]
 
-        host.tasks.start_soon(store_glue.pipeline, host.server, commands, gap_s, received)
+        host.tasks.start_soon(store_glue.pipeline, host.redis, commands, gap_s, received)
 
     def host_down(self, host):
         self.pending = {client: each for client, each in self.pending.items() if each is not host}
@@ -108,12 +108,11 @@ def _operations(command, now):
     return [Operation(kind, now, inf, value, outcome=Outcome.UNKNOWN, key=key) for key, value in pairs]
 
 
-def _answered(operation, reply, now, keys):
+def _answered(operation, reply, now):
     if reply is not None and reply.startswith(b"-"):
         if not reply.startswith((b"-UNKNOWN", *NOT_APPLIED)):
             raise Violation(f"unexpected reply {reply} to {operation}")
-        # MSET is not atomic across ranges: some of its keys may be written.
-        certain = reply.startswith(NOT_APPLIED) and keys == 1
+        certain = reply.startswith(NOT_APPLIED)
         return attrs.evolve(operation, outcome=Outcome.FAILED if certain else Outcome.UNKNOWN)
     result = reply if operation.kind in READS else None
     if operation.kind is Kind.APPEND:

@@ -40,7 +40,7 @@ def test_a_seed_replays_exactly_in_another_process():
     [
         (store_glue.sync_does_nothing, ("SnapshotInvalid", "not linearizable")),
         (store_glue.ranges_accept_any_key, ("not linearizable",)),
-        (store_glue.redirected_writes_are_reversed, ("pipeline order",)),
+        (store_glue.queued_requests_are_reversed, ("pipeline order",)),
     ],
 )
 def test_a_planted_bug_is_caught(plant, symptoms, monkeypatch):
