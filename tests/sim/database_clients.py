@@ -14,6 +14,7 @@ from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.ranges import Abort, Conflict, function
 from multiraft.testing.simulator.world import Violation, between
 from tests.sim.clients import CERTAIN, LEFT
+from tests.sim.database_feeds import FeedReader
 from tests.sim.linearizability import Outcome
 from tests.sim.serializability import ListTransaction, check_lists
 from tests.sim.store_clients import PREFIXES
@@ -22,7 +23,7 @@ CLIENTS = 8
 ACCOUNTS = [prefix + b"b" for prefix in PREFIXES[::2]]
 COUNTERS = [prefix + b"c" for prefix in PREFIXES[1::2]]
 CREDIT = 2
-WORKLOADS = ("append", "batch", "transact", "read", "pipeline", "count", "transfer", "audit")
+WORKLOADS = ("append", "batch", "transact", "read", "pipeline", "count", "transfer", "audit", "feed")
 
 
 @function("append")
@@ -60,6 +61,8 @@ class DatabaseClients:
         self.outcomes = Counter()
         self.pending = {}
         self._random = self.world.random("database clients")
+        self._reader = FeedReader(self.world)
+        self.feed = self._reader.follow
         self._history = []
         self._increments = []
         """The counters of each increment. Its position is its idempotency key."""
@@ -240,3 +243,5 @@ class DatabaseClients:
             ]
             if sorted(totals) != [*range(1, int(final.get(key, 0)) + 1)]:
                 raise Violation(f"miscounted: {key} is {final.get(key)} after increments to {totals}")
+        if "feed" in self.workloads:
+            await self._reader.verify(db, final)

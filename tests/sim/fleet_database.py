@@ -113,6 +113,7 @@ def _replicated_state(keys):
     pending, tokens = keys.pending, keys.side.by_anchor(keys.rows.iterate)
     return (
         [*keys.heads(b"", None)],
+        keys.history and [*keys.history.snapshot()],
         [(row[KEY_AT:], value) for row, value in tokens],
         pending and (pending.horizon, {id_: pending.outcomes(id_) for id_ in pending.receipts}),
     )
