@@ -11,9 +11,10 @@ from types import SimpleNamespace
 import trio
 
 from multiraft.errors import MultiraftError, OutcomeUnknown
-from multiraft.ranges import Abort, Conflict, function
+from multiraft.ranges import Abort, BackupFailed, Conflict, function
 from multiraft.testing.simulator.world import Violation, between
 from tests.sim.clients import CERTAIN, LEFT
+from tests.sim.database_backups import backups
 from tests.sim.database_feeds import FeedReader
 from tests.sim.linearizability import Outcome
 from tests.sim.serializability import ListTransaction, check_lists
@@ -229,6 +230,24 @@ class DatabaseClients:
         except ArithmeticError as error:
             raise Violation(f"unbalanced: an audit found {error}") from None
 
+    async def backup(self, db):
+        """A backup must be as good as a read-only transaction, with or without a pause."""
+        with backups(db, self._random.choice((0, 0.1, 0.5))) as take:
+            for _ in range(3):
+                keys = self._lists(3, len(PREFIXES))
+                try:
+                    with self._recording(self._begin([])) as found:
+                        state = await take()
+                        found.update({key: state.get(key) for key in keys})
+                except BackupFailed as error:
+                    if "Take a full backup" in str(error):
+                        raise Violation("an increment does not fit its base") from None
+                    return
+                if sum(int(state.get(key, 0)) for key in ACCOUNTS):
+                    raise Violation(f"unbalanced: a backup has {[state.get(key) for key in ACCOUNTS]}")
+                self.outcomes["restored"] += 1
+                await trio.sleep(0.3)
+
     # --- after the faults -------------------------------------------------------------------------
 
     async def verify(self, db):
@@ -236,6 +255,9 @@ class DatabaseClients:
             await self._increment(db, number)
         await self.audit(db)
         final = {key: value async for key, value in db.scan()}
+        with backups(db, pause_s=2) as take:
+            if await take() != final:
+                raise Violation("lost write: the last backup differs from the final state")
         check_lists(self._history, {key: value.split() for key, value in final.items() if key[1:2] == b"L"})
         for key in COUNTERS:
             totals = [

@@ -6,6 +6,8 @@ import attrs
 
 from multiraft.errors import OutcomeUnknown
 from multiraft.ranges import apply, commands, execution, idempotency, proposer, replica
+from multiraft.ranges.backup import cut, pins
+from multiraft.ranges.backup.chain import Chain
 from multiraft.ranges.machine import RangeMachine
 from multiraft.ranges.proposer import Proposer
 from multiraft.ranges.receipts import Pending
@@ -248,3 +250,47 @@ def requests_overtake_a_blocked_one_of_their_pipeline(patch):
     patch.setitem(
         apply.KINDS, commands.WRITE, lambda *operands: apply.write(*operands[:-2], None, operands[-1])
     )
+
+
+# --- backups --------------------------------------------------------------------------------------
+
+
+@without("CheckWaits", scenes.backup_between_commit_and_resolve)
+def a_backup_ignores_intents(patch):
+    patch.setattr(pins, "has_intents", lambda _: False)
+
+
+@without("Recheck", scenes.writes_between_the_pins_of_two_hosts)
+def a_backup_does_not_compare_marks(patch):
+    wrap(patch, cut, "is_cut", lambda real, _, found: real(found, found))
+
+
+@without("WholeRound", scenes.writes_between_the_pins_of_two_hosts)
+def a_backup_checks_only_what_it_has_pinned_again(patch):
+    async def find(self, id_, _):
+        first, second, third = [await self._round(self._addresses(), id_, n, 0, 1) for n in (1, 2, 3)]
+        assert all(b in (a, c) for a, b, c in zip(first, second, third, strict=True))
+        return 2, second
+
+    async def keep_second_pins(real, self, backup, number, *rest):
+        return await real(self, pins._Backup() if number == 3 else backup, number, *rest)
+
+    patch.setattr(cut.Backups, "_cut", find)
+    wrap(patch, pins.Pins, "_pin", keep_second_pins)
+
+
+@without("ListKeys", scenes.increment_after_a_merge_and_a_deletion)
+def an_increment_has_no_deletions(patch):
+    wrap(
+        patch, Chain, "difference", lambda real, *args: (each for each in real(*args) if each[1] is not None)
+    )
+
+
+@without("MergeMarks", scenes.increment_after_a_merge_and_a_deletion)
+def a_merge_sets_marks_back_below_a_base(patch):
+    def keep_marks(real, self, *arguments):
+        ahead = self._ahead
+        real(self, *arguments)
+        self._ahead = ahead
+
+    wrap(patch, RangeMachine, "merge", keep_marks)

@@ -1,12 +1,15 @@
 """The interleavings for which docs/spec/Commit.tla needs its rules. Each checks only what clients see."""
 
+import cbor2
 import trio
 
 from multiraft.errors import OutcomeUnknown
+from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.commands import PREPARE, RESOLVE, WRITE
 from multiraft.ranges.housekeeping import ABANDONED_S, INTERVAL_S
 from multiraft.ranges.sender import Sender
 from multiraft.ranges.transactions.queue import ABORT_S
+from tests.sim.database_backups import backups
 from tests.sim.database_clients import add
 from tests.sim.database_stage import Held, expect
 
@@ -202,3 +205,49 @@ async def item_evades_an_audit(stage):
     await move(B, A)
     validation.release()
     expect("the audit", await result, {None, b"1"})
+
+
+# --- backups --------------------------------------------------------------------------------------
+
+
+async def backup_between_commit_and_resolve(stage):
+    resolve, _ = await increment_until(stage, RESOLVE)
+    with backups(stage.db, pause_s=2) as take:
+        saved = stage.start(take)
+        await trio.sleep(0.1)
+        resolve.release()
+        expect("the backup", await saved, {A: b"1", B: b"1"})
+
+
+async def writes_between_the_pins_of_two_hosts(stage):
+    """In the second round, A is pinned before two writes, and B after them, as if by a slower host."""
+    real, serve, slower = Backups._round, Backups.serve, b"the slower host"
+
+    async def round_(self, addresses, id_, number, _pause_s, timeout_s):
+        early = await real(self, addresses, id_, number, 0, timeout_s)
+        if number == 2:
+            await stage.db.put(A, b"cause")
+            await stage.db.put(B, b"effect")
+        late = await real(self, addresses, slower, number, 0, timeout_s)
+        return [*early[:-1], late[-1]]
+
+    async def relay(self, body):
+        method, id_, *rest = cbor2.loads(body)
+        is_of_b = method == "read" and rest[2] == stage.db.cluster.router.find(B).id
+        return await serve(self, cbor2.dumps([method, slower if is_of_b else id_, *rest]))
+
+    stage.patch.setattr(Backups, "_round", round_)
+    stage.patch.setattr(Backups, "serve", relay)
+    with backups(stage.db, pause_s=2) as take:
+        expect("the backup", await take(), {}, {A: b"cause"}, {A: b"cause", B: b"effect"})
+
+
+async def increment_after_a_merge_and_a_deletion(stage):
+    for key in [B, *[A] * 20]:
+        await stage.db.put(key, b"old")
+    with backups(stage.db, pause_s=2) as take:
+        await take()
+        await merge(stage)
+        await stage.db.put(A, b"new")
+        await stage.db.delete(B)
+        expect("the backup", await stage.start(take), {A: b"new"})

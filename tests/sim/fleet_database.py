@@ -12,6 +12,7 @@ from multiraft.ranges import housekeeping, proposer
 from multiraft.ranges.state.rows import KEY_AT
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.world import Violation
+from tests.sim.database_backups import make_deterministic
 from tests.sim.database_clients import FUNCTIONS, WORKLOADS, DatabaseClients
 from tests.sim.fleet import run_fleet
 from tests.sim.fleet_store import StoreFleet, StoreHost, draw_store_plan
@@ -47,6 +48,7 @@ class DatabaseFleet(StoreFleet):
         super().__init__(plan, sink, patch)
         ids = self.world.random("process ids")
         patch.setattr(proposer, "random", SimpleNamespace(SystemRandom=lambda: ids))
+        make_deterministic(patch, self.world)
         if plan.seed % 2:  # any timing must be safe
             patch.setattr(housekeeping, "INTERVAL_S", 0.1)
             patch.setattr(housekeeping, "RECEIPTS_S", 0.1)
@@ -128,5 +130,6 @@ def simulate_database(seed, *, sink=None, lines=60, workloads=WORKLOADS, **chang
     )
     with pytest.MonkeyPatch.context() as patch:
         fleet = DatabaseFleet(attrs.evolve(plan, **changes), sink, patch)
-        fleet.clients.workloads = workloads
+        with_backups = workloads is WORKLOADS and seed % 6 == 0  # their pauses thin out the other workloads
+        fleet.clients.workloads = (*workloads * 3, "backup") if with_backups else workloads
         return run_fleet(fleet, lines)

@@ -38,6 +38,14 @@ def test_transactions_are_serializable_and_applied_once_under_faults():
     }
 
 
+def test_backups_restore_one_moment_under_faults():
+    seen = Counter()
+    for seed in (6, 18, 24):
+        seen.update(simulate_database(seed, **BUSY).calls)
+    assert seen["restored"] > 10
+    assert (+seen).keys() >= {"split", "merged", "transfer"}
+
+
 def test_a_seed_replays_exactly_in_another_process():
     replay = subprocess.run(
         [sys.executable, "-m", "tests.sim", "--database", "--seed", "12"],
@@ -74,6 +82,6 @@ def test_a_scene_passes_only_with_its_rule(plant, scene, monkeypatch):
 
 def test_every_wrong_variant_of_the_model_is_planted():
     variants = re.findall(r"without: (\w+).* -> (\w+)", (ROOT / "docs/spec/Commit.cfg").read_text())
-    wanted = Counter(rule for rule, claim in variants if claim != "Cut")
+    wanted = Counter(rule for rule, _ in variants)
     assert wanted
     assert not wanted - Counter(rule for rule, _, _ in SCRIPTED)
