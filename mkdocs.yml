@@ -1,7 +1,7 @@
 # The documentation as a site: `make docs`. Pages are written to be read in a checkout too, so the arrangement stands here
 # and not in folders. docs/site/hooks.py adds what is made from the code, or lies elsewhere in the checkout.
 site_name: multiraft
-site_description: A multi-Raft engine for trio
+site_description: A multi-Raft library for Python
 docs_dir: docs
 site_dir: build/site
 exclude_docs: site/
@@ -65,6 +65,7 @@ validation:
 nav:
   - Home: index.md
   - Tutorial: tutorial.md
+  - Choosing a layer: layers.md
   - How-to guides:
       - Build on the database: ranges.md
       - Deploy: deploy.md
@@ -73,29 +74,29 @@ nav:
       - Upgrade: upgrading.md
       - Back up and restore: backup.md
       - Recover: recovery.md
-      - Find out what a machine carries: load-testing.md
+      - Load testing: load-testing.md
       - The key-value store over HTTP: key-value-store.md
-      - The store for any Redis client: redis.md
+      - The store for Redis clients: redis.md
   - Explanation:
-      - What is promised, and what is not: consistency.md
-      - Beside others: comparison.md
+      - Guarantees: consistency.md
+      - Comparison: comparison.md
       - Clusters: cluster.md
       - Architecture: architecture.md
       - Database protocol: ranges-protocol.md
-      - Liveness: liveness.md
+      - Heartbeats and idle groups: liveness.md
       - Models: spec/README.md
       - Invariants: invariants.md
       - Performance: performance.md
-      - Measurements: bench/README.md
+      - Benchmarks: bench/README.md
   - Reference:
-      - API: api.md
-      - Every name: reference.md
+      - Engine API: api.md
+      - Python reference: reference.md
       - Command line: commands.md
       - Configuration: configuration.md
       - Admin API: admin.md
-      - Operations of the admin API: openapi.md
+      - Admin API reference: openapi.md
       - Metrics: metrics.md
-      - Log format: wal-format.md
+      - Storage format: wal-format.md
       - Wire format: wire-format.md
       - Features and their tests: features.md
       - Changelog: changelog.md

@@ -2,11 +2,8 @@
 
     python bench/bench_throughput.py [--only 48x1024] [--seconds 5] [--runs 3] [--record]
 
-Each row is `multiraft bench --json`: three processes, real sockets, real fdatasync. Before it, in
-the same minute, the bare data flow (bench_dataflow.py) carries the same load, so that `of_flow`,
-the share of it that multiraft reaches, survives a machine whose speed changes by the minute. The
-table in README.md adds what the flow carried now by the most it was ever recorded to carry. Reads
-have the writes' flow beside them. With ten thousand groups a run takes minutes, most of it to start.
+Each row is `multiraft bench --json`: three processes, real sockets, real fdatasync.
+With ten thousand groups a run takes minutes, most of it to start.
 """
 
 from __future__ import annotations
@@ -17,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from bench.bench_dataflow import flow
 from bench.measure import Bench, Figures, RunFailed, arguments, bench_command
 
 ROWS: tuple[tuple[str, int, int, int], ...] = (
@@ -39,7 +35,6 @@ ROWS: tuple[tuple[str, int, int, int], ...] = (
 
 def once(row: dict[str, Any], seconds: float, warmup: float) -> Figures:
     load = {"groups": row["groups"], "inflight": row["inflight"], "payload": row["payload"]}
-    bare = flow(**load, seconds=min(seconds, 3.0))
     got = bench_command(mode=row["mode"], seconds=seconds, warmup=warmup, **load)
     found = {
         "per_second": got["per_second"],
@@ -48,10 +43,6 @@ def once(row: dict[str, Any], seconds: float, warmup: float) -> Figures:
         "cpu_us": got["cpu_us_per_operation"],
         "syncs_per_second": got["fdatasync_per_second"],
         "rss_mib": max(got["rss_mib_per_host"]),
-        "flow_per_second": bare["per_second"],
-        "flow_p50_ms": bare["p50_ms"],
-        "flow_cpu_us": bare["cpu_us"],
-        "of_flow": got["per_second"] / bare["per_second"],
     }
     if None in found.values():
         raise RunFailed(f"too few operations were done to say how long they take: {got['operations']}")

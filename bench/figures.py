@@ -1,4 +1,4 @@
-"""Ask every question and keep the answers: then `make plots` draws them.
+"""Run and record every benchmark, for `make plots`.
 
     python bench/figures.py [--quick] [--fresh] [--groups-max 1000] [--only throughput]
 
@@ -18,12 +18,6 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 
 QUESTIONS = (
-    "work",
-    "core_step",
-    "wal",
-    "wire",
-    "wakeup",
-    "dataflow",
     "throughput",
     "rate",
     "idle",
@@ -41,11 +35,6 @@ QUESTIONS = (
     "peers",
 )
 QUICK = {
-    "core_step": ("--runs", "2", "--proposals", "5000"),
-    "wal": ("--runs", "1", "--seconds", "1"),
-    "wire": ("--runs", "2", "--seconds", "0.5"),
-    "wakeup": ("--runs", "2"),
-    "dataflow": ("--runs", "1", "--seconds", "3"),
     "throughput": ("--runs", "1", "--seconds", "3", "--warmup", "1.5"),
     "rate": ("--runs", "1", "--seconds", "3"),
     "idle": ("--seconds", "5"),
@@ -87,7 +76,7 @@ def main() -> None:
     )
     parser.add_argument("--quick", action="store_true", help="one short run of each row")
     parser.add_argument("--fresh", action="store_true", help="forget what was recorded before")
-    parser.add_argument("--groups-max", type=int, default=10_000, help="leave rows with more groups out")
+    parser.add_argument("--groups-max", type=int, default=100_000, help="leave rows with more groups out")
     parser.add_argument("--only", choices=QUESTIONS, nargs="+", default=QUESTIONS)
     options = parser.parse_args()
     failed = []

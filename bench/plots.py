@@ -2,7 +2,7 @@
 
     python bench/plots.py [--png FOLDER]        (make plots installs what it needs)
 
-Of each row the newest figures count. Nothing is measured here. The same results give the same
+Each row's newest result is kept. Nothing is measured here. The same results give the same
 bytes, so a plot changes only when a figure did.
 """
 
@@ -17,7 +17,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import RESULTS, ROOT
-from bench.tables import Line, newest, write_tables
+from bench.tables import Line, newest, prune_results, write_tables
 
 try:
     import matplotlib as mpl
@@ -106,18 +106,16 @@ def points(lines: Iterable[Line], x: str, figure: str, **row: object) -> list[Po
 
 
 def throughput(x: str, fixed: str, values: Sequence[int], title: str, label: str) -> Any:
-    """Writes per second over `x`, a pair of curves for each of `values`: ours, and the bare flow's."""
+    """Writes per second over `x`, with a curve for each of `values`."""
     lines = newest("throughput")
     figure, axes = plt.subplots(figsize=(7.2, 4.2), layout="constrained")
     drawn: list[Point] = []
     for value, color in zip(values, (OURS, THIRD, FOURTH), strict=False):
         row = {"mode": "write", "payload": 16, fixed: value}
         ours = points(lines, x, "per_second", **row)
-        bare = points(lines, x, "flow_per_second", **row)
         name = f"{value:,} {fixed_name(fixed, value)}"
         line(axes, ours, f"multiraft, {name}", color, linewidth=1.8)
-        line(axes, bare, f"bare data flow, {name}", color, linewidth=1, linestyle=":", alpha=0.6)
-        drawn += ours + bare
+        drawn += ours
     axes.set(xscale="log", yscale="log", xlabel=label, ylabel="writes per second", title=title)
     measured_ticks(axes.xaxis, (place for place, _ in drawn))
     round_ticks(axes.yaxis, short)
@@ -168,15 +166,6 @@ def latency() -> Any:
         axes.plot(
             p99, place, "|", color=OURS, markersize=12, markeredgewidth=2, label="p99" if place == 0 else None
         )
-        bare = each["figures"]["flow_p50_ms"]["median"]
-        axes.plot(
-            bare,
-            place,
-            "o",
-            color=BARE,
-            markersize=4,
-            label="p50 of the bare data flow" if place == 0 else None,
-        )
         row = each["row"]
         size = "" if row["payload"] == 16 else f", {row['payload']} B"
         labels.append(f"{row['mode']}, {row['groups']:,} x {row['inflight']:,}{size}")
@@ -193,7 +182,7 @@ def rate() -> Any:
     lines = newest("rate")
     loops = next((each["figures"] for each in lines if each["row"]["load"] == "64 closed loops"), None)
     figure, (left, right) = plt.subplots(1, 2, figsize=(9, 3.8), layout="constrained")
-    for forwarded, color, name in ((False, OURS, "where they are led"), (True, THIRD, "forwarded")):
+    for forwarded, color, name in ((False, OURS, "on the leader"), (True, THIRD, "forwarded")):
         rows = [each for each in lines if each["row"].get("forwarded") is forwarded and "part" in each["row"]]
         for axes, wanted, style in ((left, "p50_ms", "-"), (left, "p99_ms", ":"), (right, "cpu_us", "-")):
             found = sorted(
@@ -229,7 +218,7 @@ def spread() -> Any:
     late.plot(*zip(*found, strict=True), color=OURS, linewidth=1.2)
     late.set(ylabel="p99 of writes, ms", yscale="log", xlabel="seconds")
     round_ticks(late.yaxis, full)
-    copies.set(title="Hosts come, die and leave", ylabel="groups carried")
+    copies.set(title="Rebalancing, repair and drain", ylabel="replicas")
     leading.set(ylabel="groups led")
     part = samples[0]["part"]
     for each in samples:
@@ -353,6 +342,7 @@ def main() -> None:
             figure.savefig(Path(options.png) / f"{name}.png")
         plt.close(figure)
         print(f"bench/plots/{name}.svg")
+    prune_results()
     write_tables()
 
 

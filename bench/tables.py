@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from bench.bench_dataflow import best_recorded
-from bench.measure import ROOT, digits, recorded
+from bench.measure import RESULTS, ROOT, digits, recorded
 from multiraft.cli.ycsb import WORKLOADS
 
 QUIET_PERCENT = 10
@@ -76,21 +75,17 @@ def taken(lines: Sequence[Line]) -> str:
     """When, where and how often."""
     last = max(lines, key=lambda line: line["at"])
     machine = last["machine"]
-    revisions = sorted({line["revision"] for line in lines if line["revision"]})
     runs = sorted({line["runs"] for line in lines})
     others = max(
         (line["figures"].get("others_percent", {"high": 0.0})["high"] for line in lines), default=0.0
     )
     text = (
-        f"{last['at'][:10]}, commit {', '.join(revisions)}; {machine['cpu']}, {machine['cores']} cores, "
+        f"{last['at'][:10]}; {machine['cpu']}, {machine['cores']} cores, "
         f"{machine['python']}, Linux {machine['kernel']}, fdatasync {machine['fdatasync_us_p50']} µs; "
-        f"runs of each row: {' or '.join(map(str, runs))}."
+        f"runs per row: {' or '.join(map(str, runs))}."
     )
     if others > QUIET_PERCENT:
-        text += (
-            f" **The machine was not quiet:** other programs took up to {others:.0f} % of it. Times and "
-            "rates suffer from that; counts, and CPU for each operation, far less."
-        )
+        text += f" **Other programs used up to {others:.0f}% of the machine.**"
     return text
 
 
@@ -99,8 +94,6 @@ def throughput(lines: Sequence[Line]) -> str:
     for line in lines:
         row = line["row"]
         what = row["mode"] + ("" if row["payload"] == 16 else f", {row['payload']} B")
-        load = {name: row[name] for name in ("groups", "inflight", "payload")}
-        machine = line["figures"]["flow_per_second"]["median"] / best_recorded(load)
         rows.append(
             [
                 f"{what}, {row['groups']:,} x {row['inflight']:,}",
@@ -108,13 +101,10 @@ def throughput(lines: Sequence[Line]) -> str:
                 cell(line, "p50_ms", " ms"),
                 cell(line, "p99_ms", " ms"),
                 cell(line, "cpu_us"),
-                cell(line, "flow_per_second"),
-                f"{100 * line['figures']['of_flow']['median']:.0f} %",
-                f"{100 * machine:.0f} %",
             ]
         )
-    head = ["groups x outstanding", "operations/s", "p50", "p99", "CPU-µs, all hosts"]
-    return table([*head, "bare data flow/s", "of it", "machine"], rows)
+    head = ["groups x in flight", "operations/s", "p50", "p99", "CPU-µs, all hosts"]
+    return table(head, rows)
 
 
 def idle(lines: Sequence[Line]) -> str:
@@ -129,7 +119,9 @@ def idle(lines: Sequence[Line]) -> str:
         ]
         for line in lines
     ]
-    return table(["idle groups", "CPU of a host", "µs a group and second", "memory", "fdatasync/s"], rows)
+    return table(
+        ["idle groups", "CPU per host", "CPU-µs per group and second", "memory", "fdatasync/s"], rows
+    )
 
 
 def soak(lines: Sequence[Line]) -> str:
@@ -157,8 +149,8 @@ def startup(lines: Sequence[Line]) -> str:
         ]
         for line in lines
     ]
-    head = ["groups", "made and all led", "restarted and all led", "of that, logs read"]
-    return table([*head, "one of three killed, all led again"], rows)
+    head = ["groups", "create", "restart all", "of which log replay"]
+    return table([*head, "failover"], rows)
 
 
 def planner(lines: Sequence[Line]) -> str:
@@ -170,36 +162,32 @@ def planner(lines: Sequence[Line]) -> str:
         ]
         for line in lines
     ]
-    head = ["hosts x groups", "a plan, ms", "reading the table, ms", "the first time"]
-    return table([*head, "copies it moves", "leaders"], rows)
+    head = ["hosts x groups", "plan, ms", "table scan, ms", "first scan, ms"]
+    return table([*head, "replica moves", "leader moves"], rows)
 
 
 def many(lines: Sequence[Line]) -> str:
+    """The largest run only: `idle` and `startup` cover the smaller sizes."""
+    line = max(lines, key=lambda each: each["row"]["groups"])
     rows = [
-        [
-            f"{line['row']['groups']:,}",
-            cell(line, "create_led_s", " s"),
-            cell(line, "writes_s", " s"),
-            f"{cell(line, 'p50_ms')} / {cell(line, 'p99_ms')} ms",
-            cell(line, "applied_s", " s"),
-            cell(line, "idle_cpu_percent", " %"),
-            cell(line, "rss_mib", " MiB"),
-            cell(line, "rss_kib_per_group", " KiB"),
-            cell(line, "down_led_s", " s"),
-            cell(line, "down_cpu_percent", " %"),
-        ]
-        for line in lines
+        ["create and elect", cell(line, "create_led_s", " s")],
+        ["one write to each", cell(line, "writes_s", " s")],
+        ["p50 / p99", f"{cell(line, 'p50_ms')} / {cell(line, 'p99_ms')} ms"],
+        ["followers apply after", cell(line, "applied_s", " s")],
+        ["idle CPU per host", cell(line, "idle_cpu_percent", " %")],
+        ["memory per host", cell(line, "rss_mib", " MiB")],
+        ["memory per group", cell(line, "rss_kib_per_group", " KiB")],
+        ["failover", cell(line, "down_led_s", " s")],
+        ["idle CPU with one host down", cell(line, "down_cpu_percent", " %")],
     ]
-    head = ["groups", "made and all led", "one write to each", "p50 / p99", "applied everywhere after"]
-    head += ["CPU of a host, idle again", "memory", "of that, a group"]
-    return table([*head, "one host killed, all led again", "CPU of a host, one down"], rows)
+    return table(["measure", f"{line['row']['groups']:,} groups"], rows)
 
 
 RESTART = ("open_s", "led_s", "applied_s", "pass_ms_max")
 
 
 def restart(lines: Sequence[Line]) -> str:
-    names = {"closed": "closed and started again", "killed": "killed and started again", "lost": "one lost"}
+    names = {"closed": "clean restart", "killed": "restart after kill", "lost": "one host killed"}
     rows = [
         [
             f"{line['row']['groups']:,} groups, {line['row']['mib']:,} MiB: {text}",
@@ -209,14 +197,14 @@ def restart(lines: Sequence[Line]) -> str:
         for line in lines
         for name, text in names.items()
     ]
-    head = ["groups and log of each host", "logs read, groups opened", "all led", "all applied"]
+    head = ["scenario", "opened, s", "elected, s", "applied, s"]
     return table([*head, "longest pass, ms", "passes above 20 ms"], rows)
 
 
 def fairness(lines: Sequence[Line]) -> str:
     rows = [
         [
-            f"{line['row']['groups']:,} groups, {line['row']['hot']:,} outstanding on one",
+            f"{line['row']['groups']:,} groups, {line['row']['hot']:,} in flight on one",
             f"{cell(line, 'alone_p50_ms')} / {cell(line, 'alone_p99_ms')} ms",
             f"{cell(line, 'beside_p50_ms')} / {cell(line, 'beside_p99_ms')} ms",
             cell(line, "p99_times"),
@@ -224,8 +212,8 @@ def fairness(lines: Sequence[Line]) -> str:
         ]
         for line in lines
     ]
-    head = ["", "quiet groups alone, p50 / p99", "beside the busy one", "p99, times"]
-    return table([*head, "writes/s of the busy one"], rows)
+    head = ["", "quiet groups alone, p50 / p99", "with the busy group", "p99 ratio"]
+    return table([*head, "busy writes/s"], rows)
 
 
 def rate(lines: Sequence[Line]) -> str:
@@ -241,13 +229,10 @@ def rate(lines: Sequence[Line]) -> str:
                 cell(line, "p99_ms", " ms"),
                 cell(line, "cpu_us"),
                 cell(line, "syncs_per_write"),
-                cell(line, "p50_of_lone"),
-                cell(line, "p99_of_lone"),
-                cell(line, "cpu_of_closed"),
             ]
         )
-    head = ["writes", "a second", "p50", "p99", "CPU-µs, all hosts", "fdatasyncs a write"]
-    return table([*head, "p50, times one loop's", "p99, times", "CPU, times 64 loops'"], rows)
+    head = ["load", "writes/s", "p50", "p99", "CPU-µs, all hosts", "syncs per write"]
+    return table(head, rows)
 
 
 def hosts_come_and_go(lines: Sequence[Line]) -> str:
@@ -268,15 +253,17 @@ def hosts_come_and_go(lines: Sequence[Line]) -> str:
         ]
         for line in lines
     ]
-    head = ["", "settled after", "copies moved", "at least", "copies uneven", "leaders uneven"]
-    return table([*head, "p50 of writes", "p99", "stolen", "calm p99", "failed", "led for"], rows)
+    head = ["", "settled after", "replicas moved", "for an even spread", "replica skew", "leader skew"]
+    return table(
+        [*head, "p50 of writes", "p99", "steal", "p99 at low steal", "failed", "leaders moved in"], rows
+    )
 
 
 def moves(lines: Sequence[Line]) -> str:
     names = ("seconds", "usual_p99_ms", "p99_ms", "p99_times", "usual_stolen_percent", "stolen_percent")
     rows = [[line["row"]["part"], *(spread(line, each) for each in (*names, "failed"))] for line in lines]
-    head = ["", "settled after, s", "usual p99, ms", "p99 meanwhile", "times", "stolen before, %"]
-    return table([*head, "and meanwhile", "failed"], rows)
+    head = ["", "settled after, s", "p99 before, ms", "p99 during", "ratio", "steal before, %"]
+    return table([*head, "steal during", "failed"], rows)
 
 
 def uneven(lines: Sequence[Line]) -> str:
@@ -289,7 +276,7 @@ def uneven(lines: Sequence[Line]) -> str:
         ]
         for line in lines
     ]
-    head = ["", "writes/s", "copies moved", "copies uneven", "leaders uneven", "writes led uneven"]
+    head = ["", "writes/s", "replicas moved", "replica skew", "leader skew", "load skew"]
     return table([*head, "failed"], rows)
 
 
@@ -301,10 +288,10 @@ def ranges(lines: Sequence[Line]) -> str:
         each = f", {row['percent']:g} % of a core each" if row["percent"] else ""
         for name, part, took in (
             ("one range", "before", ""),
-            ("it divides", "dividing", "divided_s"),
-            ("they spread", "spreading", "spread_s"),
+            ("splitting", "dividing", "divided_s"),
+            ("rebalancing", "spreading", "spread_s"),
             (f"{row['ranges']:,} ranges", "many", ""),
-            ("they unite", "uniting", "united_s"),
+            ("merging", "uniting", "united_s"),
             ("one range again", "after", ""),
         ):
             if f"{part}_per_s" not in line["figures"]:
@@ -324,8 +311,8 @@ def ranges(lines: Sequence[Line]) -> str:
 def routes(lines: Sequence[Line]) -> str:
     names = ("p5_ms", "p5_more_ms", "p50_ms", "p50_more_ms", "staying_p50_ms", "staying_p50_more_ms")
     rows = [[line["row"]["host"], *(spread(line, name) for name in names)] for line in lines]
-    heads = ["p5, ms", "more", "p50, ms", "more", "p50 of a client that stays, ms", "more"]
-    return table(["one write at a time, through", *heads], rows)
+    heads = ["p5, ms", "added", "p50, ms", "added", "p50, same host, ms", "added"]
+    return table(["through", *heads], rows)
 
 
 def ycsb(lines: Sequence[Line]) -> str:
@@ -342,30 +329,6 @@ def ycsb(lines: Sequence[Line]) -> str:
         rows.append([about, spread(line, "per_second"), *times, cell(line, "cpu_us")])
     head = ["workload", "operations/s", "reads or scans, p50 / p99", "writes, p50 / p99"]
     return table([*head, "CPU-µs, all hosts"], rows)
-
-
-def wakeup(lines: Sequence[Line]) -> str:
-    rows = [[line["row"]["wake"], spread(line, "us"), spread(line, "cpu_us")] for line in lines]
-    return table(["woken", "µs", "CPU-µs"], rows)
-
-
-def work(lines: Sequence[Line]) -> str:
-    rows = []
-    for line in lines:
-        row = line["row"]
-        each = f", {row['each']} in each" if "each" in row else ""
-        names = (
-            "leader_calls",
-            "follower_calls",
-            "leader_bytes",
-            "follower_bytes",
-            "passes",
-            "syncs",
-            "frames",
-        )
-        rows.append([f"{row['work']}, {row['groups']:,} groups{each}", *(cell(line, name) for name in names)])
-    head = ["", "calls, leader", "calls, a follower", "bytes, leader", "bytes, a follower"]
-    return table([*head, "passes", "fdatasyncs", "frames"], rows)
 
 
 def peers(lines: Sequence[Line]) -> str:
@@ -406,8 +369,6 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "many": many,
     "restart": restart,
     "fairness": fairness,
-    "wakeup": wakeup,
-    "work": work,
     "spread": hosts_come_and_go,
     "moves": moves,
     "uneven": uneven,
@@ -431,6 +392,19 @@ PAGES: dict[Path, dict[str, Callable[[Sequence[Line]], str]]] = {
 """Which tables each page has."""
 
 
+def shown(question: str) -> list[Line]:
+    """Return the results that the tables are built from."""
+    return last_run(question) if question == "spread" else newest(question)
+
+
+def prune_results() -> None:
+    """Delete results that newer ones have superseded."""
+    for question in TABLES:
+        if lines := shown(question):
+            text = "".join(f"{json.dumps(line)}\n" for line in lines)
+            (RESULTS / f"{question}.jsonl").write_text(text, encoding="utf-8")
+
+
 def filled_in(page: Path) -> str:
     """The page with every `<!-- figures of X -->` … `<!-- end -->` filled from what was recorded."""
     text = page.read_text(encoding="utf-8")
@@ -440,7 +414,7 @@ def filled_in(page: Path) -> str:
         if place < 0:
             raise ValueError(f"{page} has no {begin}")
         until = text.index(end, place)
-        lines = last_run(question) if question == "spread" else newest(question)
+        lines = shown(question)
         body = f"{make(lines)}\n\n{taken(lines)}" if lines else "Nothing was recorded yet."
         text = f"{text[:place]}{begin}\n{body}\n{text[until:]}"
     return text

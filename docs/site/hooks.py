@@ -42,7 +42,7 @@ ELSEWHERE = {
 """Files outside of docs/, and where the site has them."""
 HOMES = {site: home for home, site in ELSEWHERE.items()}
 
-DO = {"deploy.md", "operations.md", "backup.md", "recovery.md", "load-testing.md"}
+DO = {"deploy.md", "operations.md", "upgrading.md", "backup.md", "recovery.md", "load-testing.md"}
 """What the search shows first: who looks for a task wants the steps."""
 
 LINK = re.compile(r"(\]\()(?![a-z]+:|#)([^)#\s]+)")
@@ -68,7 +68,7 @@ REFERENCE = {
 NOT_FOR_PROGRAMS = {
     "Cluster": (
         "enter forget_host home instead left_on mark may_begin overseer reconciler registered router site "
-        "wanted directory_request"
+        "wanted directory_request range_list hosts_of"
     ),
     "Node": "running",
     "EventReader": "put wake",
@@ -82,10 +82,9 @@ NOT_FOR_PROGRAMS = {
 
 CONFIGURATION = """# Configuration
 
-What `multiraft config default` prints: every field of a host's file, its meaning and its default. Programs
-have the same fields in [`HostConfig`](reference.md#multiraft.config.HostConfig).
-[Deploy](deploy.md#configure-a-host) tells how to
-check a file, and of variables that stand above it.
+This is the output of `multiraft config default`. Applications set the same fields in
+[`HostConfig`](reference.md#multiraft.config.HostConfig). See [Deployment](deploy.md#configure-a-host) for
+validation and environment variables.
 
 ```toml
 {}```
@@ -138,7 +137,7 @@ def on_post_build(config: MkDocsConfig) -> None:
 def commands_page() -> Iterator[str]:
     """What `--help` says, of every command."""
     yield "# Command line\n"
-    yield "What `--help` says of every command. Exit status: 0 done, 1 the job failed, 2 wrong usage.\n"
+    yield "The `--help` of every command. Exit status: 0 success, 1 failure, 2 usage error.\n"
     yield from _help(main.multiraft, click.Context(main.multiraft, info_name="multiraft"))
 
 
@@ -153,8 +152,8 @@ def _help(command: click.Command, context: click.Context) -> Iterator[str]:
 
 def reference_page() -> Iterator[str]:
     """Docstrings of all that `import multiraft` offers."""
-    yield "# Every name\n"
-    yield "As `help(multiraft.Group)` has it. [API](api.md) tells how they go together.\n"
+    yield "# Python reference\n"
+    yield "Generated from the docstrings. [Choosing a layer](layers.md) links to the guides.\n"
     sections = {title: names.split() for title, names in REFERENCE.items()}
     known = {name for names in sections.values() for name in names}
     kinds = {"Events": public.Event, "EventReader": public.EventReader, "Errors": public.MultiraftError}
@@ -196,8 +195,8 @@ def _filters(found: Any) -> str:
 
 def openapi_page(described: dict[str, Any]) -> Iterator[str]:
     """The description that hosts serve, for people."""
-    yield "# Operations of the admin API\n"
-    yield f"{described['info']['description']} Programs have the same in [openapi.json](openapi.json).\n"
+    yield "# Admin API reference\n"
+    yield f"{described['info']['description']} Also available as [openapi.json](openapi.json).\n"
     for path, methods in described["paths"].items():
         for method, operation in methods.items():
             yield f"## {method.upper()} `{path}`\n"
@@ -218,7 +217,7 @@ def openapi_page(described: dict[str, Any]) -> Iterator[str]:
                 default = "" if needed else f"`{json.dumps(schema.get('default'))}`"
                 yield f"| `{name}` | {_type(schema)} | {default} | {about} |"
             answers = (f"{status}: {each['description']}" for status, each in operation["responses"].items())
-            yield f"\nAnswers: {' '.join(answers)}\n"
+            yield f"\nResponses: {' '.join(answers)}\n"
 
 
 def _record(described: dict[str, Any], body: dict[str, Any] | None) -> dict[str, Any]:
