@@ -8,7 +8,6 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 from multiraft.cluster.partition import FIRST_GROUP as FIRST_GROUP
 from multiraft.cluster.partition import GROUPS_MAX as GROUPS_MAX
 from multiraft.cluster.partition import Ranges as Ranges
-from multiraft.cluster.partition import covers as covers
 
 _BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 
