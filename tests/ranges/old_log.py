@@ -52,7 +52,14 @@ def entries(seed):
 def results(machine, seed, dumps):
     machine.key_range = KeyRange(b"", b"m")
     log = [Entry(index, 1, data) for index, data in enumerate(entries(seed), 1)]
-    return [dumps(each) for at in range(0, len(log), 7) for each in machine.apply(log[at : at + 7])]
+    for at in range(0, len(log), 7):
+        yield from map(dumps, machine.apply(log[at : at + 7]))
+        header, *blocks, _ = machine.snapshot()
+        yield header
+        for block in blocks:
+            flat = cbor2.loads(block[4:])
+            # Without fields: those of a deleted hash stay until a thread cleans them up.
+            yield dumps([row for row in zip(flat[::2], flat[1::2], strict=True) if row[0][:1] in b"hkx"])
 
 
 def digests(machines, dumps):

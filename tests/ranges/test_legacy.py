@@ -12,7 +12,6 @@ from multiraft.ranges.functions import by_name
 from multiraft.ranges.legacy import commands
 from multiraft.ranges.machine import RangeMachines
 from multiraft.ranges.state.shared import open_directory
-from multiraft.ranges.state.stream import MAGIC
 from tests.ranges import old_log
 from tests.ranges.hosts import config, pending, reshape, until
 from tests.ranges.test_machine import apply, prepare
@@ -29,7 +28,6 @@ def machines(tmp_path):
 def test_an_old_log_gives_the_results_items_and_snapshot_format_of_the_old_release(machines):
     recorded = Path(old_log.__file__).with_suffix(".txt").read_text().split()
     assert old_log.digests(machines, commands.dumps) == recorded
-    assert b"".join(machines(1).snapshot()).startswith(MAGIC)
 
 
 @pytest.mark.parametrize(

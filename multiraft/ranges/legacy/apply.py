@@ -107,6 +107,9 @@ def _run(machine: RangeMachine, operation: Call) -> object:
             raise UnknownCommand(f"function {name!r}") from None
         return Refused(f"ERR {rejected.detail}")
     for effect in effects_of(items):
+        if name == "put" and effect.value is None:
+            # An old replica stores a value that has expired already, and relies on the leader to sweep it.
+            effect = effect._replace(value=operation[2], expires_ms=operation[3])
         keys.store(effect)
     return sum(results) if name in MANY_KEYS else results[0]
 

@@ -1,0 +1,120 @@
+"""A rolling upgrade of real hosts from 56a5f20c, taken from the git history."""
+
+import io
+import os
+import subprocess
+import sys
+import tarfile
+import time
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+
+import httpx
+import pytest
+import redis
+
+from multiraft.cli.ports import free_ports
+
+pytestmark = pytest.mark.slow
+
+PREFIXES = ["0", "A", "a", "n", "z"]
+SCRIPT = "return redis.call('hincrby', KEYS[1], 'n', 1)"
+
+
+@pytest.fixture
+def release(tmp_path):
+    command = ["git", "archive", "56a5f20c", "multiraft", "storage", "transport"]
+    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, check=False)
+    if done.returncode:
+        pytest.skip("the git history does not have the release")
+    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(tmp_path / "old")
+    return tmp_path / "old"
+
+
+def eventually(attempt):
+    deadline = time.monotonic() + 90
+    while time.monotonic() < deadline:
+        with suppress(httpx.TransportError, redis.RedisError):
+            if attempt():
+                return
+        time.sleep(0.1)
+    assert attempt()
+
+
+class Hosts:
+    """Each range has fewer replicas than there are hosts, so requests are forwarded in both directions."""
+
+    def __init__(self, folder):
+        ports = [f"127.0.0.1:{port}" for port in free_ports(12)]
+        self.folder, self.raft, self.http, self.resp = folder, ports[:4], ports[4:8], ports[8:]
+        self.processes, self.counts = {}, Counter()
+
+    def start(self, n, source=""):
+        command = [sys.executable, "-m", "multiraft", "serve", "--data-dir", f"data{n}"]
+        command += ["--listen", self.raft[n], "--http", self.http[n], "--redis", self.resp[n]]
+        command += (
+            ["--peers", ",".join(self.raft[:3]), "--groups", "4"] if n < 3 else ["--join", self.raft[0]]
+        )
+        self.processes[n] = subprocess.Popen(
+            command, cwd=self.folder, env=os.environ | {"PYTHONPATH": str(source)}
+        )
+
+    def wait_ready(self):
+        for n in self.processes:
+            eventually(lambda n=n: httpx.get(f"http://{self.http[n]}/ready").is_success)
+
+    def manage(self, *words):
+        command = [sys.executable, "-m", "multiraft", *words, "--host", self.http[0]]
+        eventually(lambda: subprocess.run(command, check=False).returncode == 0)
+
+    def client(self, n):
+        return redis.Redis.from_url(f"redis://{self.resp[n]}", socket_timeout=60)
+
+    def use(self, n):
+        with self.client(n) as client:
+            eventually(lambda: client.mset({each + "set": n for each in PREFIXES}))
+            for key in PREFIXES:
+                self.counts[key] += 1
+                assert client.incr(key) == client.eval(SCRIPT, 1, key + "hash") == self.counts[key]
+                assert client.hgetall(key + "hash") == {b"n": b"%d" % self.counts[key]}
+                assert client.pipeline().set(key + "1", 1).getdel(key + "1").execute() == [True, b"1"]
+                client.set(key + "brief", 1, px=1)
+            eventually(lambda: not client.exists(*(each + "brief" for each in PREFIXES)))
+            assert client.mget(each + "set" for each in PREFIXES) == [b"%d" % n] * len(PREFIXES)
+            assert len({*client.scan_iter()}) == 3 * len(PREFIXES)
+            eventually(lambda: client.dbsize() == 3 * len(PREFIXES))
+        assert len(httpx.get(f"http://{self.http[n]}/kv", timeout=60).json()["items"]) == 2 * len(PREFIXES)
+        assert httpx.get(f"http://{self.http[n]}/kv/aset", timeout=60).text == str(n)
+
+
+def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tmp_path, release):
+    hosts, order = Hosts(tmp_path), (0, 3, 1, 2)
+    try:
+        for n in range(3):
+            hosts.start(n, release)
+        hosts.wait_ready()
+        hosts.manage("cluster", "init")
+        hosts.manage("cluster", "pause")
+        hosts.start(3, release)
+        hosts.wait_ready()
+        for n in order:
+            with hosts.client(order[0]) as client, pytest.raises(redis.ResponseError):
+                client.lpush("list", 1)
+            hosts.processes[n].terminate()
+            assert hosts.processes[n].wait(60) == 0
+            hosts.start(n)
+            hosts.wait_ready()
+            if n == order[1]:
+                hosts.manage("split", "2", "--at", "m")
+            for each in range(4):
+                hosts.use(each)
+        with hosts.client(0) as client:
+            eventually(lambda: client.lpush("list", 1))
+            assert client.pipeline().incr("0").incr("z").execute() == [17, 17]
+    finally:
+        for process in hosts.processes.values():
+            process.kill()
+            process.wait()
