@@ -224,37 +224,40 @@ class TlsConfig:
     """
 
     cert: str = attrs.field(converter=_file, validator=_not_empty)
-    """This host's certificate, and any intermediate ones after it. Its subject alternative names must have
-    what others dial. It serves both directions: an extended key usage must allow client and server."""
+    """This host's certificate, followed by any intermediates. A subject alternative name must match the
+    address that peers dial. An extended key usage must allow both client and server.
+    """
     key: str = attrs.field(converter=_file, validator=_not_empty)
-    """Its private key, without a passphrase."""
+    """The certificate's private key, without a passphrase."""
     ca: str = attrs.field(converter=_file, validator=_not_empty)
-    """Certificates of the authorities whose hosts, or clients, are let in. Several may follow each other."""
+    """One or more CA certificates that peers or clients are verified against."""
 
 
 @attrs.frozen(kw_only=True)
 class HostConfig:
-    """Everything a host can be told.
+    """The configuration of one host.
 
     Raises:
-        ConfigError: On construction; names the field and what is wrong with it.
+        ConfigError: A field is invalid.
     """
 
     data_dir: str = attrs.field(converter=_path)
-    """Folder for the log, snapshots and identity. Created if missing. Relative paths in a file, this one and
-    all others, count from the folder of that file."""
+    """Directory for the log, snapshots and host identity. Created if missing. All paths in a configuration
+    file are relative to that file.
+    """
     listen: str = attrs.field(validator=_address)
     """`host:port` to serve other hosts on, with or without a scheme. Port 0 picks one."""
     advertise: str | None = attrs.field(default=None, validator=_address)
-    """What other hosts dial, and what lists of members call this host. Required where nobody can dial
-    `listen`, as with 0.0.0.0. Default: `listen`, with the port that was picked."""
+    """The address that other hosts dial and that member lists use. Required if `listen` is a wildcard such as
+    0.0.0.0. Default: `listen`, with the actual port.
+    """
     http: str | None = attrs.field(default=None, validator=_address)
-    """`host:port` for people and programs. Default: not served."""
+    """`host:port` for clients, the admin API, the web UI and metrics. Default: not served."""
     probe_http: str | None = attrs.field(default=None, validator=_address)
     """`host:port` that serves only `/health` and `/ready`, always in cleartext, for orchestrators and load
     balancers that have no certificate for `http_tls`. Needs `http`. Default: not served."""
     cluster_id: str = attrs.field(default="multiraft", validator=_cluster_id)
-    """Hosts with another id are refused. Default: "multiraft". At most 255 characters."""
+    """Cluster name. Hosts with a different one are refused. Default: "multiraft". At most 255 characters."""
 
     tick_interval_s: float = attrs.field(default=0.1, validator=_at_least(0.001, finite=True))
     """Raft's unit of time. Default: 0.1 s. Minimum: 0.001 s."""
@@ -263,7 +266,7 @@ class HostConfig:
     heartbeat_ticks: int = attrs.field(default=1, validator=_at_least(1))
     """Ticks between a leader's heartbeats; below `election_ticks`. Default: 1."""
     pre_vote: bool = attrs.field(default=True, validator=_kind(bool))
-    """Ask before raising the term (thesis §9.6). Default: on."""
+    """Hold a pre-vote before raising the term (Raft thesis §9.6). Default: on."""
     check_quorum: bool = attrs.field(default=True, validator=_kind(bool))
     """A leader without a quorum for an election timeout steps down (thesis §6.2). Default: on."""
     read_mode: ReadMode = attrs.field(
@@ -271,34 +274,37 @@ class HostConfig:
     )
     """How reads are confirmed. LEASE needs `check_quorum`. Default: QUORUM."""
     forward_proposals: bool = attrs.field(default=True, validator=_kind(bool))
-    """Send proposals made here on to the leader; off: `NotLeader`. Default: on."""
+    """Forward proposals to the leader instead of raising `NotLeader`. Default: on."""
     balance_leaders: bool = attrs.field(default=True, validator=_kind(bool))
-    """Groups that this host should lead by an even spread come to it when they were split off, and come back
-    after it was away. Leaders that somebody placed by name stay where they are. Default: on."""
+    """Spread leaders evenly after splits and restarts. Explicit transfers are respected. Default: on."""
     leader_wait_s: float = attrs.field(default=10.0, validator=_at_least(0))
     """How long a call waits while its group has no leader, then `NoLeader`. Default: 10 s."""
 
     max_message_bytes: int = attrs.field(default=MIB, validator=_at_least(1024, maximum=ENTRY_BYTES_MAX))
-    """Entries in one append, by weight; a single one may be heavier. Default: 1 MiB. Minimum: 1 KiB."""
+    """Maximum size of the entries in one append; a single entry may exceed it. Default: 1 MiB. Minimum: 1
+    KiB.
+    """
     max_apply_bytes: int = attrs.field(default=MIB, validator=_at_least(1024))
-    """Entries of a group handed to its state machine and not yet applied. Default: 1 MiB."""
+    """Maximum size of the entries queued for one state machine. Default: 1 MiB."""
     max_inflight_messages: int = attrs.field(default=256, validator=_at_least(1))
-    """Appends sent to one follower and not acknowledged. Default: 256."""
+    """Maximum number of unacknowledged appends per follower. Default: 256."""
     max_inflight_bytes: int = attrs.field(default=16 * MIB, validator=_at_least(1024))
-    """The same in bytes of entries. Default: 16 MiB."""
+    """Maximum size of unacknowledged entries per follower. Default: 16 MiB."""
     max_uncommitted_bytes: int = attrs.field(default=1 << 30, validator=_at_least(1024))
-    """Payload of a group proposed and not yet applied; above it: `ProposalDropped`. Default: 1 GiB."""
+    """Maximum size of a group's unapplied proposals; more raise `ProposalDropped`. Default: 1 GiB."""
     max_host_uncommitted_bytes: int = attrs.field(default=1 << 31, validator=_at_least(1024))
-    """The same of all groups on this host together: what was proposed here and has no outcome yet, and
-    what other members proposed to the leaders here. Above it: `ProposalDropped`. Default: 2 GiB."""
+    """Maximum size of pending proposals over all groups, including those forwarded to this host; more raise
+    `ProposalDropped`. Default: 2 GiB.
+    """
     max_proposal_bytes: int = attrs.field(default=MIB, validator=_at_least(1, maximum=ENTRY_BYTES_MAX))
-    """Size of one proposal; above it: `ProposalTooLarge`. In each group the smallest limit of its members'
-    hosts counts, so raise it on all of them. Default: 1 MiB. Maximum: 256 MiB."""
+    """Maximum size of one proposal; larger ones raise `ProposalTooLarge`. A group uses the smallest limit
+    among its hosts. Default: 1 MiB. Maximum: 256 MiB.
+    """
     max_queued_proposals: int = attrs.field(default=65536, validator=_at_least(1))
-    """Proposals of a group not yet handed to raft; above it: `ProposalDropped`. Default: 65536."""
+    """Maximum number of queued proposals per group; more raise `ProposalDropped`. Default: 65536."""
 
     max_queued_events: int = attrs.field(default=65536, validator=_at_least(1))
-    """Events that a reader of `Host.events` has not read; above it the oldest go. Default: 65536."""
+    """Events buffered per reader of `Host.events` before the oldest are dropped. Default: 65536."""
 
     snapshot_interval_entries: int = attrs.field(default=10_000, validator=_at_least(1))
     """Applied entries between automatic snapshots of a group. At the default, a snapshot also waits until
@@ -311,44 +317,44 @@ class HostConfig:
     max_snapshot_files: int = attrs.field(default=5, validator=_at_least(0))
     """Snapshot files of a group kept beyond the current one. Default: 5."""
     max_snapshots_sent: int = attrs.field(default=2, validator=_at_least(1))
-    """Snapshots sent to other hosts at a time; others wait their turn. Eight times as many where files have
-    256 KiB at most. Default: 2."""
+    """Concurrent outgoing snapshots, or 8 times as many for files up to 256 KiB. Default: 2."""
     max_snapshots_received: int = attrs.field(default=4, validator=_at_least(1))
-    """Snapshots received at a time; other senders are told to come later. As many more of small files.
-    Default: 4."""
+    """Concurrent incoming snapshots, with a larger allowance for small files. Other senders retry later.
+    Default: 4.
+    """
 
     segment_bytes: int = attrs.field(
         default=64 * MIB, validator=_at_least(64 * 1024, maximum=SEGMENT_BYTES_MAX)
     )
     """Size of a log segment. Default: 64 MiB. Minimum: 64 KiB. Maximum: 4 GiB."""
     max_log_bytes: int = attrs.field(default=1 << 30, validator=_at_least(256 * 1024))
-    """Size of the whole log above which stragglers are rewritten. Default: 1 GiB."""
+    """Log size above which live records are copied forward to free old segments. Default: 1 GiB."""
     cache_bytes: int = attrs.field(default=64 * MIB, validator=_at_least(0))
-    """Recent entries kept in memory, all groups together. Default: 64 MiB."""
+    """Size of the cache of recent entries, shared by all groups. Default: 64 MiB."""
     recovery: RecoveryMode = attrs.field(
         default=RecoveryMode.TORN_TAIL, converter=_recovery_mode, validator=_kind(RecoveryMode)
     )
     """What to do with a torn or damaged log. Default: TORN_TAIL."""
     slow_sync_s: float = attrs.field(default=1.0, validator=_at_least(0.001))
-    """How long a write and sync of the log may take before `SyncSlow` is told. Default: 1 s."""
+    """A log sync that takes longer emits `SyncSlow`. Default: 1 s."""
     stall_timeout_s: float = attrs.field(default=3.0, validator=_at_least(0.1))
     """How long the log, a blocking state machine or the state store may make no progress before the host
     reports a stall and transfers its leaderships. Default: 3 s."""
     max_pass_s: float = attrs.field(default=0.005, validator=_at_least(0.0001, finite=True))
-    """Time a scheduler pass may take before it lets others run. Default: 5 ms."""
+    """Time after which a scheduler pass yields to other tasks. Default: 5 ms."""
     drain_s: float = attrs.field(default=10.0, validator=_at_least(0))
     """How long closing waits for pending work. Default: 10 s."""
     tls: TlsConfig | None = attrs.field(default=None, validator=attrs.validators.optional(_kind(TlsConfig)))
-    """Mutual TLS between hosts. Default: cleartext, for networks that may be trusted."""
+    """Mutual TLS between hosts. Default: cleartext, which needs a trusted network."""
 
     admin_token: str | None = attrs.field(default=None, validator=_token, repr=False)
-    """What clients of the admin API send as `Authorization: Bearer …`; from 16 characters. Default: none."""
+    """Bearer token for the admin API, at least 16 characters. Default: none."""
     admin_token_file: str | None = attrs.field(default=None, validator=attrs.validators.optional(_not_empty))
-    """A file with that token alone, read when the host opens; instead of `admin_token`. Default: none."""
+    """File that contains the admin token, instead of `admin_token`. Read at startup. Default: none."""
     http_tls: TlsConfig | None = attrs.field(
         default=None, validator=attrs.validators.optional(_kind(TlsConfig))
     )
-    """Mutual TLS on `http`: only who has a certificate of its `ca` gets in. Default: cleartext."""
+    """Mutual TLS on `http`. Clients need a certificate from its `ca`. Default: cleartext."""
     http_idle_timeout_s: float = attrs.field(default=620.0, validator=_at_least(1, finite=True))
     """Idle connections to `http` are closed after this time. Keep it above the idle timeout of any load
     balancer, which could otherwise reuse a connection just as it closes. Default: 620 s. Minimum: 1 s."""
@@ -356,8 +362,9 @@ class HostConfig:
     traces_per_s: float | None = attrs.field(
         default=None, validator=attrs.validators.optional(_at_least(0, finite=True))
     )
-    """Proposals a second that are traced with OpenTelemetry, beside those that belong to a client's trace.
-    Needs `multiraft[traces]`. Default: none."""
+    """Proposals per second to trace with OpenTelemetry, in addition to those in a client's trace. Needs
+    `multiraft[traces]`. Default: none.
+    """
 
     def __attrs_post_init__(self) -> None:
         self._check_advertised()
@@ -431,10 +438,10 @@ def read_token(path: str | os.PathLike[str], field: str = "admin_token_file") ->
 
 
 def load_config(path: str | os.PathLike[str]) -> HostConfig:
-    """Read a `HostConfig` from a TOML file with the same field names. Relative paths count from its folder.
+    """Read a `HostConfig` from a TOML file. Paths in it are relative to the file.
 
     Raises:
-        ConfigError: The file cannot be read, is not TOML, or a field is unknown or wrong.
+        ConfigError: The file is unreadable or not TOML, or a field is unknown or invalid.
     """
     return config_from(read_toml(path))
 

@@ -15,13 +15,14 @@ if TYPE_CHECKING:
 
 
 class MultiraftError(Exception):
-    """The base of everything below."""
+    """Base class of all multiraft errors."""
 
     proposal: bytes | None = None
-    """What was proposed, for whoever waits without a task, if another member or group may take it."""
+    """The failed proposal, if a callback-based caller may retry it on another member or group."""
     done: tuple[object, ...] | None = ()
-    """Of `Group.propose_many`: the results of the first proposals; all others were certainly not applied.
-    None: any of them may be applied."""
+    """For `Group.propose_many`, the results of the first proposals if the rest were definitely not applied.
+    None if any may have been.
+    """
 
     def __reduce__(self) -> tuple[object, ...]:
         """For `copy` and `pickle`: without this they call the class with nothing but the text."""
@@ -67,7 +68,7 @@ class ConfigError(MultiraftError):
 
 
 class DataDirInUse(MultiraftError):
-    """Another open host, in this process or another, holds the data folder."""
+    """Another host, in this process or another, has the data directory open."""
 
 
 class AddressInUse(MultiraftError, OSError):
@@ -79,7 +80,7 @@ class ClusterMismatch(MultiraftError):
 
 
 class HostClosed(MultiraftError):
-    """The host is closing or closed; what was asked was not done, unless `OutcomeUnknown` as well."""
+    """The host is closing or closed. The request was not applied, unless this is also `OutcomeUnknown`."""
 
 
 # --- groups --------------------------------------------------------------------------------
@@ -94,7 +95,7 @@ class GroupNotFound(MultiraftError):
 
 
 class GroupMerged(GroupNotFound):
-    """The group was taken into another one, `into`: ask that. What was asked was certainly not done."""
+    """The group was merged into the group `into`. The request was not applied; retry it there."""
 
     def __init__(self, group: int, into: int) -> None:
         super().__init__(group)
@@ -111,7 +112,7 @@ class GroupExists(MultiraftError):
 
 
 class NotMember(MultiraftError):
-    """This host is not a member of the group it was asked to carry."""
+    """This host is not in the group's member list."""
 
 
 class MemberRemoved(MultiraftError):
@@ -130,7 +131,7 @@ class MembershipRejected(MultiraftError):
 
 
 class NoLeader(MultiraftError):
-    """The group had no leader for as long as the call was willing to wait."""
+    """The group had no leader before the call's deadline."""
 
 
 class NotLeader(MultiraftError):
@@ -159,7 +160,7 @@ class ProposalTooLarge(MultiraftError):
 
 
 class OutcomeUnknown(MultiraftError):
-    """The proposal may have been applied, or may yet be; nobody here can tell. The same of a call."""
+    """The proposal or call may have taken effect, or may still do so."""
 
 
 class HostUnreachable(MultiraftError):
@@ -169,7 +170,7 @@ class HostUnreachable(MultiraftError):
 class StateMachineFailed(MultiraftError):
     """The state machine raised, so its group is stopped on this host.
 
-    `everywhere`: on so many hosts that nobody can lead the group.
+    `everywhere` is true if it failed on too many hosts to elect a leader.
     """
 
     everywhere = False
@@ -210,22 +211,21 @@ def _both(kind: type[MultiraftError]) -> type[OutcomeUnknown]:
 
 
 class GroupFailed(MultiraftError):
-    """The group's log here cannot be right, or lost something; the group is stopped on this host.
+    """The group's local log is inconsistent or incomplete, so the group is stopped on this host.
 
-    Also raised when a group is to be made on a host whose log was salvaged: one of the same id may
-    have been here before, and its vote with it.
+    Also raised when creating a group after a log repair, because the host may have voted in it before.
     """
 
 
 class MemberForgotten(GroupFailed):
-    """This host's member forgot what it promised: its data folder was lost, or is an old copy.
+    """The local member lost its Raft state: the data directory was wiped or is an old copy.
 
-    It could vote twice, or help to lose what was acknowledged, so the group is stopped here.
+    The group is stopped here, because the member could vote twice or cause acknowledged writes to be lost.
     """
 
 
 class TransferFailed(MultiraftError):
-    """Leadership did not reach the named member in time; whoever leads now goes on leading."""
+    """The target did not become leader in time."""
 
 
 # --- storage -------------------------------------------------------------------------------
@@ -240,17 +240,16 @@ NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class StorageFull(StorageFailed):
-    """The disk under the data folder has no room left.
+    """The disk that holds the data directory is full.
 
-    From a proposal: it is certainly not applied, unless this is an `OutcomeUnknown` as well. The host goes
-    on, and takes proposals again when there is room.
+    The proposal was not applied, unless this is also `OutcomeUnknown`. Writes resume when space is freed.
     """
 
 
 class CorruptRecord(MultiraftError):
-    """The log is damaged where damage cannot be a torn tail.
+    """The log is damaged in a way that a crash cannot explain.
 
-    `segment` is the file's name and `offset` the byte where the bad record starts.
+    `segment` is the file name, and `offset` is where the bad record starts.
     """
 
     def __init__(
@@ -269,7 +268,7 @@ class CorruptRecord(MultiraftError):
 
 
 class LaterVersion(MultiraftError):
-    """A later version of multiraft wrote what is here. Nothing of it was changed, nor passed over."""
+    """A newer version of multiraft wrote this data. It was left unchanged."""
 
     def __init__(self, what: str) -> None:
         super().__init__(
@@ -294,4 +293,4 @@ class LogUnavailable(MultiraftError):
 
 
 class SnapshotUnavailable(MultiraftError):
-    """No snapshot can be had just now; ask again later."""
+    """The state or its snapshot is temporarily unavailable. Retry later."""

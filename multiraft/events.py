@@ -33,7 +33,7 @@ class Event:
 
 @attrs.frozen
 class EventsMissed(Event):
-    """The reader was too slow: at this place of its stream `count` events are missing."""
+    """The reader fell behind, and `count` events were dropped at this point."""
 
     count: int
 
@@ -43,7 +43,7 @@ class EventsMissed(Event):
 
 @attrs.frozen
 class LeaderChanged(Event):
-    """`leader` leads the group since `term`, as far as this host knows; None: nobody does."""
+    """The group's leader in `term` is `leader`, or unknown if None."""
 
     _level: ClassVar[int] = DEBUG
     _text: ClassVar[str] = "leader changed"
@@ -54,9 +54,9 @@ class LeaderChanged(Event):
 
 @attrs.frozen
 class MembersChanged(Event):
-    """A configuration change was applied here, by itself or in a snapshot.
+    """A membership change was applied from the log or a snapshot.
 
-    `complete` is False while a joint change is under way; another event follows when it is over.
+    `complete` is False during a joint change; another event follows when it ends.
     """
 
     _text: ClassVar[str] = "members changed"
@@ -68,7 +68,7 @@ class MembersChanged(Event):
 
 @attrs.frozen
 class OwnMemberRemoved(Event):
-    """This host's member was removed from the group, which is over here."""
+    """This host's member was removed, and the group has stopped here."""
 
     _text: ClassVar[str] = "removed from the group"
     group: GroupId
@@ -77,7 +77,7 @@ class OwnMemberRemoved(Event):
 
 @attrs.frozen
 class GroupCreated(Event):
-    """A group was made here, or is to join others."""
+    """A replica was created on this host, for a new group or to join one."""
 
     _level: ClassVar[int] = DEBUG
     _text: ClassVar[str] = "group created"
@@ -95,7 +95,7 @@ class GroupRemoved(Event):
 
 @attrs.frozen
 class GroupSplit(Event):
-    """The group has divided here, at `index` of its log. The new group, `right`, opens in a moment."""
+    """The group split at log index `index`. The new group, `right`, starts shortly afterwards."""
 
     _text: ClassVar[str] = "group split"
     group: GroupId
@@ -105,7 +105,7 @@ class GroupSplit(Event):
 
 @attrs.frozen
 class GroupUnited(Event):
-    """The group has taken in `right` here, at `index` of its log."""
+    """The group `right` merged into this group at log index `index`."""
 
     _text: ClassVar[str] = "group united"
     group: GroupId
@@ -115,7 +115,7 @@ class GroupUnited(Event):
 
 @attrs.frozen
 class MergeAborted(Event):
-    """`right` goes on by itself, since `index` of its log: the group has not taken it in."""
+    """The merge was abandoned, and `right` resumed at `index` of its log."""
 
     _text: ClassVar[str] = "merge aborted"
     group: GroupId
@@ -125,7 +125,7 @@ class MergeAborted(Event):
 
 @attrs.frozen
 class GroupStopped(Event):
-    """The group cannot go on here; others are not concerned."""
+    """The group failed on this host. Other groups are unaffected."""
 
     _level: ClassVar[int] = ERROR
     _text: ClassVar[str] = "group stopped"
@@ -207,7 +207,7 @@ class PeerDown(Event):
 
 @attrs.frozen
 class SyncSlow(Event):
-    """The log has been writing and syncing for `seconds`; `done`: it is through now."""
+    """A log sync has taken `seconds` so far. `done` is true once it has finished."""
 
     _level: ClassVar[int] = WARNING
     _text: ClassVar[str] = "the disk is slow"
@@ -217,7 +217,7 @@ class SyncSlow(Event):
 
 @attrs.frozen
 class HostFailed(Event):
-    """The host stopped: its disk is full or failed, or its log is damaged. The last event there is."""
+    """The host stopped because of a full or failed disk or a damaged log. This is the last event."""
 
     _level: ClassVar[int] = ERROR
     _text: ClassVar[str] = "host failed"
@@ -296,10 +296,9 @@ class Events:
 
 
 class EventReader:
-    """An asynchronous iterator over what happens on a host, from when it was made; see `Host.events`.
+    """An async iterator over a host's events; see `Host.events`.
 
-    A class and no generator, so that it listens before its loop begins, and that leaving the loop early
-    leaves nothing to close.
+    Buffering starts when the reader is created. Leaving the loop early needs no cleanup.
     """
 
     __slots__ = ("__weakref__", "_closed", "_events", "_limit", "_lot", "_missed", "_queue")
@@ -335,7 +334,7 @@ class EventReader:
         raise fresh(events.ended)
 
     def take(self) -> list[Event]:
-        """All that has happened and was not read yet, without waiting: for who looks now and then anyway."""
+        """Return all buffered events without waiting."""
         found = [EventsMissed(self._missed), *self._queue] if self._missed else [*self._queue]
         self._missed = 0
         self._queue.clear()

@@ -70,49 +70,50 @@ class Tracer(Protocol):
 
 
 class StateMachine:
-    """What a program replicates; subclass it. One instance per group and host.
+    """Base class for replicated state. Each host has one instance per group.
 
-    Methods are plain and synchronous. They run on the host's own thread unless `blocking` is
-    true. An exception stops the group on this host, and no other group, except that one from
-    `query` goes to the caller. A machine that shares a transaction with others (`Machines.batch`)
-    must leave nothing of a call that raised.
+    Methods are synchronous and run in the host's thread unless `blocking` is true. An exception from `query`
+    goes to the caller; any other stops this group on this host. In a shared transaction (`Machines.batch`), a
+    call that raises must leave no changes behind.
     """
 
     applied_index: Index = 0
-    """Where the state stands if it is durable: entries up to here are not applied again."""
+    """Index of the last entry in the durable state. Entries up to it are not applied again."""
 
     key_range: KeyRange | None = None
-    """Set by the engine before the first `apply`, where the group was made for a range of keys
-    (`Host.create_groups`): the same on all members. It is right in `apply`, `split`, `merge` and `snapshot`.
-    After a start it is None at first, and then that of an earlier entry until the log is replayed. So a
-    machine that deletes rows of a shared table in `restore` or `discard` keeps its range with its state
-    (docs/api.md)."""
+    """The group's key range, if it has one. The engine sets it, and it is accurate in `apply`, `split`,
+    `merge` and `snapshot`. After a restart it is None or outdated until the log is replayed, so a machine
+    that deletes shared rows in `restore` or `discard` must persist its own range.
+    """
 
     blocking: bool = False
-    """True: it does I/O, so `apply`, `query` and `snapshot` run in a worker thread, in order. Machines that
-    share a store (`Machines`) all do, or none does."""
+    """Whether `apply`, `query` and `snapshot` do I/O and must run in a worker thread, in order. Machines that
+    share a store must agree on this.
+    """
 
     shares_store: bool = True
-    """False: it has nothing in the store that the others share, as a cluster's table beside a program's
-    machines. So no `batch()` is opened for it, which may be open for others in their worker thread."""
+    """Set to False if the machine does not use the shared store, so that no `batch()` is opened for it."""
 
     snapshot_on_demand: bool = False
-    """True: a new instance finds all that was applied before `sync` was called last, whatever happened to the
-    host. Then the log is cut behind `sync` alone, which costs what changed and not what there is, and a
-    snapshot is only taken when a member or a program needs one. `sync` and `discard` run in a worker thread,
-    `sync` beside `apply`; unless `blocking`, nothing else does."""
+    """Set to True if everything applied before `sync` survives any crash. The log is then compacted after
+    `sync` alone, and snapshots are taken only when needed. `sync` and `discard` run in a worker thread, and
+    `sync` may overlap `apply`.
+    """
 
     syncs_any_time: bool = False
-    """True, for machines with `snapshot_on_demand`: `sync` may run while another worker syncs, restores or
-    discards other machines. Then the new half of a split does not wait for snapshots of other groups."""
+    """With `snapshot_on_demand`, whether `sync` may overlap other machines' syncs, restores and discards.
+    Splits then need not wait for other groups' snapshots.
+    """
 
     check_proposal: Callable[[bytes], None] | None = None
-    """For machines that read only what one caller packs: raises for anything else before it is in the log,
-    where it would stop the group on every host, at every start."""
+    """Optional validator that raises before a malformed proposal enters the log, where it would stop the
+    group on every host.
+    """
 
     discard_unsynced: Callable[[], None] | None = None
-    """For machines with `snapshot_on_demand` whose `sync` is expensive and serves all groups: as `discard`,
-    but durable only with the `sync` that follows. Copies that a cluster takes off a host then share one."""
+    """With `snapshot_on_demand`, an optional `discard` that becomes durable with the next `sync`. Removals
+    can then share one expensive sync.
+    """
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
         """Apply committed proposals in order and return one result for each."""
@@ -135,40 +136,37 @@ class StateMachine:
         raise NotImplementedError(f"{type(self).__name__} has no restore method")
 
     def check_split(self, request: bytes) -> None:
-        """Raise to refuse a split that `request` asks for: the text goes to whoever called `Group.split`.
+        """Raise to refuse a split. The message goes to the caller of `Group.split`.
 
-        Called on the leader, on the host's own thread, before the split enters the log. So it looks only at
-        what splits change themselves, which the leader knows exactly. Default: machines cannot be split.
+        Runs on the leader, in the host's thread, before the split is logged, so it may rely only on state
+        that splits themselves change. The default refuses all splits.
         """
         raise NotImplementedError(f"{type(self).__name__} cannot be split")
 
     def split(self, entry: Entry, right: StateMachine | None) -> None:
-        """Give a part of the state to `right`, a machine that was just made; None: drop that part.
+        """Move part of the state to the new machine `right`, or drop that part if `right` is None.
 
-        `entry.data` is the request. Takes the place of `apply` for this entry, within a `batch()` of its own.
-        The engine has set the `key_range` of both machines, where the group has one. It cannot refuse: an
-        exception stops the group. Durable machines write `entry.index` as the `applied_index` of both, in one
-        transaction; `right` goes on from there. 2 will do for `right`, too.
+        Replaces `apply` for this entry, in its own `batch()`. `entry.data` is the request, and both key
+        ranges are already set. An exception stops the group. Durable machines set the `applied_index` of both
+        to `entry.index` in one transaction; 2 is also valid for `right`.
         """
         raise NotImplementedError(f"{type(self).__name__} has no split method")
 
     def check_merge(self, right: StateMachine) -> None:
-        """Raise to refuse that this machine takes over what `right`, of another group, has.
+        """Raise to refuse merging `right` into this machine. The message goes to the caller of `Group.merge`.
 
-        The text goes to whoever called `Group.merge`. Called on the host that leads the right group, on its
-        own thread, before either log has anything of it. So it looks only at what splits and merges change,
-        which that host knows exactly. Default: machines cannot be merged.
+        Runs on the right group's leader, in the host's thread, before anything is logged, so it may rely only
+        on state that splits and merges change. The default refuses all merges.
         """
         raise NotImplementedError(f"{type(self).__name__} cannot be merged")
 
     def merge(self, entry: Entry, right: StateMachine) -> None:
-        """Take over all that `right` has: its group ends here.
+        """Absorb the state of `right`, whose group ends.
 
-        Takes the place of `apply` for this entry, whose `data` is empty, within a `batch()` of its own. The
-        engine has set the `key_range` that this machine has now. It cannot refuse: an exception stops the
-        group. Durable machines write `entry.index` as their own `applied_index` in the transaction that takes
-        over, and leave that of `right` as it is. `right.discard` is called later, and must not touch what was
-        taken over. Until then a power cut may bring both machines back, as they are on disk.
+        Replaces `apply` for this empty entry, in its own `batch()`, with `key_range` already extended. An
+        exception stops the group. Durable machines set their own `applied_index` to `entry.index` in the same
+        transaction, and leave that of `right` unchanged. A later `right.discard` must not touch the merged
+        state. Until then, a power cut may restart both machines from disk.
         """
         raise NotImplementedError(f"{type(self).__name__} has no merge method")
 
@@ -190,9 +188,9 @@ class StateMachine:
         return None
 
     def makes_room(self, data: bytes) -> bool:  # noqa: ARG002 - for those who override it
-        """Whether the proposal `data` deletes more than it adds: only then it is taken on a full disk.
+        """Return whether `data` deletes more than it adds, and is therefore allowed on a full disk.
 
-        Called on the host's own thread, and only then. Default: no.
+        Called in the host's thread, only while the disk is full. Default: False.
         """
         return False
 

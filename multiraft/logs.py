@@ -93,16 +93,16 @@ _writer: LogWriter | None = None
 
 
 def log_to_stderr(level: str = "info", *, json: bool = False) -> None:
-    """Have all hosts of this process log to standard error: a line a fact, with its time (UTC) and level.
+    """Send all hosts' logs to standard error, one line per event with its UTC time and level.
 
-    Writing neither blocks a host nor fails: lines that nobody takes are lost, and counted.
+    Logging never blocks or fails. Lines that cannot be written are dropped and counted.
 
     Args:
-        level: "debug", "info", "warning" or "error": lines of it and above. Default: "info".
-        json: Each line is a JSON object, with `time`, `level` and `event` among its fields. Default: text.
+        level: Minimum level: "debug", "info", "warning" or "error". Default: "info".
+        json: Write JSON objects with `time`, `level` and `event` fields instead of text.
 
     Raises:
-        ConfigError: There is no such level.
+        ConfigError: The level is unknown.
     """
     import structlog
 

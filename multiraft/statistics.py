@@ -14,12 +14,12 @@ BUCKETS_MS = (0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.
 
 @attrs.frozen
 class Durations:
-    """How long something took, each time that it was measured."""
+    """A histogram of durations."""
 
     count: int
     total_s: float
     buckets_ms: Mapping[float, int]
-    """By upper bound, each counted once; the last bound is infinity."""
+    """Non-cumulative counts by upper bound. The last bound is infinity."""
 
 
 class Histogram:
@@ -87,15 +87,15 @@ _UNMEASURED = Histogram().durations()
 
 @attrs.frozen
 class Timings:
-    """How long things take on a host."""
+    """A host's latency histograms."""
 
     writes: Durations = _UNMEASURED
-    """From a proposal made here to its result. Up to eight at a time are measured, of all groups."""
+    """Proposal latency, sampled from up to eight proposals at a time."""
     reads: Durations = _UNMEASURED
-    """The barriers of linearizable reads, likewise."""
+    """Read barrier latency, sampled."""
     passes: Durations = _UNMEASURED
-    """Of the scheduler."""
+    """Duration of scheduler passes."""
     syncs: Durations = _UNMEASURED
     """A write of the log and its fdatasync."""
     applies: Durations = _UNMEASURED
-    """Feeding all state machines that had something, once."""
+    """Duration of one apply round over all groups."""

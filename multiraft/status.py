@@ -13,16 +13,16 @@ from multiraft.types import GroupId, Index, Member, MemberId, Term
 
 @attrs.frozen
 class PeerStatus:
-    """How far the leader knows one member to be."""
+    """A member's replication progress, as known to the leader."""
 
     match: Index
     """The last index that it is known to have on disk."""
     next: Index
-    """What is to be sent to it next."""
+    """The next index to send."""
     state: str
     """`probe`, `replicate` or `snapshot`."""
     active: bool
-    """It was heard from lately."""
+    """Whether the member responded recently."""
 
 
 @attrs.frozen
@@ -32,11 +32,11 @@ class StagingStatus:
     match: Index
     """The last index it is known to have on disk."""
     needed: Index
-    """What it needs to have now to count as caught up."""
+    """The index required to count as caught up."""
     caught_up_for_s: float
     """How long it has been caught up without a break."""
     reason: str
-    """What it, or the leader, is waiting for."""
+    """What the promotion is waiting for."""
 
 
 @attrs.frozen
@@ -45,47 +45,45 @@ class GroupStatus:
 
     id: GroupId
     member_id: MemberId
-    """Of this host's member."""
+    """The id of the local member."""
     term: Term
     leader: Member | None
-    """Who leads in this term, as far as this host knows."""
+    """The leader of this term, if known."""
     role: str
-    """This member's part in the term: `follower`, `pre_candidate`, `candidate` or `leader`."""
+    """The local Raft role: `follower`, `pre_candidate`, `candidate` or `leader`."""
     commit: Index
     """The last index that is known to be committed."""
     applied: Index
     """The last index that the state machine here has."""
     first_index: Index
-    """Where the log here begins: below there is a snapshot."""
+    """The first index in the local log. Earlier entries were compacted."""
     last_index: Index
     last_term: Term
-    """Of the entry at `last_index`. The log with the highest (last_term, last_index) has the most."""
+    """The term of the last entry. The highest (last_term, last_index) marks the most complete log."""
     snapshot_index: Index
-    """Where the newest snapshot stands."""
+    """The index of the newest snapshot."""
     members: Mapping[MemberId, Member]
     version: Index
-    """Of the members: the index of the last configuration change applied here; 0: none was."""
+    """The membership version: the index of the last applied configuration change, or 0."""
     frozen: GroupId | None = None
-    """The group that this one is about to be taken into: until that is decided, calls wait. None: no merge is
-    under way."""
+    """The group that this one is merging into, or None. Calls wait until the merge is decided."""
     progress: Mapping[MemberId, PeerStatus] = attrs.field(factory=dict)
     """Empty unless this host leads the group."""
     staging: Mapping[MemberId, StagingStatus] = attrs.field(factory=dict)
     """Staging members; empty unless this host leads the group."""
     at_rest: bool = False
-    """It has no business here and costs nothing: its leader's host vouches for it, or it leads with nothing
-    under way."""
+    """Whether the group is idle (quiesced) on this host."""
     failed: str | None = None
-    """Why the group is stopped here; None: it runs."""
+    """Why the group stopped on this host, or None."""
     generation: int = 0
     """0, or a random number since `force_new_group` or `restore_group`; the same on all members."""
     warnings: tuple[str, ...] = ()
-    """What was seen since the host was opened that somebody should look after, up to 16; newest last."""
+    """Up to 16 warnings for the operator since the host was opened, newest last."""
 
 
 @attrs.frozen
 class SnapshotInfo:
-    """A snapshot that was taken: its file, and where in the log it stands."""
+    """A snapshot's file and log position."""
 
     path: str
     index: Index
@@ -102,12 +100,12 @@ RANGES_MAX = 1000
 
 
 class Trouble(enum.IntEnum):
-    """What a group lacks, the worst first."""
+    """A group's health problem, from most to least severe."""
 
     NO_LEADER = 0
-    """It answers nothing, as far as this host knows."""
+    """No leader is known, so the group is unavailable through this host."""
     STOPPED = 1
-    """This host's member failed; others go on."""
+    """The local replica has failed."""
     AT_RISK = 2
     """A member is missing, and one more voter that is lost stops the group."""
     UNDER_REPLICATED = 3
@@ -118,20 +116,20 @@ class Trouble(enum.IntEnum):
 
 @attrs.frozen
 class GroupTrouble:
-    """One group that is not well."""
+    """An unhealthy group."""
 
     group: GroupId
     what: Trouble
-    """The worst of it."""
+    """The most severe problem."""
     since_s: float | None
-    """Without a leader: for how long."""
+    """Seconds without a leader, if it has none."""
     missing: tuple[str, ...]
-    """Addresses of its members that are not heard, or far behind."""
+    """Addresses of unreachable or lagging members."""
 
 
 @attrs.frozen
 class TroubleRange:
-    """Groups with neighbouring ids that are not well in the same way."""
+    """Groups with consecutive ids that have the same problem."""
 
     what: Trouble
     first: GroupId
@@ -140,26 +138,25 @@ class TroubleRange:
 
 @attrs.frozen
 class HostShare:
-    """What a host carries of the groups that are on the host that was asked."""
+    """One host's replicas and leaderships among the reporting host's groups."""
 
     address: str
     copies: int
     leading: int
     silent_s: float | None
-    """For how long it was not heard. None: it is heard, or is the one that was asked."""
+    """Seconds unreachable, or None if reachable."""
     refused: str | None = None
-    """Why it is not heard although it runs: its certificate has expired, or it does not reach this host, for
-    instance. None: otherwise."""
+    """Why a running host cannot communicate, such as an expired certificate, or None."""
 
 
 @attrs.frozen
 class HostHealth:
-    """How the groups of a host are, as that host knows. Leaders know best: for the whole, ask several."""
+    """One host's view of its groups' health. Only leaders know the lag, so ask several hosts."""
 
     groups: int
     without_leader: int
     without_leader_s: float
-    """The longest wait."""
+    """The longest current wait for a leader."""
     stopped: int
     at_risk: int
     """Groups that lack a member, and stop when one more voter is lost."""
@@ -167,19 +164,19 @@ class HostHealth:
     """Groups that lack a member, those at risk among them."""
     behind: int
     hosts: tuple[HostShare, ...]
-    """This one, and all with members of its groups, by address."""
+    """This host and all that share a group with it, ordered by address."""
     worst: tuple[GroupTrouble, ...]
-    """The worst first, 100 at most."""
+    """Up to 100 unhealthy groups, most severe first."""
     ranges: tuple[TroubleRange, ...]
-    """All that are not well, up to 1,000 ranges."""
+    """All unhealthy groups, as up to 1,000 runs of ids."""
     lags: Mapping[float, int]
-    """Of groups led here: members by how many entries they lack at the most, each counted once."""
+    """Non-cumulative histogram of follower lag in entries, for groups led here."""
     lag_entries: int
-    """What all of them lack together."""
+    """Total follower lag in entries."""
     disk: str | None = None
-    """Why the host takes no writes: its disk is full; with what to do. None: there is room."""
+    """Why writes are refused for lack of disk space, or None."""
     serves_nothing: str | None = None
-    """Why the host's program answers no requests yet, or no more, however its groups are. None: it does."""
+    """Why the application is not serving requests, or None."""
     clock_outliers: Mapping[str, float] = attrs.field(factory=dict)
     """Hosts whose wall clock disagrees with the majority: seconds ahead (negative: behind), by address."""
     stalled: str | None = None
@@ -195,9 +192,12 @@ class HostHealth:
 
     @property
     def verdict(self) -> Literal["healthy", "degraded", "failing"]:
-        """In a word: `failing`: groups answer nothing, or are stopped, or the host is stalled or not serving.
-        `degraded`: some lack a copy, the disk is full, a peer is stalled, a clock is wrong, or this host's
-        certificate has expired."""
+        """The overall health.
+
+        `failing` if a group is leaderless or stopped, or the host is stalled or not serving. `degraded` if a
+        replica is missing, the disk is full, a peer is stalled, a clock is wrong or a certificate has
+        expired.
+        """
         if self.without_leader or self.stopped or self.serves_nothing or self.stalled:
             return "failing"
         degraded = self.under_replicated or self.behind or self.disk or self.clock_outliers
@@ -207,7 +207,7 @@ class HostHealth:
 
 @attrs.frozen
 class GroupLoad:
-    """What one group did in a short while."""
+    """One group's load during a sampling interval."""
 
     group: GroupId
     leader: str | None
@@ -215,6 +215,6 @@ class GroupLoad:
     writes_per_s: float
     """Entries committed."""
     bytes_per_s: float
-    """What they weigh in the log here."""
+    """Bytes appended to the local log per second."""
     lag: int
     """Entries that the slowest member lacks; 0 where this host does not lead."""

@@ -22,25 +22,25 @@ if TYPE_CHECKING:
 async def open_host(
     config: HostConfig, machines: MachineFactory, *, files: Files | None = None
 ) -> AsyncIterator[Host]:
-    """Open a host: restart every group found in its data folder, and serve other hosts.
+    """Open a host and restart every group in its data directory.
 
-    An async context manager. It serves before the block begins; on `config.http`, if set, the admin API.
-    When the block ends, pending work may finish for `drain_s`; what is left fails with `HostClosed`, and
-    nothing that was acknowledged is lost. Exceptions leave bare, never in an ExceptionGroup.
+    An async context manager. The host is serving, including the admin API on `config.http`, before the block
+    starts. On exit, pending work gets `drain_s` to finish and then fails with `HostClosed`. Exceptions are
+    never wrapped in an ExceptionGroup.
 
     Args:
-        config: What the host is told.
-        machines: Called with a group id for each group's state machine. If it also has a `batch()` context
-            manager, that is entered around all applies of one pass.
-        files: The operating system's files, for tests that hold or fail them.
+        config: The host's configuration.
+        machines: Returns the state machine for a group id. If it has a `batch()` context manager, that is
+            entered around all applies of one pass.
+        files: The file system interface, for fault injection in tests.
 
     Raises:
-        ConfigError: A field's value, or a file that it names, cannot be used; or `http` is no loopback
-            address, and there is neither a token nor TLS to know the admin API's clients by.
+        ConfigError: A setting or a file that it names is invalid, or `http` is not a loopback address and has
+            neither a token nor TLS.
         AddressInUse: `listen` or `http` cannot be bound.
-        DataDirInUse: Another open host has the data folder.
-        ClusterMismatch: The data folder belongs to another cluster.
-        CorruptRecord, StorageFailed: The data folder is damaged, or does not read.
+        DataDirInUse: Another host has the data directory open.
+        ClusterMismatch: The data directory belongs to another cluster.
+        CorruptRecord, StorageFailed: The data directory is damaged or unreadable.
     """
     require_trio("open_host")
     async with open_with(config, machines, lambda *_: None, files=files) as host:

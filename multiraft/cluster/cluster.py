@@ -41,13 +41,13 @@ PAUSE_S: Final = 0.25
 
 @attrs.frozen
 class Part:
-    """What one group answered to `Cluster.scan`."""
+    """One range's answer to `Cluster.scan`."""
 
     start: bytes
     end: bytes | None
-    """None: there are no keys behind it."""
+    """The exclusive end, or None for the last range."""
     answer: Any
-    """Other parts speak for keys before `start`, or from `end` on, should this one have any of those, too."""
+    """The query result. Ignore any keys outside `start` and `end`; other parts cover them."""
 
 
 class Cluster(Joining):
@@ -75,21 +75,21 @@ class Cluster(Joining):
     # --- what programs call -----------------------------------------------------------------------
 
     async def propose(self, key: bytes, data: bytes) -> Any:
-        """Have `data` applied by the group that has `key`, wherever that is; what its `apply` returned there.
+        """Apply `data` in the range that owns `key`, and return the result of its `apply`.
 
         Raises:
-            NoLeader, ProposalDropped, ProposalTooLarge: As `Group.propose`; it was certainly not applied.
-            OutcomeUnknown: It may have been applied.
-            TypeError: Key or data are not bytes; or CBOR does not have the result, which was applied then.
+            NoLeader, ProposalDropped, ProposalTooLarge: Not applied; see `Group.propose`.
+            OutcomeUnknown: May have been applied.
+            TypeError: The key or data is not bytes, or it was applied but CBOR cannot encode the result.
         """
         _check_bytes(key, "a key")
         _check_bytes(data, "a proposal")
         return await self.router.at_key(key, "propose", [key, data], again=False)
 
     async def propose_many(self, proposals: Sequence[tuple[bytes, bytes]]) -> list[Any]:
-        """Several at once, for any keys; their results in order.
+        """Propose several `(key, data)` pairs and return their results in order.
 
-        Those of one key are applied in order. If one fails, others may be applied. Raises: As `propose`.
+        Proposals for one key apply in order. If one fails, as in `propose`, others may still be applied.
         """
         pairs, places = list(proposals), dict[bytes, list[int]]()
         for place, pair in enumerate(pairs):
@@ -114,19 +114,19 @@ class Cluster(Joining):
         return results
 
     async def query(self, key: bytes, request: Any, *, stale: bool = False) -> Any:
-        """Ask the machine of the group that has `key`, linearizably; `stale`: the nearest copy, as it is.
+        """Query the range that owns `key`: linearizably, or from the nearest replica if `stale`.
 
         Raises:
-            NoLeader: As `Group.query`.
-            TypeError: CBOR does not have the request or the answer.
+            NoLeader: See `Group.query`.
+            TypeError: CBOR cannot encode the request or the answer.
         """
         _check_bytes(key, "a key")
         return await self.router.at_key(key, "query", [key, plain(request), stale], again=True, stale=stale)
 
     async def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
-        """Ask each group with keys from `start`, included, to `end`, excluded; in the order of their keys.
+        """Query each range between `start` (inclusive) and `end` (exclusive), in key order.
 
-        Each part is linearizable, the whole is not that of one moment.
+        Each part is linearizable, but together they are not a snapshot.
         """
         _check_bytes(start, "a key")
         if end is not None:
@@ -140,47 +140,45 @@ class Cluster(Joining):
             at = keys
 
     async def split(self, key: bytes) -> GroupId:
-        """Divide the group that has `key`: a new one gets the keys from there on. Clients notice nothing.
+        """Split a range at `key`, which becomes the first key of the new range.
 
-        The program's machines get `key` as their request. Most groups need none of this: they divide by
-        themselves when they are large or busy (`Settings`).
+        Machines receive `key` as the split request. Large or busy ranges also split automatically.
 
         Returns:
             The new group's id.
 
         Raises:
-            MembershipRejected: As `Group.split`. NoLeader, OutcomeUnknown: As `propose`.
+            MembershipRejected: See `Group.split`.
+            NoLeader, OutcomeUnknown: See `propose`.
         """
         _check_bytes(key, "a key")
         new: GroupId = await self.router.at_key(key, "split", key, again=False)
         return new
 
     async def merge(self, key: bytes) -> GroupId:
-        """Take back a `split`: the group that begins at `key` goes into the one before it.
-
-        Clients notice nothing.
-
-        Small neighbours unite by themselves (`Settings`).
+        """Merge the range that starts at `key` into its predecessor. Small ranges also merge automatically.
 
         Returns:
-            The id of the group that has the keys of both.
+            The id of the merged group.
 
         Raises:
-            MembershipRejected: No group begins there, or as `Group.merge`: the two may be on different hosts
-                (`move`). NoLeader, OutcomeUnknown: As `propose`.
+            MembershipRejected: No range starts there, the two are on different hosts (see `move`), or
+                `Group.merge` refuses.
+            NoLeader, OutcomeUnknown: See `propose`.
         """
         _check_bytes(key, "a key")
         taker: GroupId = await self.router.at_key(key, "merge", key, again=False)
         return taker
 
     async def move(self, group: GroupId, to: Sequence[int | str]) -> None:
-        """Say which hosts are to carry a group, by number or address. Returns once that is decided; `status`
-        says how far it is. Of an even number of hosts one keeps a copy without a vote.
+        """Start moving a group to the given hosts, named by number or address.
+
+        Follow the progress with `status`. With an even number of hosts, one replica is a learner.
 
         Raises:
-            MembershipRejected: There is no such group or host, or one is named twice.
-            NoLeader: The directory has no quorum; nothing was changed.
-            TypeError: `group` is no id, or `to` no list of hosts.
+            MembershipRejected: The group or a host is unknown, or a host is named twice.
+            NoLeader: The directory group has no quorum. Nothing changed.
+            TypeError: `group` is not an id, or `to` is not a list of hosts.
         """
         if type(group) is not int or isinstance(to, (str, bytes)):
             raise TypeError(f"give a group's id and a list of hosts, not {group!r:.40} and {to!r:.40}")
@@ -194,27 +192,26 @@ class Cluster(Joining):
         return dict(sorted(self.router.table.hosts.items()))
 
     def status(self, overview: Overview | None = None) -> ClusterStatus:
-        """Hosts, groups and what they wait for, from this host's table; asks nobody.
+        """Return hosts, ranges and pending work from the local routing table.
 
         Args:
-            overview: What `overview` returned: then it also says what other hosts wait for.
+            overview: The result of `overview()`, to include what other hosts report.
         """
         return self.overseer.status(overview)()
 
     async def overview(self) -> Overview | None:
-        """Who is heard, leads and does how much, as the host that leads the directory knows; None: nobody
-        leads it."""
+        """Return each host's reachability, leaders and load, or None if the directory group has no leader."""
         return await self.overseer.overview()
 
     # --- what people tell it ----------------------------------------------------------------------
 
     async def configure(self, /, **settings: object) -> Settings:
-        """Change settings of the whole cluster: `Settings` has them. Returns all of them.
+        """Change cluster settings and return all of them.
 
         Raises:
-            ConfigError: There is no such setting, or its value makes no sense.
-            MembershipRejected: A host runs a version that does not know it.
-            NoLeader: The directory has no quorum; nothing was changed.
+            ConfigError: A setting is unknown or invalid.
+            MembershipRejected: A host is too old to support the setting.
+            NoLeader: The directory group has no quorum. Nothing changed.
         """
         Settings().changed(settings)
         while self.router.table.settings is None:  # the directory's leader says the first word
@@ -228,18 +225,18 @@ class Cluster(Joining):
         return self.router.table.settings
 
     async def drain(self, host: int | str | None = None) -> None:
-        """Have all that a host carries taken over by others, so that it can be switched off for good.
+        """Move all leaders and replicas off a host, so that it can be removed.
 
-        It leads nothing after a moment. Returns when it has no copy and no vote in the directory, and each
-        group that it left has all its copies elsewhere. That needs room on other hosts, and lasts until there
-        is some: `status` says what is missing. Who gives up waiting changes nothing; `resume` does.
+        Returns once its ranges are fully replicated elsewhere and it has no vote in the directory group. If
+        other hosts lack capacity it waits, and `status` says why. Cancelling only stops the wait; use
+        `resume` to stop the drain.
 
         Args:
-            host: Its number or address. Default: this one.
+            host: A host number or address. Default: this host.
 
         Raises:
-            MembershipRejected: There is no such host, or it was told to stay meanwhile.
-            NoLeader: The directory has no quorum; nothing was changed.
+            MembershipRejected: The host is unknown, or was resumed meanwhile.
+            NoLeader: The directory group has no quorum. Nothing changed.
         """
         number = self._number(host)
         await self.mark(number, HostState.DRAINING)
@@ -254,7 +251,7 @@ class Cluster(Joining):
             await trio.sleep(PAUSE_S)
 
     async def resume(self, host: int | str | None = None) -> None:
-        """Take back `drain`: the host keeps what it has, and gets more. Raises: As `drain`."""
+        """Cancel a drain, so that the host receives replicas again. Raises the errors of `drain`."""
         await self.mark(self._number(host), HostState.UP)
 
     async def mark(self, host: int | str, state: HostState) -> None:
@@ -262,12 +259,13 @@ class Cluster(Joining):
         await self._tell("state", self._number(host), state.value)
 
     async def remove_host(self, host: int | str) -> None:
-        """Forget a host that was drained, or that is dead for good: then its copies are made anew at once,
-        without the time that it has to come back. Returns when the cluster knows it no more.
+        """Remove a drained or permanently lost host, and wait until that is complete.
+
+        A lost host's replicas are rebuilt immediately, without waiting for `gone_after_s`.
 
         Raises:
-            MembershipRejected: It answers, and still has copies; or it is this one; or there is none.
-            NoLeader: The directory has no quorum; nothing was changed.
+            MembershipRejected: The host is unknown, is this host, or is running and still has replicas.
+            NoLeader: The directory group has no quorum. Nothing changed.
         """
         number = self._number(host)
         while not await self.forget_host(number):

@@ -31,25 +31,25 @@ def _boundaries(_: object, __: object, values: tuple[bytes, ...]) -> None:
 
 @attrs.frozen(kw_only=True)
 class ClusterConfig:
-    """What a host of a cluster is told."""
+    """The configuration of a cluster host."""
 
     host: HostConfig
     join: tuple[str, ...] = attrs.field(default=(), converter=_addresses)
-    """Any hosts of the cluster. Empty, and the data folder, too: this host makes a new cluster."""
+    """Listen addresses of any hosts in the cluster. Without them, a new host creates a cluster."""
     boundaries: tuple[bytes, ...] = attrs.field(default=(), converter=_as_tuple, validator=_boundaries)
-    """Where a new cluster divides its keys: it has one group more than there are boundaries."""
+    """The initial split points of a new cluster."""
     restore: str | None = None
-    """A folder that `multiraft backup` wrote. A new cluster begins with what is in it, `boundaries` aside."""
+    """A backup directory from which a new cluster takes its data and ranges, ignoring `boundaries`."""
     zone: str = ""
-    """What fails together, as a data centre or a rack: copies of a group are kept in different ones.
-    Default: all hosts are in one."""
+    """Failure domain, such as a data centre or rack. Replicas are spread across zones. Default: one zone."""
     machine: str | None = None
-    """The same on all hosts of a machine, which carry no two copies of a group where there are others.
-    Default: the kernel says which it is; virtual machines on one box need a name."""
+    """Machine name. Replicas are spread across machines. Default: detected; set it for virtual machines that
+    share hardware.
+    """
     capacity: float = 1.0
-    """What this host takes, compared with others: with 2 it gets twice as much. Default: 1."""
+    """Relative share of replicas: a host with 2 gets twice as many. Default: 1."""
     site: Site = attrs.field(init=False)
-    """The last three."""
+    """The zone, machine and capacity as a `Site`."""
 
     @site.default
     def _site(self) -> Site:

@@ -29,18 +29,18 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_cluster(config: ClusterConfig, machines: MachineFactory) -> AsyncIterator[Cluster]:
-    """Open a host of a cluster: a new one, one that it joins, or the one that it is in already.
+    """Open a host that bootstraps, joins or rejoins a cluster.
 
-    Yields once this host has the whole table, and is in it; after a restart at once, whoever else is there.
-    Everything else is as with `open_host`.
+    A new host yields once it is registered and has the routing table. A restarted host does not need its
+    peers. Otherwise this behaves like `open_host`.
 
     Args:
-        config: What the host is told.
-        machines: As for `open_host`. `apply` gets what was proposed, `query` what was asked.
+        config: The host's configuration.
+        machines: As for `open_host`. Machines receive proposals and queries without their keys.
 
     Raises:
         ClusterMismatch: A host in `join` belongs to another cluster.
-        ConfigError, AddressInUse, DataDirInUse, and others: As `open_host`.
+        MultiraftError: Any error of `open_host`.
     """
     require_trio("open_cluster")
     if not isinstance(config, ClusterConfig):

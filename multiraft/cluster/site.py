@@ -38,13 +38,13 @@ def _capacity(_: object, field: attrs.Attribute[float], value: object) -> None:
 
 @attrs.frozen
 class Site:
-    """What the planner goes by when it chooses hosts for the copies of a group."""
+    """A host's location and capacity, used for replica placement."""
 
     zone: str = attrs.field(default="", validator=_name)
-    """What fails together, as a data centre or a rack: copies of a group are kept in different ones.
-    Default: all hosts are in one."""
+    """Failure domain, such as a data centre or rack. Replicas are spread across zones. Default: one zone."""
     machine: str = attrs.field(default=None, converter=_machine, validator=_name)
-    """The same on all hosts of a machine, which carry no two copies of a group where there are others.
-    Default: the kernel says which it is; virtual machines on one box need a name."""
+    """Machine name. Replicas are spread across machines. Default: detected; set it for virtual machines that
+    share hardware.
+    """
     capacity: float = attrs.field(default=1.0, validator=_capacity)
-    """What the host takes, compared with others: with 2 it gets twice as much. Default: 1."""
+    """Relative share of replicas: a host with 2 gets twice as many. Default: 1."""

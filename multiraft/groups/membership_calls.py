@@ -61,40 +61,16 @@ split takes as long. They are tried again for `leader_wait_s`."""
 
 
 class MembershipCalls(Replica):
-    """Membership changes, on any member; see `Group`.
-
-    All of them return once the change is in force and applied on this host; of a joint change
-    (several members at once, thesis §4.3), once the joint configuration is left. They are forwarded to
-    the leader and wait for one as `Group.propose` does. A removed or demoted leader hands over first.
-
-    All take `expected`, a `GroupStatus.version`: the change is refused if the members were changed
-    since. Default: None, whatever the version is.
-
-    Cancelled while there is no leader, nothing is changed; cancelled later, it may be all the same.
-
-    Raises, all of them:
-        MembershipRejected: It was refused, and says why: an unknown id, one that was removed, an id or
-            address that is taken, promoting a voter, demoting a learner, removing the last voter, another
-            version than `expected`, or a change while another is under way; or the group is one of a
-            cluster, which places it itself. Nothing was changed.
-        ProposalDropped: Certainly not done. OutcomeUnknown: It may have been done, or may yet be.
-        NoLeader: There was no leader for `leader_wait_s`; nothing was changed.
-        NotLeader: Forwarding is off and this host does not lead.
-        ConfigError: An id or address makes no sense.
-        MemberRemoved, and others: The group is stopped here.
-    """
+    """The membership methods of `Group`. `change_membership` documents what they have in common."""
 
     __slots__ = ()
 
     async def add_member(self, member: Member, *, expected: Index | None = None) -> Member:
-        """Add a voter, learner or staging member.
-
-        A staging member is a learner that its leader makes a voter once it has caught up. Most hosts
-        add themselves, with `Host.join_group`.
+        """Add a voter, learner or staging member. Hosts usually add themselves with `Host.join_group`.
 
         Args:
-            member: Its id must never have been used in the group; None (or 0) has one picked.
-            expected: See above.
+            member: The new member. Its id must be unused in this group, or None or 0 to pick one.
+            expected: See `change_membership`, which also lists the errors.
 
         Returns:
             The member with its id.
@@ -108,7 +84,7 @@ class MembershipCalls(Replica):
         await self._change([Step(Verb.REMOVE, _checked_id(member))], expected)
 
     async def update_member(self, member: MemberId, *, address: str, expected: Index | None = None) -> None:
-        """Say that a member's host is at another address now. The same address succeeds as well."""
+        """Change a member's address. Repeating the current address is allowed."""
         step = Step(Verb.UPDATE, _checked_id(member), dialable(address, "address"))
         await self._change([step], expected)
 
@@ -130,17 +106,27 @@ class MembershipCalls(Replica):
         expected: Index | None = None,
         forget_removed: bool = False,
     ) -> list[Member]:
-        """Several changes as one: at no moment is only a part of them in force.
+        """Apply several membership changes atomically, using joint consensus (thesis §4.3).
+
+        Like all membership methods, this works on any member and returns once the change is complete and
+        applied locally. A leader that is removed or demoted transfers leadership first. Cancellation behaves
+        as for `propose`.
 
         Args:
-            forget_removed: Also forget the members that earlier changes have removed. Else they stay listed
-                for ever, which adds up where members come and go all the time. Only for groups whose later
-                members all get their ids from multiraft (no id is given when they join): other ids may
-                count as removed though nobody ever had them. Nothing is forgotten while a member's host runs
-                a version that cannot.
+            expected: Apply the change only if `GroupStatus.version` still has this value.
+            forget_removed: Drop previously removed members from the list, once all hosts support that. Use it
+                only if multiraft picks all future member ids, because unused ids may then count as removed.
 
         Returns:
-            The members added, with their ids.
+            The added members with their ids.
+
+        Raises:
+            MembershipRejected: Nothing changed. An id is unknown or already used, an address is taken, a role
+                does not fit, no voter would remain, `expected` differs, another change is in progress, or a
+                cluster manages the group.
+            ConfigError: An id or address is invalid.
+            ProposalDropped, OutcomeUnknown, NoLeader, NotLeader: As for `propose`.
+            MultiraftError: The error that stopped the group, such as `MemberRemoved`.
         """
         added = [self._checked(member) for member in add]
         steps = [_addition(member) for member in added]
@@ -151,14 +137,13 @@ class MembershipCalls(Replica):
         return added
 
     async def set_key_range(self, keys: KeyRange, expected: Index | None = None) -> None:
-        """Say, once, which keys a group is for that was made without a `key_range`.
+        """Assign a key range to a group that was created without one.
 
-        Each member's machine has them as `StateMachine.key_range` from this place in the log on. Nobody
-        checks that its state is within them.
+        Machines see it as `StateMachine.key_range` from this log position on. Their state is not checked.
 
         Raises:
-            MembershipRejected: The group has a range; or a member's host runs an older version, or has not
-                answered since the start.
+            MembershipRejected: The group already has a range, or a member's host is too old or has not been
+                reached since startup.
         """
         if not isinstance(keys, KeyRange):
             raise TypeError(f"keys must be a KeyRange, not {type(keys).__name__}")
@@ -188,25 +173,24 @@ class MembershipCalls(Replica):
         *,
         at: bytes | None = None,
     ) -> Group:
-        """Divide the group: a part of its state becomes a group of its own, with the same members.
+        """Split part of the state into a new group with the same members.
 
-        What was acknowledged is in one of the two: each member's `StateMachine.split` hands over the part
-        that `request` names. This group goes on at once, the new one as soon as most of its hosts have it.
+        Each member calls `StateMachine.split`. This group continues immediately, and the new one once a
+        majority has created it. Every acknowledged write is in one of the two.
 
         Args:
-            request: For the state machine.
-            group_id: Of the new group: one that no group ever had, on any host. Default: a random one.
-            expected: As above.
-            at: Where to divide the group's `key_range`: the new group gets the keys from `at` on. Needed
-                where the group has one.
+            request: Passed to the state machine.
+            group_id: An id never used on any host. Default: random.
+            expected: See `change_membership`.
+            at: The first key of the new group. Required if the group has a `key_range`.
 
         Returns:
-            The new group, on this host.
+            The new group on this host.
 
         Raises:
-            MembershipRejected: The machine cannot be split, or refuses `request`; `at` makes no sense; a
-                member needs a snapshot, or its host runs an older version; earlier halves are not at work.
-            StateMachineFailed: The machine of either half failed here.
+            MembershipRejected: The machine refuses, `at` is invalid, a member needs a snapshot or is too old,
+                or an earlier split is incomplete.
+            StateMachineFailed: Either machine failed on this host.
         """
         if not isinstance(request, bytes):
             raise TypeError(f"a split request must be bytes, not {type(request).__name__}")
@@ -236,20 +220,19 @@ class MembershipCalls(Replica):
         return self.host.config.election_ticks * self.host.config.tick_interval_s
 
     async def merge(self, right_id: GroupId, expected: Index | None = None) -> None:
-        """Take another group into this one: all that was acknowledged there is in this one then.
+        """Merge another group, with all its acknowledged writes, into this one.
 
-        Both have to be on the same hosts, in the same roles, and all of these have to answer. Calls on the
-        other group wait meanwhile, for some heartbeat intervals at most. Then they get `GroupMerged`, or go
-        on if nothing came of it.
+        Both must have the same hosts and roles, and all hosts must be reachable. Calls on the other group
+        wait for a few heartbeat intervals, then raise `GroupMerged` or proceed if the merge aborts.
 
         Args:
-            right_id: The other group; where groups have a `key_range`, the one whose keys follow.
-            expected: The version that this group's members must have.
+            right_id: The other group. Its key range, if any, must start where this one ends.
+            expected: See `change_membership`.
 
         Raises:
-            MembershipRejected: It was refused, or came to nothing: both groups go on as before.
-            GroupNotFound, GroupMerged: The other group is not here, or in a third one.
-            StateMachineFailed: The machine of either group failed here.
+            MembershipRejected: The merge was refused or aborted. Both groups are unchanged.
+            GroupNotFound, GroupMerged: The other group is not on this host, or was already merged.
+            StateMachineFailed: Either machine failed on this host.
         """
         _check_version(expected)
         self.check_running()

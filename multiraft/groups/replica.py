@@ -176,10 +176,9 @@ class Replica:
 
     @property
     def caught_up(self) -> bool:
-        """Whether the state has all that was committed when this member last heard how far that goes.
+        """Whether this replica has applied up to the last commit index that it knows.
 
-        Under a leader it has not after a start, until an append or a snapshot of that one has said so.
-        Nor has it while this host's storage is stalled.
+        False after a restart until the leader has sent an append or snapshot, and while storage is stalled.
         """
         raft = self.raft
         return not (

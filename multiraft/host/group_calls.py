@@ -82,28 +82,28 @@ class GroupCalls:
         return MappingProxyType(self._scheduler.groups)
 
     def group(self, group_id: GroupId) -> Group:
-        """Raises: GroupNotFound; GroupMerged, which is one, when it was taken into another group here."""
+        """Return a local group. Raises `GroupNotFound`, or its subclass `GroupMerged`."""
         try:
             return self._scheduler.group(group_id)
         except TypeError:  # what cannot be a key cannot be a group's id either
             raise GroupNotFound(group_id) from None
 
     async def wait_group(self, group_id: GroupId) -> Group:
-        """The group, as soon as it is on this host: one that was split off another may be some ms away.
+        """Wait until the group exists on this host, for example after a split, and return it.
 
-        Waits for as long as it takes; the caller's timeout ends it. A checkpoint.
+        A checkpoint, without a timeout.
 
         Raises:
-            GroupMerged: It was here, and is in another group now.
-            HostClosed, StorageFailed: The host stopped.
-            ConfigError: The id makes no sense.
+            GroupMerged: The group was merged into another.
+            HostClosed, StorageFailed: The host has stopped.
+            ConfigError: The id is invalid.
         """
         self._scheduler.check_call()
         await trio.lowlevel.checkpoint()
         return await self._scheduler.wait_group(check_group_id(group_id))
 
     def taken_into(self, group_id: GroupId) -> GroupId | None:
-        """The group that has the keys of one that was merged on this host. None: it was not."""
+        """Return the group that this one was merged into on this host, or None."""
         return self._scheduler.taken_into(group_id)
 
     def keep(self, keeper: Keeper) -> None:
@@ -111,34 +111,31 @@ class GroupCalls:
         self._scheduler.keeper = keeper
 
     def hosts_of(self, group_id: GroupId) -> list[str]:
-        """Addresses of the hosts that have a group, if whoever places groups here knows them."""
+        """Return the addresses of a group's replicas, if this host's cluster knows them."""
         return [] if self._scheduler.keeper is None else self._scheduler.keeper.hosts_of(group_id)
 
     async def create_group(
         self, group_id: GroupId, members: Sequence[Member] | None = None, **limits: int
     ) -> Group:
-        """Make a group here.
+        """Create a group on this host.
 
         Args:
-            group_id: Positive, below 2**63.
-            members: A predefined cluster: the same list, in any order, on every host; this host
-                finds itself by its address. Default: this host alone, with a random member id.
-            **limits: The group's own value for any of `max_uncommitted_bytes`,
-                `max_proposal_bytes`, `snapshot_interval_entries`, `snapshot_interval_bytes`,
-                `snapshot_keep_entries`.
+            group_id: Positive and below 2**63.
+            members: The same list, in any order, on every host. Default: this host alone, with a random
+                member id.
+            **limits: Overrides for `max_uncommitted_bytes`, `max_proposal_bytes`,
+                `snapshot_interval_entries`, `snapshot_interval_bytes` or `snapshot_keep_entries`.
 
         Raises:
-            GroupExists: It is here already.
-            GroupMerged: It was taken into another group, and its id is not used again.
+            GroupExists: The group is already here.
+            GroupMerged: The id belonged to a merged group and cannot be reused.
             NotMember: This host's address is not in the list.
-            MembershipRejected: This host's member in the list was here before and was removed; or the id is
-                that of a group of this host's cluster.
-            ConfigError: The id, the list or a limit makes no sense.
-            GroupFailed: This host's log was salvaged, and the group may have been in it; only with
-                `members`, for a random member id is a new one. Or the log was lost, and snapshots of the
-                group are still here.
-            StateMachineFailed: `machines` raised; nothing was made.
-            StorageFailed, HostClosed: The host cannot take it.
+            MembershipRejected: This member was removed earlier, or a cluster manages the id.
+            ConfigError: The id, list or a limit is invalid.
+            GroupFailed: `members` is given and a repaired log may have contained the group, or the log was
+                lost and the group's snapshots remain.
+            StateMachineFailed: `machines` raised. Nothing was created.
+            StorageFailed, HostClosed: The host has stopped.
         """
         if members is None:
             self._check_new(group_id)
@@ -157,14 +154,13 @@ class GroupCalls:
         key_ranges: Mapping[GroupId, KeyRange] = ALL_KEYS,
         **limits: int,
     ) -> dict[GroupId, Group]:
-        """Make many groups with few syncs; as `create_group` otherwise.
+        """Create many groups in one batch. See `create_group` for the errors.
 
         Args:
-            groups: The members of each.
-            generation: The same on all hosts, and no other group's of these ids: members of another one
-                are not heard. Default: made out of the list of members.
-            key_ranges: The keys that groups are for, the same on all hosts. Each member's machine has them
-                as `StateMachine.key_range` for as long as the group exists. Default: none has any.
+            groups: The members of each group, by id.
+            generation: Distinguishes these groups from others with the same ids, and must match on all hosts.
+                Default: derived from the member list.
+            key_ranges: Each group's `StateMachine.key_range`, the same on all hosts. Default: none.
             **limits: As for `create_group`.
         """
         if not isinstance(groups, Mapping):
@@ -216,34 +212,29 @@ class GroupCalls:
     async def join_group(
         self, group_id: GroupId, via: str, *, role: Role = Role.VOTER, member_id: MemberId | None = None
     ) -> Group:
-        """Make this host a member of a group that other hosts carry.
+        """Add this host to an existing group.
 
-        Asks again until it is answered: the caller's timeout ends it. If that, or a crash, leaves
-        a group here that does not belong yet, joining once more goes on with it. A host that is
-        a member already just gets its group. One that is its only member asks `via` first, for up to 2 s,
-        whether that has the same one. At every start of a program call `start_group` instead: it takes what
-        is here as it is.
+        Retries until cancelled. Calling it again resumes an interrupted join, or returns the group if this
+        host is already a member. A sole member first spends up to 2 s checking that `via` has the same group.
+        In startup code, prefer `start_group`.
 
         Args:
-            group_id: The group.
-            via: The address of any host with a member of it.
+            group_id: The group's id.
+            via: The listen address of any member.
             role: `Role.VOTER`, `Role.LEARNER` or `Role.STAGING`.
-            member_id: For this host's member: one that the group never had, or that was just added for this
-                host, by `Group.add_member`. Default: a random one, which is always safe.
+            member_id: An unused id, or one that `Group.add_member` just added for this host. Default: random.
 
         Returns:
-            The group, with this member in `members`: it has caught up to where it was added.
+            The group, caught up to the entry that added this member.
 
         Raises:
-            MembershipRejected: `via` does not carry the group, or has another one of that id than this host;
-                another change was under way; or a member has this host's address: one whose data was lost has
-                to be removed first. `member_id` is another host's, or was used before.
-            MemberRemoved: The member of the group that is here was removed: `remove_group` first.
-            GroupMerged: It was taken into another group here.
-            ClusterMismatch: `via` is a host of another cluster, refuses this host's certificate, or is
-                no multiraft host at all; the message says which.
-            ConfigError: The id, the address or the role makes no sense.
-            StateMachineFailed, StorageFailed, HostClosed: The host cannot take it.
+            MembershipRejected: `via` lacks the group or has a different one, another change is in progress,
+                `member_id` is taken, or a member already has this address and must be removed first.
+            MemberRemoved: The local replica was removed; call `remove_group` first.
+            GroupMerged: The group was merged into another.
+            ClusterMismatch: `via` is not a host of this cluster, or refuses this host's certificate.
+            ConfigError: The id, address or role is invalid.
+            StateMachineFailed, StorageFailed, HostClosed: The machine or the host has failed or stopped.
         """
         lock = self._joins.setdefault(check_group_id(group_id), trio.Lock())
         try:
@@ -356,15 +347,12 @@ class GroupCalls:
             patience = min(2 * patience, ASK_AGAIN_S_MAX)
 
     async def remove_group(self, group_id: GroupId) -> None:
-        """Stop a group here and delete its data.
-
-        The group's member here never comes back under its id: it has forgotten what it promised.
+        """Stop a group on this host and delete its local data. Its member id can never be used again.
 
         Raises:
-            GroupNotFound: It is not here.
-            MembershipRejected: It is about to be taken into another group, which needs what is here; or it
-                belongs to a cluster, which removes copies itself.
-            StorageFailed: It cannot be deleted, or not even noted that it is to be.
+            GroupNotFound: The group is not on this host.
+            MembershipRejected: A merge needs this replica, or a cluster manages it.
+            StorageFailed: The removal could not be recorded or completed.
         """
         await self._settled([group_id])
         self._scheduler.check_call()

@@ -47,14 +47,14 @@ log = get_logger("multiraft")
 
 @attrs.frozen
 class HostStatistics:
-    """What a host has done since it was opened."""
+    """A host's counters since it was opened."""
 
     scheduler: SchedulerStatistics
     log: StoreStatistics
     transport: tuple[LinkStatistics, ...]
     """One for each lane of each peer."""
     collections: int
-    """How often garbage was looked for among young objects, which happens between passes (process.py)."""
+    """Young-generation garbage collections, which run between passes."""
     collection_ms_max: float
     timings: Timings = attrs.field(factory=Timings)
     store: Mapping[str, float] = attrs.field(factory=dict)
@@ -63,14 +63,14 @@ class HostStatistics:
 
 
 class Host(RecoveryCalls):
-    """One open host. Made by `open_host`; all of its methods belong in the trio thread."""
+    """An open host. Made by `open_host`. Call its methods only from the trio thread that opened it."""
 
     http_address: str | None = None
-    """`host:port` of what is served on `HostConfig.http`, with the real port. None: nothing is."""
+    """The bound address of `HostConfig.http`, or None if HTTP is not served."""
     dismissed: str | None = None
     """Why this host serves no more although it runs: its cluster has removed it. None: it has not."""
     why_closed: Callable[[], str | None] | None = None
-    """Says why the program on this host answers no requests yet, whatever its groups do; None: it does."""
+    """Returns why the application is not serving requests, or None if it is."""
     config_warnings: tuple[str, ...] = ()
     """The application's warnings about its configuration, which `health` reports."""
     http_certificates: CertificateWatch | None = None
@@ -99,7 +99,7 @@ class Host(RecoveryCalls):
 
     @property
     def id(self) -> int:
-        """The id of this host: random, kept in its data folder, and never that of another host."""
+        """This host's unique random id, stored in its data directory."""
         return self._calls.own.host_id
 
     def now_ms(self) -> int:
@@ -123,47 +123,43 @@ class Host(RecoveryCalls):
         self._transactions = transactions
 
     def answer(self, name: str, handler: Handler) -> None:
-        """Have `await handler(body)` answer the calls of other hosts, and of this one, that have this name.
+        """Register `await handler(body)` for calls with this name from any host, including this one.
 
-        Each call has a task of its own, up to 4,096 at once. What the handler raises reaches the caller as
-        the text of an `OutcomeUnknown`, and is logged here.
+        Each call runs in its own task, up to 4,096 at once. An exception is logged and reaches the caller as
+        `OutcomeUnknown`.
 
         Raises:
-            ConfigError: The name has an answer already, or is empty or longer than 64 characters.
+            ConfigError: The name is already registered, empty or longer than 64 characters.
         """
         self._calls.answer(name, handler)
 
     async def stop_answering(self) -> None:
-        """Take no further calls of other hosts; return when those under way have their answers.
+        """Refuse new calls, finish those in flight, and transfer all leaderships, within `drain_s`.
 
-        Others know at once that this host closes, so none of their calls has an unknown outcome. Then the
-        groups that it leads are handed over. Closing the host begins with this. A program whose handlers
-        need more than the host calls it before that ends.
-        Gives up after `drain_s`.
+        Closing the host does this too. Call it earlier if handlers use resources that close before the host.
+        Peers are notified, so their calls do not end with an unknown outcome.
         """
         await leave(self._scheduler, self._calls.farewell, self.config.drain_s)
 
     async def call(self, address: str, name: str, body: bytes) -> bytes:
-        """Ask the host at `address` what its program answers to `name`.
+        """Call the handler `name` on the host at `address` and return its reply.
 
-        It takes a link that the groups use, or opens one. There is no time limit: the caller's ends it, and
-        the other side works on. With 4,096 calls under way, further ones wait. `body` and answer may have
-        256 MiB each, but appends wait behind them: keep them small.
+        There is no timeout, and cancelling does not stop the handler. Calls beyond 4,096 in flight wait.
+        Request and reply may have 256 MiB each, but delay replication, so keep them small.
 
         Raises:
-            HostUnreachable: It was certainly not delivered: there is no link within 5 s, or nobody there
-                answers to that name, or has room.
-            OutcomeUnknown: It may have been acted on; the answer was lost, or the handler raised.
-            ClusterMismatch: The host there is of another cluster, or is none. It was not delivered.
-            ConfigError: The address or the name is none.
-            HostClosed: This host closes.
+            HostUnreachable: Not delivered: no connection within 5 s, no such handler, or the host is busy.
+            OutcomeUnknown: The reply was lost, or the handler raised.
+            ClusterMismatch: Not delivered: the address is not a host of this cluster.
+            ConfigError: The address or name is invalid.
+            HostClosed: This host is closing.
         """
         return await self._calls.call(address, name, body)
 
     def start_call(self, address: str, name: str, body: bytes) -> Later | None:
-        """As `call`, without a task. The result is told what `call` would return or raise.
+        """Start a `call` without a task, and return an object that receives its outcome.
 
-        None: The call cannot leave at once, and nothing was done. `call` waits, or says why.
+        Returns None, without sending anything, if the call cannot leave immediately. Use `call` then.
         """
         return self._calls.start(address, name, body)
 
@@ -173,11 +169,11 @@ class Host(RecoveryCalls):
 
     @property
     def is_closing(self) -> bool:
-        """Whether it has begun to close: it takes no calls of others, and hands over what it leads."""
+        """Whether the host has begun to shut down."""
         return self._calls.farewell.said
 
     def check_open(self) -> None:
-        """Raises: HostClosed; or why the host failed."""
+        """Raise `HostClosed`, or the error that stopped the host, unless it is open."""
         self._scheduler.check_open()
 
     def is_silent(self, address: str) -> bool:
@@ -189,30 +185,25 @@ class Host(RecoveryCalls):
         await self._calls.wait_links()
 
     def events(self, *, limit: int | None = None) -> EventReader:
-        """Iterate over what happens on this host, in all of its groups, from this call on.
+        """Return an async iterator over this host's `Event`s from now on.
 
-        `async for event in host.events()` gets objects of the subclasses of `Event`. Any number of
-        readers may listen. One that does not keep up loses the oldest; in their place it gets an
-        `EventsMissed` with their number. Leaving the loop ends it.
+        Any number of readers may listen. A slow one gets `EventsMissed` in place of the oldest events. After
+        the last event, iteration raises `HostClosed` or the error that stopped the host.
 
         Args:
-            limit: Events kept for this reader. Default: `HostConfig.max_queued_events`. Minimum: 1.
+            limit: Events to buffer. Default: `HostConfig.max_queued_events`. Minimum: 1.
 
         Raises:
-            ConfigError: At once: `limit` is no such number.
-            HostClosed: While iterating, when all was read: the host was closed.
-            StorageFailed, and others: Likewise: the host failed, which the last event, `HostFailed`,
-                tells as well.
+            ConfigError: `limit` is invalid.
         """
         own = self.config.max_queued_events if limit is None else limit
         return self._scheduler.events.reader(own)
 
     async def not_ready(self) -> tuple[str, ...]:
-        """Why this host should get no requests now, in words for people. Nothing: it is ready.
+        """Return the reasons why this host should get no traffic, as `GET /ready` does. Empty means ready.
 
-        A host is not ready while groups here have no leader, lack what was committed when they last heard of
-        it, or are stopped. That takes a quorum of each group. Wait for it between restarts of two hosts.
-        `GET /ready` says the same. A host that its cluster has removed is never ready again.
+        A host is not ready while a local group is leaderless, catching up or stopped, or after its cluster
+        has removed it. Wait for readiness between the steps of a rolling restart.
         """
         reason = self._serves_nothing
         health = await self._health.look(KEPT_S)
@@ -233,14 +224,13 @@ class Host(RecoveryCalls):
 
     @property
     def disk_full(self) -> str | None:
-        """Why this host refuses writes that add data, and what to do about it. None: its disk has room."""
+        """Why writes that add data are refused, or None if there is enough disk space."""
         return self._scheduler.disk_full
 
     async def health(self) -> HostHealth:
-        """Which groups here lack a leader, a member or more, and which hosts are not heard.
+        """Report unhealthy groups and unreachable hosts.
 
-        All groups are looked at, but not more often than costs a hundredth of the host's time: with ten
-        thousand groups an answer may be some seconds old.
+        The check is rate-limited, so with 10,000 groups the result may be a few seconds old.
         """
         health = await self._health.look()
         hosts = [
@@ -260,24 +250,24 @@ class Host(RecoveryCalls):
         )
 
     async def heard(self) -> set[str]:
-        """Addresses of the hosts that share a group with this one, and answer. It looks at no group."""
+        """Return the addresses of reachable hosts that share a group with this one."""
         return await self._health.heard()
 
     def _why_unheard(self, address: str) -> str | None:
         return self._transport.refusal(address) or self._transport.one_way(address) or None
 
     async def busiest(self, seconds: float = 1.0, *, limit: int = 20) -> tuple[GroupLoad, ...]:
-        """Watch the groups here for `seconds`; those with most writes, most bytes, or the largest lag.
+        """Sample for `seconds` and return the groups with the most writes, bytes or lag.
 
         Returns:
-            Up to `limit` of each kind, most writes first.
+            Up to `limit` groups per ranking, ordered by writes.
         """
         return await busiest(self._scheduler, seconds, limit)
 
     def tally(self) -> TallyReader:
-        """Something whose `look()` says what each group did here since it was called last.
+        """Return a reader whose `look()` gives each group's operations since the previous call.
 
-        That costs what the groups at work cost, however many others there are.
+        Idle groups add no cost.
         """
         return self._scheduler.tally.reader()
 

@@ -76,28 +76,26 @@ class RecoveryCalls(GroupCalls):
         key_ranges: Mapping[GroupId, KeyRange] = ALL_KEYS,
         tell: Callable[[str], None] = lambda _: None,
     ) -> None:
-        """Make groups of a predefined cluster, once every host in the list has said that it may be.
+        """Bootstrap groups after checking with every listed host that this is safe.
 
-        The safe way to begin where lists of members come from people: `create_groups` asks nobody. Returns
-        when all of them are here; the caller's timeout ends it, and asking once more goes on with it. Groups
-        that are here already are left as they are.
+        Prefer this to `create_groups` when operators write the member lists. It has no timeout, can be
+        repeated, and leaves existing groups unchanged.
 
-        - All others are about to begin the same groups with the same list: the groups are made.
-        - Some have them already, with this host among their members, and never heard it: it takes its place.
-        - They heard its member, from another data folder: the group is here, stopped by `MemberForgotten`.
-        - Anything else, as other lists, or a group that has no member here: it waits, and says for what.
+        The groups are created once every other host either has the same configuration, or already has them
+        and has never heard from this member. If one knows the member from another data directory, the group
+        starts stopped with `MemberForgotten`. In all other cases the call waits.
 
         Args:
-            groups: Their ids.
-            members: As for `create_group`; the same for all of them.
-            notes: Whatever else must be the same on all hosts, by name.
-            key_ranges: As for `create_groups`. Name them in `notes`, so that all hosts have the same.
-            tell: Called with what is waited for whenever that changes; at the end with an empty text.
+            groups: The group ids.
+            members: The members of every group, as for `create_group`.
+            notes: Further named values that must match on all hosts.
+            key_ranges: As for `create_groups`. Include them in `notes` to have them compared.
+            tell: Called with the reason for waiting whenever it changes, and finally with "".
 
         Raises:
-            NotMember: This host's address is not in the list, and a group is not here.
-            ConfigError: The list makes no sense, or hosts that have the groups were given other notes.
-            GroupFailed, StateMachineFailed, StorageFailed, HostClosed: As `create_group`.
+            NotMember: A group is missing here, and this host is not in the list.
+            ConfigError: The list is invalid, or the existing groups have different notes.
+            GroupFailed, StateMachineFailed, StorageFailed, HostClosed: As for `create_group`.
         """
         wanted = [check_group_id(group_id) for group_id in groups]
         plan = Plan(predefined(members), notes)
@@ -164,24 +162,22 @@ class RecoveryCalls(GroupCalls):
         role: Role = Role.VOTER,
         **limits: int,
     ) -> Group:
-        """Find a group, or make or join it: the one call for every start of a program.
+        """Return a group, creating or joining it if it is not on this host. Safe to call at every start.
 
-        A group that is here, since an earlier call or from before a restart, is returned, whatever the other
-        arguments say. If joining it was interrupted, `via` goes on with that. A group that is not here is
-        joined with `via`, as `join_group` does, or made with `members`, as `create_group` does.
+        An existing group is returned as it is, except that `via` resumes an interrupted join.
 
         Args:
-            group_id: The group.
-            members: The list of a predefined cluster.
-            via: The address of any host with a member of the group.
-            role: For `via`: `Role.VOTER` or `Role.LEARNER`.
-            **limits: For `members`, as `create_group` takes them.
+            group_id: The group's id.
+            members: Create the group with these members, as `create_group` does.
+            via: Join the group through this address, as `join_group` does.
+            role: With `via`, `Role.VOTER` or `Role.LEARNER`.
+            **limits: With `members`, as for `create_group`.
 
         Raises:
-            GroupNotFound: It is not here, and neither `members` nor `via` is given.
-            ConfigError: Both are given; or as `create_group` and `join_group`.
-            MemberRemoved, GroupFailed, StateMachineFailed: It is here, and stopped.
-            MultiraftError: What else `create_group` and `join_group` raise.
+            GroupNotFound: The group is not here, and neither `members` nor `via` is given.
+            ConfigError: Both are given.
+            MemberRemoved, GroupFailed, StateMachineFailed: The group is here but stopped.
+            MultiraftError: Any error of `create_group` or `join_group`.
         """
         if members is not None and via is not None:
             raise ConfigError(
@@ -204,29 +200,26 @@ class RecoveryCalls(GroupCalls):
     async def restore_group(
         self, group_id: GroupId, *, snapshot: str | os.PathLike[str], **limits: int
     ) -> Group:
-        """Make a new group from a snapshot file; this host is its only member.
+        """Create a group from a snapshot file, with this host as its only member.
 
-        The file may be of any group of any cluster, and is only read. The new group has a new
-        generation, this host under a random member id, and keeps all members that the file knows as
-        removed, so that their ids never come back.
+        The file may come from any group or cluster and is not modified. The group gets a new generation and a
+        random member id. The snapshot's members are marked as removed.
 
         Args:
-            group_id: Not in use on this host. If other hosts carry a group of this id, the two never
-                mix; but programs that ask those hosts see the other one.
-            snapshot: A path.
-            **limits: As `create_group` takes them.
+            group_id: An id unused on this host. A group with that id on other hosts stays separate.
+            snapshot: The file's path.
+            **limits: As for `create_group`.
 
         Returns:
-            The group, leading itself.
+            The group, already leading.
 
         Raises:
             GroupExists: The id is in use here.
-            MembershipRejected: This host is in a cluster, where a group has keys that are in the file.
-            SnapshotInvalid: The file is missing, damaged or no snapshot; nothing was made.
-            StateMachineFailed: The machine raised, or has state of a former group of that id; no group
-                was made.
-            ConfigError: The id, the path or a limit makes no sense.
-            StorageFailed, HostClosed: The host cannot take it.
+            MembershipRejected: The file's keys overlap a range of this host's cluster.
+            SnapshotInvalid: The file is missing, damaged or not a snapshot.
+            StateMachineFailed: The machine raised, or has leftover state. No group was created.
+            ConfigError: The id, path or a limit is invalid.
+            StorageFailed, HostClosed: The host has stopped.
         """
         path = _path_of(snapshot)
         await self._settled([check_group_id(group_id)])
@@ -252,30 +245,25 @@ class RecoveryCalls(GroupCalls):
         return await _leading(group)
 
     async def force_new_group(self, group_id: GroupId) -> Group:
-        """Have a group that lost its quorum for good go on alone, from what this host's disk has of it.
+        """Restart a group that permanently lost its quorum, with this host as its only member.
 
-        All that this host's log has becomes committed, whether it was or not; what it lacks is lost.
-        The group has a new generation: its other members are removed, and whatever they say or are
-        told at the old one is dropped. The group may be running here, or be stopped; it is opened
-        anew, as after a restart, and `machines` is called for a new state machine.
+        Every entry in the local log becomes committed, and writes missing from it are lost. Never call this
+        while a majority may be running: it would continue as a separate group.
 
-        Proposals that wait fail with `GroupFailed`, certainly not applied; of those under way the
-        outcome is unknown. Cancelled, it is carried out all the same.
-
-        Only where a majority is lost: any that is left goes on as well, and knows nothing of this.
+        The group, running or stopped, reopens with a new generation and a new state machine. Queued proposals
+        fail with `GroupFailed`, and those in flight have an unknown outcome. Cancellation does not stop the
+        operation.
 
         Returns:
-            The group, leading itself: a new object. The old one stays stopped.
+            A new `Group` object, already leading. The old one stays stopped.
 
         Raises:
-            GroupNotFound: It is not here.
-            NotMember: This host never got anything of the group: it was about to join it.
-            GroupFailed: This host's log was damaged and lost something of the group; or it ends with another
-                group being taken in, which has gone on.
-            MembershipRejected: It belongs to a cluster, and has a leader.
-            SnapshotInvalid, StateMachineFailed: Its state cannot be brought back. Nothing was changed,
-                and the group is stopped.
-            StorageFailed, HostClosed: The host cannot do it.
+            GroupNotFound: The group is not on this host.
+            NotMember: This host was still joining and has no data.
+            GroupFailed: The log is damaged, or ends by merging a group that has since continued.
+            MembershipRejected: The group belongs to a cluster and has a leader.
+            SnapshotInvalid, StateMachineFailed: Its state cannot be rebuilt. It is unchanged and stopped.
+            StorageFailed, HostClosed: The host has stopped.
         """
         await self._settled([group_id])
         self._scheduler.check_call()
