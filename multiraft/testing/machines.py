@@ -108,11 +108,21 @@ def check_machine(
         if number == 0:
             _TwoGroups(make, whole, expected, keys, seed).check_isolation()
         if expected.splits and points:
-            problem = _TwoGroups(make, whole, expected, keys, seed).check_split_and_merge(points, guessed)
+            run = partial(_TwoGroups, make, whole, expected, keys, seed)
+            problem = run().try_empty_split(points) if guessed and number == 0 else None
+            problem = problem or run().check_split_and_merge(points, guessed)
             if problem is not None:
-                warnings.warn(f"{problem}, so splits are not checked. Pass split_keys", stacklevel=2)
+                _warn(f"{problem}, so splits are not checked. Pass split_keys", stacklevel=2)
                 points = []
     expected.compare(_elsewhere(one, payloads, expected.queries))
+
+
+def _warn(text: str, *, stacklevel: int) -> None:
+    """The machine may be correct, so this must not fail a test that turns warnings into errors."""
+    try:
+        warnings.warn(text, stacklevel=stacklevel + 1)
+    except UserWarning as warning:
+        warnings.showwarning(warning, UserWarning, "check_machine", 0)
 
 
 def _unzipped(proposals: list[Any]) -> tuple[list[bytes], list[bytes]]:
@@ -161,7 +171,7 @@ def _check_cbor(expected: _Expected, *, required: bool) -> None:
                 )
                 if required:
                     raise AssertionError(text) from error
-                warnings.warn(text, stacklevel=3)
+                _warn(text, stacklevel=3)
                 return
 
 
@@ -510,13 +520,50 @@ class _TwoGroups:
             self._apply_to((total + 1) // 2)
             self._restart()
             # A store that ignores the group id shows the first group's state. It never gets a second group.
-            if not self._single and not self._place(RIGHT, KeyRange(b"\xff" * 64)).applied_index:
+            if not self._single and self._has_unrelated_group():
                 # Only the effect on the other group is of interest: this one has no state.
                 with self._unchanged(f"restore the unrelated group {RIGHT}", LEFT), suppress(Exception):
                     self._restore(RIGHT)
                 self._discard(RIGHT)
             self._forget(RIGHT)
             self._finish()
+
+    def _has_unrelated_group(self) -> bool:
+        with suppress(Exception):  # a store may know only the groups of its application
+            return not self._place(RIGHT, KeyRange(b"\xff" * 64)).applied_index
+        return False
+
+    def try_empty_split(self, points: list[bytes]) -> str | None:
+        """Why guessed splits cannot judge this machine. Without data, a failure cannot be a loss of data."""
+        at = next(filter(self._may_split, points), None)
+        try:
+            return None if at is None else self._split_and_merge_empty(at)
+        finally:
+            while self._machines:
+                self._machines.popitem()[1].discard()
+            self._close()
+
+    def _split_and_merge_empty(self, at: bytes) -> str | None:
+        try:
+            left = self._place(LEFT, KeyRange(b"", at))
+            right = None if self._single else self._place(RIGHT, KeyRange(at))
+            with self._batch():
+                left.split(Entry(1, 1, at), right)
+        except (ArithmeticError, AttributeError, NameError, NotImplementedError):
+            return None  # not the request's fault; the real run reports it
+        except Exception as error:
+            return f"split raised {error!r} for the request {at!r}"
+        if right is None or not self._may_merge():
+            return None
+        with suppress(Exception):
+            with self._batch():
+                self._place(LEFT, KeyRange()).merge(Entry(2, 1, b""), right)
+            expected = self._expected
+            if self._answers(LEFT) != expected.answers[0] or (
+                not expected.durable and _applied(left, expected.entries[:1]) != expected.results[:1]
+            ):
+                return "results or answers show that the machine was split and merged"
+        return None
 
     def check_split_and_merge(self, points: list[bytes], guessed: bool) -> str | None:
         """If the points are `guessed`, a failure to parse one is returned instead of raised."""
@@ -675,8 +722,16 @@ class _TwoGroups:
         for request, had, empty, left, right in zip(
             self._expected.queries, before, self._expected.answers[0], *sides, strict=True
         ):
-            if had != empty == left == right:
+            if had != empty == left == right and not self._merge_restores_answers():
                 raise AssertionError(f"split lost data: neither side answers query({request!r}) with {had!r}")
+
+    def _merge_restores_answers(self) -> bool:
+        """A query that needs keys of both sides has no answer until they are merged."""
+        with suppress(AssertionError):
+            if RIGHT in self._ranges and self._count in self._expected.answers and self._may_merge():
+                self._merge()
+            return RIGHT not in self._ranges
+        return False
 
     def _merge(self) -> None:
         last = self._expected.entries[self._count - 1]
