@@ -68,6 +68,7 @@ nav:
   - Choosing a layer: layers.md
   - How-to guides:
       - Build on the database: ranges.md
+      - Change feeds: feeds.md
       - Deploy: deploy.md
       - Security: security.md
       - Operate: operations.md

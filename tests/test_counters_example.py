@@ -134,8 +134,9 @@ async def test_counts_are_exact_through_a_split_a_move_and_kills(hosts):
 
 
 @pytest.mark.slow
-def test_the_guides_program_prints_what_its_comments_say(tmp_path):
-    guide = (ROOT / "docs" / "ranges.md").read_text(encoding="utf-8")
+@pytest.mark.parametrize("page", ["ranges.md", "feeds.md"])
+def test_the_guides_program_prints_what_its_comments_say(tmp_path, page):
+    guide = (ROOT / "docs" / page).read_text(encoding="utf-8")
     program = re.search(r"```python\n(.*?)```", guide, re.DOTALL)[1].replace(":7001", ":0")
     command = [sys.executable, "-W", "error", "-c", program]
     printed = subprocess.check_output(command, cwd=tmp_path, env=ENV, text=True, timeout=100)

@@ -1,6 +1,7 @@
 """Correct machines for `open_host` pass `check_machine` with only the arguments of earlier releases."""
 
 import json
+import warnings
 from collections import Counter
 from contextlib import nullcontext
 from dataclasses import dataclass
@@ -109,7 +110,7 @@ class StoreOfOneGroup:
         return {1: Sums}[group]()
 
 
-@pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize("make", [Sums, *Sums.__subclasses__(), StoreOfOneGroup])
 def test_a_correct_machine_passes(make):
-    check_machine(lambda: make(), PROPOSALS, queries=["a", "b", "c"])
+    with warnings.catch_warnings(record=True, action="error"):
+        check_machine(lambda: make(), PROPOSALS, queries=["a", "b", "c"])

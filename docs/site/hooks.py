@@ -59,6 +59,8 @@ REFERENCE = {
     "The database": (
         "ranges.open_database ranges.Database ranges.Transaction ranges.function ranges.Item ranges.Fields"
     ),
+    "Change feeds": "ranges.ChangePage ranges.Change",
+    "Testing applications": "testing.check_database testing.Report",
     "Building on clusters": (
         "cluster.open_node cluster.Node cluster.PeersConfig cluster.BootstrapState cluster.Site"
     ),

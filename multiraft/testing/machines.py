@@ -112,7 +112,7 @@ def check_machine(
             problem = run().try_empty_split(points) if guessed and number == 0 else None
             problem = problem or run().check_split_and_merge(points, guessed)
             if problem is not None:
-                _warn(f"{problem}, so splits are not checked. Pass split_keys", stacklevel=2)
+                _warn(f"{problem}, so splits are not checked. Pass split_keys, or []", stacklevel=2)
                 points = []
     expected.compare(_elsewhere(one, payloads, expected.queries))
 

@@ -8,6 +8,8 @@ import pytest
 
 from multiraft.cluster.table import Table
 from multiraft.ranges import commands as c
+from multiraft.ranges.feeds import cursors
+from multiraft.ranges.feeds.pages import PageReader, find_problem
 from multiraft.ranges.functions import by_name
 from multiraft.ranges.idempotency import make_token
 from multiraft.ranges.machine import RangeMachines
@@ -110,3 +112,38 @@ def test_the_recorded_formats_are_read(machines):
         assert apply(machine, entry(c.RESOLVE, b"2", True), write(b"5", ("add", b"b", 1))) == [dumps([6])]
     table = Table.decode(directory)
     assert (table.settings.idempotency_s, table.encode()) == (60, directory)
+
+
+def test_the_recorded_history_and_cursor_are_read(machines):
+    entries, snapshot, cursor = cbor2.loads(FIXTURE.with_name("history.cbor").read_bytes())
+    apply(machines(1), *entries)
+    machines(2).restore([snapshot])
+    pieces = cursors.decode(cursor, 7, b"a", None).pieces(b"a")
+    for keys in (machines(1).keys, machines(2).keys):
+        assert find_problem(keys, pieces) is None
+        assert [(key, loads(change)) for key, change in PageReader(keys, pieces).read()[1]] == [
+            (b"a", [b"", 0, 0, {bytes(4): b"field"}, True]),
+            (b"a", [None]),
+        ]
+
+
+def test_a_delayed_or_misdated_trim_neither_shortens_nor_stops_retention(machines):
+    machine = machines(1)
+    apply(machine, entry(c.RETAIN, None, b"1", b"epoch", 4000), write(b"2", ("add", b"a", 1)))
+    apply(machine, entry(c.TRIM, 10**12, 2), entry(c.TRIM, 1000, 2), write(b"3", ("add", b"a", 1)))
+    apply(machine, entry(c.TRIM, 2000, 4), entry(c.TRIM, 2001, 4))  # proposed before that write
+    apply(machine, entry(c.TRIM, 9000, 7), entry(c.TRIM, 12_999, 8))
+    assert len([*machine.keys.history.read(b"a", None, 0)]) == 2
+    apply(machine, entry(c.TRIM, 13_000, 9))
+    assert not machine.keys.history.segments
+
+
+def test_retained_spans_are_limited_and_a_settled_request_changes_none(machines):
+    def retain(number, id_=b"1"):
+        return cbor2.dumps([c.FORMAT, c.RETAIN, b"%03d" % number, b"%03d!" % number, id_, b"epoch", 1000])
+
+    machine = machines(1)
+    assert apply(machine, entry(c.SETTLE, b"2"), retain(0, b"2"))[0][0] == c.BARRED
+    assert machine.keys.history is None
+    assert apply(machine, *map(retain, range(257)))[0][0] == c.TOO_LARGE
+    assert apply(machine, retain(255)) == [b"255!"]
