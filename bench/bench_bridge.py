@@ -26,7 +26,7 @@ import anyio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import ROOT, Bench, Figures, arguments
-from multiraft import HostConfig, aio, ranges, sync
+from multiraft import HostConfig, aio, log_to_stderr, ranges, sync
 from multiraft.cli.ports import free_ports
 from multiraft.cluster import ClusterConfig
 
@@ -113,6 +113,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--forms", nargs="+", choices=FORMS, default=FORMS)
     options = parser.parse_args()
+    log_to_stderr("error")
     rows = [
         (
             {"operation": name, "form": form, "in_flight": options.in_flight},

@@ -95,7 +95,7 @@ class Portal:
         self._running: set[Job] = set()
         self._finished: dict[Deliver, list[Job]] = {}
         self._opening, self._opened, self._stop = trio.CancelScope(), trio.Event(), trio.Event()
-        self._is_forked = False
+        self._is_forked = self._is_woken = False
         self._started = threading.Event()
         self._token: trio.lowlevel.TrioToken | None = None
         self._thread = threading.Thread(target=self._run, name="multiraft", daemon=True)
@@ -112,8 +112,16 @@ class Portal:
         self._inbox.append(job)
 
     def wake(self) -> None:
-        if not self.soon(self._start_jobs):
-            self._start_jobs()  # fails them
+        if self._is_woken:
+            return
+        try:
+            self._is_woken = True
+            if not self.soon(self._start_jobs):
+                self._start_jobs()  # fails them
+        except BaseException:  # a signal handler's; the flag must not stay set
+            self._is_woken = False
+            self.soon(self._start_jobs)
+            raise
 
     def soon(self, function: Callable[[], object]) -> bool:
         """Schedule a function in the trio thread. Returns False if the thread has ended."""
@@ -215,6 +223,7 @@ class Portal:
         return error
 
     def _start_jobs(self) -> None:
+        self._is_woken = False  # before reading the inbox, or a job queued in between would stay there
         with suppress(IndexError):  # after closing, several threads may empty the inbox
             for _ in range(len(self._inbox)):
                 job = self._inbox.popleft()

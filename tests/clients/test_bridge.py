@@ -191,6 +191,21 @@ def test_timeouts_lose_no_change(tmp_path):
         assert values == [*range(1, 51)]
 
 
+def test_a_failed_host_fails_later_calls_and_its_block(tmp_path):
+    async def crash():
+        raise OSError("broken")
+
+    async def start_crash(db):
+        db._sender.tasks.nursery.start_soon(crash)
+
+    with pytest.raises(OSError, match="broken"), sync.open_database(config(tmp_path)) as db:  # noqa: PT012 - at exit
+        db.run_in_trio(start_crash)
+        db._portal._thread.join()
+        with pytest.raises(HostClosed) as stopped:
+            db.get(b"a")
+    assert "broken" in str(stopped.value)
+
+
 def test_blocking_code_refuses_an_async_body(tmp_path):
     async def body(tx):
         tx.put(b"a", b"1")

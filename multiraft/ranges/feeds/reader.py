@@ -76,6 +76,11 @@ class Feed:
         self._woken = trio.Event()
         self._busy = self._closed = False
 
+    def memory_bytes(self) -> int:
+        """An estimate. The encoded cursor is compressed, so its length is no guide."""
+        pieces = self._cursor.pieces(b"", None)
+        return 512 * len(pieces) + len(cbor2.dumps(pieces))
+
     def __aiter__(self) -> Feed:
         return self
 
@@ -130,8 +135,10 @@ class Feed:
             return await self._feeds.read(self._cursor.pieces(*span), barrier=not (self._follow or goal))
 
         changes: list[Change] = []
+        async with self._feeds.reading:
+            answers = await gather(ask, [*islice(self._unread, RANGES_PER_PAGE)])
         # The cursor moves only after the last await, or a cancellation would lose these changes.
-        for pieces, found, present in await gather(ask, [*islice(self._unread, RANGES_PER_PAGE)]):
+        for pieces, found, present in answers:
             ((start, end), goal), covered = self._unread.popleft(), pieces[-1][1]
             self._cursor.update(pieces)
             changes += [Change(key, *cbor2.loads(change)) for key, change in found]

@@ -23,6 +23,8 @@ from multiraft.ranges.sender import Sender
 from multiraft.ranges.tasks import gather
 from multiraft.ranges.transactions.locks import Span, lower
 
+READERS_MAX: Final = 32
+"""Feeds of this host that collect a page at the same time, which bounds their memory."""
 READ: Final = "ranges-changes"
 WATCH: Final = "ranges-changes-wait"
 """RPC methods: a page, without waiting; a long poll, without changes, so a slow reader holds no memory."""
@@ -38,6 +40,7 @@ class Feeds:
         self.router, self.tasks = sender.router, sender.tasks
         self._replicas, self._proposer, self._polls = sender.replicas, sender.proposer, polls
         self._peers = sender.peers
+        self.reading = trio.CapacityLimiter(READERS_MAX)
         self._watchers: dict[tuple[Piece, ...], dict[Watcher, None]] = {}
         self._replicas.register(READ, self._serve_page)
         self._replicas.register(WATCH, self._serve_watch)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import attrs
 import trio
@@ -13,7 +13,7 @@ import trio
 from multiraft.ranges.commands import Call
 from multiraft.ranges.database import Database
 from multiraft.ranges.errors import Abort, UnknownFunction
-from multiraft.ranges.feeds.reader import ChangePage
+from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.functions import GET, PUT, VERSION, AnyFunction
 from multiraft.ranges.idempotency import Token
 from multiraft.ranges.limits import KEYS_MAX, check_key
@@ -33,8 +33,6 @@ READ_BYTES: Final = 256
 WAIT_BYTES: Final = 16 << 10
 """The memory for one key's long poll, or one feed."""
 FEEDS_BYTES: Final = 16 << 20
-
-Feed = AsyncIterator[ChangePage]
 
 
 class Service:
@@ -210,14 +208,14 @@ class Service:
         """Returns [changes, cursor]; [] if nothing has happened; None at the end."""
         check_span(start, end)
         feed = self._take_feed((name, start, end, after, follow))
-        feed = feed or self._db.changes(start, end, after=after, follow=follow)
+        feed = feed or cast("Feed", self._db.changes(start, end, after=after, follow=follow))
         reply: list[Any] = []
-        with self._poll() if follow else nullcontext():
+        with self.sessions.holding(feed.memory_bytes()), self._poll() if follow else nullcontext():
             if (page := await anext(feed, None)) is None:
                 return None
             after = page.cursor
             reply = [[attrs.astuple(each, recurse=False) for each in page.changes], after]
-        size = WAIT_BYTES + 4 * sum(len(each or b"") for each in (name, start, end, after))
+        size = WAIT_BYTES + feed.memory_bytes() + sum(len(each or b"") for each in (name, start, end, after))
         self._take_feed((name, start, end, after, follow))
         self._feeds[name, start, end, after, follow] = feed, size
         self._feeds_bytes += size
