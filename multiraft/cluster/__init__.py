@@ -7,6 +7,8 @@ of them is asked for, as in `multiraft`: the command line knows a module here, a
 from typing import TYPE_CHECKING, Any
 
 __all__ = [
+    "FIRST_GROUP",
+    "GROUPS_MAX",
     "BootstrapState",
     "Cluster",
     "ClusterConfig",
@@ -21,6 +23,8 @@ __all__ = [
 _MODULES = {
     "BootstrapState": "bootstrap.state",
     "Dismissed": "bootstrap.dismissal",
+    "FIRST_GROUP": "partition",
+    "GROUPS_MAX": "partition",
     "Ranges": "partition",
     "Site": "site",
 }
@@ -34,6 +38,8 @@ if TYPE_CHECKING:
     from multiraft.cluster.config import ClusterConfig as ClusterConfig
     from multiraft.cluster.open import open_cluster as open_cluster
     from multiraft.cluster.open import open_node as open_node
+    from multiraft.cluster.partition import FIRST_GROUP as FIRST_GROUP
+    from multiraft.cluster.partition import GROUPS_MAX as GROUPS_MAX
     from multiraft.cluster.partition import Ranges as Ranges
     from multiraft.cluster.site import Site as Site
 else:

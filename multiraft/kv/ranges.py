@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
-from multiraft.cluster.partition import FIRST_GROUP as FIRST_GROUP
-from multiraft.cluster.partition import GROUPS_MAX as GROUPS_MAX
-from multiraft.cluster.partition import Ranges as Ranges
+from multiraft.cluster import FIRST_GROUP as FIRST_GROUP
+from multiraft.cluster import GROUPS_MAX as GROUPS_MAX
+from multiraft.cluster import Ranges as Ranges
 
 _BAD_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 

@@ -20,6 +20,8 @@ def test_a_leader_is_killed_and_catches_up(tmp_path):
     report = json.loads(done.stdout.splitlines()[-1])
     assert report["hosts"] == 3
     assert report["led_by_killed"] > 0
+    assert report["total"] == 10_000
+    assert min(report["transfers"], report["audits"]) > 0
     assert report["caught_up_s"] > 0
     assert report["verified"] == report["acknowledged"] >= report["loaded"] > 0
 

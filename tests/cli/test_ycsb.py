@@ -85,3 +85,15 @@ def test_workloads_are_measured_and_reported(tmp_path: Path) -> None:
 )
 def test_what_makes_no_workload_is_refused(options: list[str], named: str) -> None:
     assert_one_clear_line(multiraft("bench", *options), named, status=2)
+
+
+@pytest.mark.waits
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["put", "transfer", "hot-key"])
+def test_transaction_modes_verify_what_they_measure(tmp_path: Path, mode: str) -> None:
+    load = ("--hosts", 2, "--records", 50, "--groups", 4, "--inflight", 8, "--seconds", 0.3, "--warmup", 0)
+    result = multiraft(
+        "bench", "--mode", mode, *load, "--json", "--report", tmp_path / "r.html", timeout_s=200
+    )
+    assert result.status == 0, result
+    assert result.last_object()["operations"] >= 8

@@ -82,14 +82,14 @@ async def test_single_host_recovers_when_its_clock_is_corrected(tmp_path, monkey
 
 @pytest.mark.slow
 async def test_outlier_expires_nothing_before_or_after_it_meets_a_peer(tmp_path):
-    configs = three_hosts(tmp_path)[:2]
+    configs = three_hosts(tmp_path, leader_wait_s=3)[:2]
     options = {"members": [Member(n, each.listen) for n, each in enumerate(configs, 1)], "redis": REDIS}
     async with open_one(configs[0], **options) as (a, one), open_one(configs[1], **options) as (_, two):
         await wait_ready(one, two)
         assert await call(a, "SET", "a", "kept", "EX", 3600) == b"OK"
     async with open_one(configs[0], **options) as (a, one):
         a.host._scheduler.clocks._wall_s = lambda: time.time() + YEAR / 1000
-        assert "compare its clock" in str(await call(a, "INCR", "b"))
+        assert str(await call(a, "INCR", "b")).startswith("TRYAGAIN no group")
         async with open_one(configs[1], **options) as (b, two):
             await wait_ready(one, two)
             assert await call(a, "INCR", "b") == 1
