@@ -22,7 +22,7 @@ if TYPE_CHECKING:
         UpgradeInProgress,
         WatchConflict,
     )
-    from multiraft.ranges.feeds.reader import Change, ChangePage
+    from multiraft.ranges.feeds.change import Change, ChangePage
     from multiraft.ranges.functions import Function, function
     from multiraft.ranges.item import Fields, Item
     from multiraft.ranges.legacy.claims import StoreState
@@ -85,7 +85,7 @@ _EXPORTS = {
         "UpgradeInProgress",
         "WatchConflict",
     ),
-    "feeds.reader": ("Change", "ChangePage"),
+    "feeds.change": ("Change", "ChangePage"),
     "functions": ("Function", "function"),
     "item": ("Fields", "Item"),
     "legacy.claims": ("StoreState",),

@@ -15,7 +15,8 @@ from multiraft.ranges.backup.copy import write_backup
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.backup.pins import Pins
 from multiraft.ranges.commands import Call, code_of, error_of
-from multiraft.ranges.feeds.reader import ChangePage, Feed
+from multiraft.ranges.feeds.change import ChangePage
+from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.feeds.service import Feeds
 from multiraft.ranges.functions import GET, PUT, VERSION
 from multiraft.ranges.housekeeping import Housekeeping

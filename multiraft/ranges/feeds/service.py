@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from math import ceil
 from typing import Any, Final
@@ -19,6 +18,7 @@ from multiraft.ranges.feeds.history import position_after
 from multiraft.ranges.feeds.pages import COMPACTED, NOT_RETAINED, PageReader, find_problem, first_unread
 from multiraft.ranges.long_polls import LongPolls
 from multiraft.ranges.machine import RangeMachine
+from multiraft.ranges.replica import reachable
 from multiraft.ranges.sender import Sender
 from multiraft.ranges.tasks import gather
 from multiraft.ranges.transactions.locks import Span, lower
@@ -29,6 +29,7 @@ READ: Final = "ranges-changes"
 WATCH: Final = "ranges-changes-wait"
 """RPC methods: a page, without waiting; a long poll, without changes, so a slow reader holds no memory."""
 SECONDS_MAX: Final = 100 * 365 * 86_400
+RETRY_S: Final = 0.1
 ATTEMPTS: Final = 10
 
 Watcher = Callable[[bool, list[Piece]], None]
@@ -109,7 +110,7 @@ class Feeds:
 
     async def _serve_page(self, group: Group, asked: Sequence[Any], barrier: bool) -> list[Any]:
         pieces = pieces_from(asked)
-        machine = self._replicas.machine(group, pieces[0][0])
+        machine = self._replicas.machine(reachable(group), pieces[0][0])
         if barrier or not has_reached(pieces) or find_problem(machine.keys, own_pieces(machine, pieces)):
             span = None
             while span is not machine.span:  # a merge brings intents that were not waited for
@@ -133,8 +134,9 @@ class Feeds:
     async def _watch(self, pieces: tuple[Piece, ...]) -> None:
         should_read, position = True, 0
         try:
-            with suppress(MultiraftError):  # the read that follows reports an error that lasts
-                should_read, position = await self._polls.ask(pieces[0][0], WATCH, [pieces])
+            should_read, position = await self._polls.ask(pieces[0][0], WATCH, [pieces])
+        except MultiraftError:
+            await trio.sleep(RETRY_S)  # the read that follows reports an error that lasts
         finally:
             moved = advanced(pieces, position)
             for watcher in self._watchers.pop(pieces):

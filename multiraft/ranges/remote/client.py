@@ -16,7 +16,7 @@ from multiraft.config import TlsConfig, check_token_format, normalize_address, r
 from multiraft.errors import ConfigError
 from multiraft.ranges.commands import Call
 from multiraft.ranges.database import Database
-from multiraft.ranges.feeds.reader import Change, ChangePage
+from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.functions import Function, by_name
 from multiraft.ranges.idempotency import IdempotencyKey, digest_of
 from multiraft.ranges.limits import check_bytes
