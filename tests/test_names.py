@@ -49,7 +49,7 @@ def test_files_that_pages_and_comments_name_are_there() -> None:
     named = {
         (name, file.name)
         for file in files
-        if file.name != "tutorial.md"  # its reader writes them
+        if not file.name.startswith("tutorial")  # its reader writes them
         for name in re.findall(r"\b\w+\.py\b", file.read_text(encoding="utf-8"))
     }
     there = {

@@ -1,4 +1,4 @@
-"""docs/tutorial.md, followed to the letter: each file written, each command given, each answer compared."""
+"""docs/tutorial-state-machine.md, followed to the letter, with each answer compared."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ import pytest
 from multiraft.cli.ports import free_ports, reserve
 
 ROOT = Path(__file__).parents[1]
-PAGE = (ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "tutorial-state-machine.md").read_text(encoding="utf-8")
 BLOCK = re.compile(
     r"^```(\w+)(?: title=\"([^\"]+)\")?\n(.*?)^```$|^<!-- (Ctrl-C): ([^>]+) -->$", re.MULTILINE | re.DOTALL
 )

@@ -63,6 +63,13 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     metavar="true|false",
     help="Have their transactions over several groups done group by group, not refused.  [default: false]",
 )
+@click.option(
+    "--functions",
+    metavar="MODULE",
+    multiple=True,
+    callback=lambda _context, _option, names: [*names] or None,
+    help="Python module whose functions clients can call. Repeatable; the same on every host.",
+)
 @click.option("--data-dir", help="Data directory. Created if missing.")
 @click.option(
     "--peers", metavar="HOST:PORT,...", help="Listen addresses of the initial hosts; the same list on each."
@@ -129,6 +136,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
     _check_variables()
     if options["peers"] is not None:
         _check_listed(wanted, options["peers"])
+    functions = _functions(wanted)  # before trio runs: importing a module may block
     if watch_stdin:
         threading.Thread(target=_stop_at_end_of_stdin, name="watch-stdin", daemon=True).start()
     raise_file_limit()
@@ -143,6 +151,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
             if (count := count_for(options["hosts"], wanted.host.data_dir)) > 1:
                 same = [f"--log-level={log_level}", f"--log-format={log_format}"]
                 same += [] if path is None else [f"--config={path}"]
+                same += [f"--functions={module}" for module in wanted.functions]
                 options |= {name: getattr(wanted.host, name) for name in (*COUNTED, "probe_http")}
                 if not isinstance(wanted.join, bool):
                     options["join"] = ",".join(wanted.join)
@@ -152,10 +161,18 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
                 return DONE
         with _traces(wanted.host):
             shares = options["shared_http"], options["shares_late"]
-            return trio.run(_serve, wanted, *shares, clock=PollingClock())
+            return trio.run(_serve, wanted, functions, *shares, clock=PollingClock())
     except BaseExceptionGroup as group:
         error = bare(group)
         raise error from error.__cause__
+
+
+def _functions(wanted: ServeConfig) -> list[Any]:
+    if not wanted.functions:
+        return []
+    from multiraft.kv.functions import load_functions
+
+    return load_functions(wanted.functions)
 
 
 def _traces(config: HostConfig) -> AbstractContextManager[None]:
@@ -167,7 +184,9 @@ def _traces(config: HostConfig) -> AbstractContextManager[None]:
     return nullcontext()
 
 
-async def _serve(wanted: ServeConfig, shared_http: str | None, shares_late: bool) -> int:
+async def _serve(
+    wanted: ServeConfig, functions: list[Any], shared_http: str | None, shares_late: bool
+) -> int:
     """Returns the exit status."""
     from multiraft.cluster.bootstrap.dismissal import Dismissed  # not for who only asks for help
     from multiraft.kv.serve import serve_kv
@@ -183,6 +202,7 @@ async def _serve(wanted: ServeConfig, shared_http: str | None, shares_late: bool
             access=wanted.access,
             shared_http=shared_http,
             shares_late=shares_late,
+            functions=functions,
         )
     except Dismissed:
         if shared_http is None:

@@ -126,6 +126,8 @@ class KvTable:
     """The same on all hosts of a machine. Default: the kernel says which it is."""
     capacity: float = 1.0
     """What this host takes, compared with others: with 2 it gets twice as much. Default: 1."""
+    functions: list[str] | None = attrs.field(default=None, validator=_strings)
+    """Python modules whose functions clients of `connect` can call; the same on every host. Default: none."""
     http_token: str | None = attrs.field(default=None, validator=_http_token, repr=False)
     """Token that clients of `/kv` must send as `Authorization: Bearer <token>`; at least 16 characters.
     Default: none, so any client that reaches `http` can read and write keys."""
@@ -239,6 +241,7 @@ class ServeConfig:
     redis: RedisPort | None = None
     site: Site = attrs.field(factory=Site)
     access: HttpAccess = attrs.field(factory=HttpAccess)
+    functions: tuple[str, ...] = ()
 
     def __attrs_post_init__(self) -> None:
         if self.redis is not None:
@@ -271,6 +274,7 @@ def serve_config(host: HostConfig, kv: KvTable, folder: str) -> ServeConfig:
         redis=kv.redis_port(folder),
         site=kv.site,
         access=kv.http_access(folder),
+        functions=tuple(kv.functions or ()),
     )
 
 

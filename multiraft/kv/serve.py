@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from typing import Any
 
 import attrs
 import trio
@@ -17,6 +18,7 @@ from multiraft.errors import ConfigError
 from multiraft.host.host import Host
 from multiraft.kv import types
 from multiraft.kv.config import DEFAULT_GROUPS, HttpAccess, RedisPort
+from multiraft.kv.functions import namespaced
 from multiraft.kv.http.access import access_warnings, key_guard
 from multiraft.kv.http.app import REQUEST_TIMEOUT_S, make_app
 from multiraft.kv.http.batch import expect
@@ -25,7 +27,7 @@ from multiraft.kv.ranges import Ranges
 from multiraft.kv.redis.port import open_port
 from multiraft.kv.stopping import Stopping
 from multiraft.logs import get_logger
-from multiraft.ranges import Database, StoreState, open_database
+from multiraft.ranges import Database, Function, StoreState, open_database
 from multiraft.threads import run_in_thread
 from multiraft.types import Member
 
@@ -62,6 +64,7 @@ async def serve_kv(
     site: Site | None = None,
     shared_http: str | None = None,
     shares_late: bool = False,
+    functions: Sequence[Function[..., Any]] = (),
     task_status: trio.TaskStatus[Served] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until SIGTERM, SIGINT or SIGHUP, then stop cleanly, and in bounded time (stopping.py).
@@ -85,6 +88,7 @@ async def serve_kv(
             then share the port for Redis' clients, too. The host stops when it is removed from its cluster.
             Default: nowhere.
         shares_late: Not before this host serves: the others answer there meanwhile. Default: from its start.
+        functions: The application's functions, for clients of `multiraft.ranges.connect`.
         task_status: Started with `Served` when the HTTP API is up.
 
     Raises:
@@ -104,6 +108,7 @@ async def serve_kv(
             site=site,
             shared_http=shared_http,
             shares_late=shares_late,
+            functions=functions,
         ) as served:
             log.info("serving", http=served.http, hosts=served.host.address, redis=served.redis)
             stopping.up = True
@@ -129,6 +134,7 @@ async def open_kv(
     site: Site | None = None,
     shared_http: str | None = None,
     shares_late: bool = False,
+    functions: Sequence[Function[..., Any]] = (),
 ) -> AsyncIterator[Served]:
     """A host of the store that serves as long as the block runs. Arguments as for `serve_kv`.
 
@@ -141,6 +147,7 @@ async def open_kv(
     if config.http is None:
         raise ConfigError("http", "is required: the store is served there")
     ranges, site = ranges or Ranges.even(groups), site or Site()
+    public = namespaced(functions)
     peers = PeersConfig(host=config, state=StoreState(), ranges=ranges, members=members, join=join, site=site)
     if redis is not None and shared_http is None:
         # It is served last. If the port is taken, this host must not have begun or joined a cluster by then.
@@ -149,8 +156,10 @@ async def open_kv(
     # open_host lets exceptions out bare, those of the nurseries below included.
     async with (
         open_door(config, None if shares_late else shared_http) as door,
-        open_database(peers, FUNCTIONS, kind=RUNS, directory=DIRECTORY, report=door.front.tell) as db,
-        _serving(db, door, redis, access, shared=shared_http is not None) as served,
+        open_database(
+            peers, (*FUNCTIONS, *public.values()), kind=RUNS, directory=DIRECTORY, report=door.front.tell
+        ) as db,
+        _serving(db, door, redis, access, public, shared=shared_http is not None) as served,
     ):
         if shares_late and shared_http is not None:
             await door.share(shared_http)
@@ -163,6 +172,7 @@ async def _serving(
     door: Door,
     redis: RedisPort | None,
     access: HttpAccess | None,
+    functions: Mapping[str, Function[..., Any]],
     *,
     shared: bool,
 ) -> AsyncIterator[Served]:
@@ -170,7 +180,7 @@ async def _serving(
     access = access or HttpAccess()
     guard = await run_in_thread(key_guard, host.config, access, door.guard)
     warnings = access_warnings(host.config, access, redis, loopback=door.guard.loopback)
-    app = make_app(db, door.guard, key_guard=guard, not_ready=not_ready)
+    app = make_app(db, door.guard, key_guard=guard, functions=functions, not_ready=not_ready)
     if door.guard.closed:
         log.warning("the admin API is closed", http=door.address, reason=OPEN_ADDRESS)
     async with (

@@ -35,7 +35,8 @@ async def server(folder):
         open_database(settings, FUNCTIONS) as db,
     ):
         app = HttpApp("test", body_bytes_max=1 << 20, body_timeout_s=30)
-        service = serve_clients(app, db, FUNCTIONS, refusal=lambda: None, not_ready=lambda: None)
+        named = {each.name: each for each in FUNCTIONS}
+        service = serve_clients(app, db, named, refusal=lambda: None, not_ready=lambda: None)
         async with serving(db.cluster.host, app, door):
             yield door.address, db, service
 

@@ -15,7 +15,7 @@ CBOR where a client asks for it (`Accept: application/cbor`). What was not done 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Any, Final, TypeVar, cast
@@ -48,7 +48,7 @@ from multiraft.kv.http.requests import (
 from multiraft.kv.ranges import encode_key
 from multiraft.kv.types import keys, strings
 from multiraft.kv.types.tags import STRING
-from multiraft.ranges import KEYS_MAX, Abort, Database, Refused, TransactionTooLarge
+from multiraft.ranges import KEYS_MAX, Abort, Database, Function, Refused, TransactionTooLarge, serve_clients
 
 POST_BYTES_MAX: Final = 4 << 20
 """Body of one POST."""
@@ -91,6 +91,7 @@ def make_app(
     guard: Guard,
     *,
     key_guard: KeyGuard = OPEN,
+    functions: Mapping[str, Function[..., Any]] | None = None,
     not_ready: Callable[[], str | None] = lambda: None,
     request_timeout_s: float = REQUEST_TIMEOUT_S,
 ) -> HttpApp:
@@ -100,6 +101,7 @@ def make_app(
         db: The store's database.
         guard: Who may use the admin API.
         key_guard: Who may use `/kv`. Default: any client.
+        functions: Those that clients of `multiraft.ranges.connect` may call.
         not_ready: Says why keys cannot be served yet; None: they can.
         request_timeout_s: A write without an outcome by then is answered 503, `timeout`. Large ones get
             two seconds more for each MiB. Default: 30 s.
@@ -127,6 +129,7 @@ def make_app(
         app.add_url_rule(rule, f"{method} {rule}", _answering(handler, key_guard), methods=[method])
     db.node.install_admin(app, guard)
     admin.install(app, host, guard)
+    serve_clients(app, db, functions or {}, refusal=partial(_refusal, key_guard), not_ready=not_ready)
     app.register_error_handler(HTTPException, cast("Any", _http_error))
     return app
 
@@ -354,12 +357,17 @@ class _Failed(Exception):
         self.failure = failure
 
 
+def _refusal(guard: KeyGuard) -> Answer | None:
+    refused = guard.refusal(request.headers.get("Host"), request.headers.get("Authorization"))
+    return None if refused is None else _failed(refused)
+
+
 def _answering(handler: Callable[[], Awaitable[Answer]], guard: KeyGuard) -> Handler:
     """Check access, and turn what `handler` raises into an answer."""
 
     async def answer(**_: str) -> Answer:
-        if refused := guard.refusal(request.headers.get("Host"), request.headers.get("Authorization")):
-            return _failed(refused)
+        if (refused := _refusal(guard)) is not None:
+            return refused
         try:
             return await handler()
         except BadRequest as error:

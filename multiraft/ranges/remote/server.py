@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
@@ -24,7 +24,7 @@ INLINE_BYTES_MAX: Final = 16 << 10
 def serve_clients(
     app: HttpApp,
     db: Database,
-    functions: Iterable[AnyFunction],
+    functions: Mapping[str, AnyFunction],
     *,
     refusal: Callable[[], Response | None],
     not_ready: Callable[[], str | None],
@@ -32,7 +32,7 @@ def serve_clients(
     """Add the route for `connect` to an app.
 
     Args:
-        functions: Those of the database's functions that clients may call.
+        functions: Those of the database's functions that clients may call, by the names that they use.
         refusal: Checks the current request's credentials, and returns the reply if it is refused.
         not_ready: Returns why requests cannot be served yet, or None.
     """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from functools import partial
 from typing import Any, Final, cast
@@ -38,9 +38,9 @@ FEEDS_BYTES: Final = 16 << 20
 class Service:
     """Serves `functions` and the built-in ones. The host's other functions stay private."""
 
-    def __init__(self, db: Database, functions: Iterable[AnyFunction]) -> None:
+    def __init__(self, db: Database, functions: Mapping[str, AnyFunction]) -> None:
         self.sessions = Sessions(db._sender.tasks)
-        self._db, self._functions = db, {each.name: each for each in functions}
+        self._db, self._functions = db, functions
         self._scans = trio.CapacityLimiter(SCANS_MAX)
         self._polls: set[trio.CancelScope] = set()
         self._feeds: dict[tuple[object, ...], tuple[Feed, int]] = {}
