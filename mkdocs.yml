@@ -65,9 +65,11 @@ validation:
 nav:
   - Home: index.md
   - Tutorial: tutorial.md
+  - State machine tutorial: tutorial-state-machine.md
   - Choosing a layer: layers.md
   - How-to guides:
       - Build on the database: ranges.md
+      - asyncio, threads and clients: clients.md
       - Change feeds: feeds.md
       - Deploy: deploy.md
       - Security: security.md
