@@ -59,6 +59,7 @@ REFERENCE = {
     "The database": (
         "ranges.open_database ranges.Database ranges.Transaction ranges.function ranges.Item ranges.Fields"
     ),
+    "Clients": "ranges.connect sync.timeout",
     "Change feeds": "ranges.ChangePage ranges.Change",
     "Testing applications": "testing.check_database testing.Report",
     "Building on clusters": (
