@@ -39,8 +39,7 @@ DONE: Final = {(200, VALUE), (200, CBOR), (207, CBOR)}
 
 
 class StoreRefused(MultiraftError):
-    """The store refuses the request for good, as the key holds another type, for example. Nothing was
-    applied."""
+    """The store rejected the request, for example for a key of another type. Nothing was applied."""
 
 
 class ConditionFailed(StoreRefused):
@@ -120,11 +119,11 @@ class Client:
         await self._http.aclose()
 
     async def get(self, key: bytes, *, stale: bool = False) -> bytes | None:
-        """The value; None: there is no such key. Unless `stale`, it sees all that was acknowledged before.
+        """Return the value, or None if the key is missing. Linearizable unless `stale`.
 
         Raises:
             NoLeader: No host could answer within `patience_s`.
-            StoreRefused: The key holds no string.
+            StoreRefused: The key does not hold a string.
         """
         path = f"/kv/{_quoted(key)}" + ("?consistency=stale" if stale else "")
         answer = await self._ask("GET", path, repeatable=True)
@@ -199,10 +198,9 @@ class Client:
     async def scan(
         self, start: bytes = b"", end: bytes | None = None, *, stale: bool = False
     ) -> AsyncIterator[tuple[bytes, bytes]]:
-        """Keys and values from `start`, included, to `end`, excluded, in order. Raises: as `get`.
+        """Iterate over keys and values from `start` (inclusive) to `end` (exclusive), in order.
 
-        Each group's part is as of one moment, and the whole is not. Hashes, which Redis' clients make, are
-        left out.
+        The scan is not a snapshot, and skips keys that do not hold strings. Raises the errors of `get`.
         """
         following: bytes | None = start
         while following is not None:
@@ -276,7 +274,7 @@ class Client:
         except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as error:
             raise _NotApplied(f"{host}: {error or type(error).__name__}") from None
         except httpx.TransportError as error:
-            reason = f"{host} broke off: {error or type(error).__name__}"
+            reason = f"lost the connection to {host}: {error or type(error).__name__}"
             raise OutcomeUnknown(reason) from None
         if answer.status_code == 204 or (answer.status_code, answer.headers.get("content-type")) in DONE:
             return answer
@@ -286,7 +284,7 @@ class Client:
         if path == BATCH and answer.status_code == 404:
             raise _KeyRefused(f"{host} does not serve {BATCH}; upgrade it")
         if answer.status_code < 500 and "error" not in told:
-            raise _NotApplied(f"what answers at {host} is no host of the store (HTTP {answer.status_code})")
+            raise _NotApplied(f"{host} is not a host of the store (HTTP {answer.status_code})")
         reason = f"{host}: {told.get('reason', f'HTTP {answer.status_code}')}"
         if once is not None and told.get("error") in ("upgrading", "too_large"):
             raise _KeyRefused(reason)

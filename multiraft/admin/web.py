@@ -25,7 +25,7 @@ BYTES_MAX: Final = 256 << 20
 no answers."""
 
 
-BUSY: Final = "too many large requests and answers are under way; try again"
+BUSY: Final = "too many large requests and responses are in flight; try again"
 
 
 class Share:

@@ -201,23 +201,22 @@ def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int
     status = for_each(ids, save, as_json, nothing=_saved_before(folder))
     if _ranges(api) != ranges or (not ranges and _divided(ids, api)):
         raise HostRefused(
-            f"groups were divided or united meanwhile: begin again, with another folder than {folder}"
+            f"ranges split or merged during the backup: start again with another directory than {folder}"
         )
     if ids and status == DONE:
-        _check_keys(folder, "begin again, with another folder")
+        _check_keys(folder, "start again with another directory")
     missing = sum(not file_of(folder, group_id).exists() for group_id in ranges)
     if status != DONE or not ranges:
         return status
     if missing:
         more = (
-            f"other hosts have {count(missing, 'group')} more of the cluster: give the command for those, too"
+            f"other hosts have {count(missing, 'group')} more of the cluster: run the command for those too"
         )
         click.echo(more, err=as_json)
         return INCOMPLETE
     if (key := first_lacking(groups_in(folder))) is not None:
         raise HostRefused(
-            f"{folder} lacks the keys from {key!r} on, as groups were united since the first files were "
-            "saved: begin again, with another folder"
+            f"{folder} lacks the keys from {key!r} on, because ranges merged during the backup: start again " "with another directory"
         )
     return DONE
 
@@ -228,10 +227,11 @@ def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int
 @timeout_option
 @asks_host
 def restore(folder: Path, partial: bool, timeout_s: float, api: Api, as_json: bool) -> int:
-    """Make the groups of a backup on a host that does not have them, with it as their only member.
+    """Restore the backup in FOLDER onto a running host, as single-member groups.
 
-    Others join them then. Groups that the host has are left as they are. The backup is verified first;
-    if it is incomplete, nothing is restored.
+    Run it on that host's machine; other hosts can then join. Existing groups are left unchanged. The backup
+    is verified first, and nothing is restored if it is incomplete. For a store, `multiraft serve --restore`
+    is simpler.
 
     \b
       multiraft restore /backup/monday --host 10.0.0.1:8001
@@ -283,7 +283,7 @@ def _saved_before(folder: Path) -> str:
     """What to say when nothing was missing: the backup may be one of last week."""
     dates = [file.stat().st_mtime for file in folder.glob(f"*{SUFFIX}")]
     since = f" since {datetime.fromtimestamp(min(dates)):%Y-%m-%d %H:%M}" if dates else ""
-    return f"had to be saved: {folder} has them all{since}. A new backup takes a new folder"
+    return f"had to be saved: {folder} has them all{since}. Use a new directory for a new backup"
 
 
 def _check_keys(folder: Path, cure: str) -> None:
@@ -291,8 +291,7 @@ def _check_keys(folder: Path, cure: str) -> None:
     twice = overlapping(groups_in(folder))
     if twice is not None:
         raise HostRefused(
-            f"{folder} has files of different times: groups {twice[0]} and {twice[1]} have some of the same "
-            f"keys, as groups were divided or united since. So {cure}"
+            f"{folder} has files of different times: groups {twice[0]} and {twice[1]} have some of the same " f"keys, because ranges split or merged. To fix this, {cure}"
         )
 
 

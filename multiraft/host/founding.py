@@ -244,7 +244,7 @@ def _differs(plan: Plan, told: Told) -> str:
             return "is configured with the same hosts but other member ids or roles"
         return f"is configured with other hosts ({', '.join(theirs)}) than this one ({', '.join(ours)})"
     return next(
-        (f"was told of other {name}" for name in plan.notes if notes.get(name) != plan.notes[name]), ""
+        (f"is configured with other {name}" for name in plan.notes if notes.get(name) != plan.notes[name]), ""
     )
 
 

@@ -99,7 +99,7 @@ class Stopping:
                 limit_s = self._limits.get(timeout=max(0.0, end - time.monotonic()))
             except queue.Empty:
                 log.error(  # noqa: TRY400 - that time is up is no trouble of the queue's
-                    "not through in time: the process ends as if it were killed"
+                    "shutdown timed out; exiting immediately"
                 )
                 time.sleep(LAST_WORD_S)
                 os._exit(1 if self.up else 0)

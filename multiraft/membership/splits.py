@@ -156,7 +156,7 @@ class Splits:
         if split is None:
             return None
         if len(split.at or b"") > (longest := self._host.config.max_proposal_bytes // KEY_SHARE):
-            return f"a group is divided at a key of {longest} bytes at most: give the beginning of this one"
+            return f"a split key can have {longest} bytes at most: use a prefix of this one"
         if self._host.disk_full is not None:
             return self._host.disk_full
         if split.group in self._host.groups or self.births.under_way(split.group):

@@ -91,9 +91,9 @@ async def test_another_server_has_no_keys_and_takes_none(status: str) -> None:
         nursery.start_soon(trio.serve_listeners, answer, listeners)
         port = listeners[0].socket.getsockname()[1]
         async with Client([f"127.0.0.1:{port}"], patience_s=1.0) as store:
-            with pytest.raises(NoLeader, match="is no host of the store"):
+            with pytest.raises(NoLeader, match="is not a host of the store"):
                 await store.get(b"a")
-            with pytest.raises(NoLeader, match="is no host of the store"):
+            with pytest.raises(NoLeader, match="is not a host of the store"):
                 await store.put(b"a", b"b")
         nursery.cancel_scope.cancel()
 

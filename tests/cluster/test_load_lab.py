@@ -199,8 +199,8 @@ def report_of(*rates: float, others: float = 0.0) -> dict[str, Any]:
     [
         ((200, 202, 204, 206), 0.0, "+94% better"),
         ((100, 102, 104, 206), 0.0, "Grey"),
-        ((200, 202), 0.0, "so few runs"),
-        ((200, 202, 204, 206), 1.0, "other programs were at work"),
+        ((200, 202), 0.0, "too few runs"),
+        ((200, 202, 204, 206), 1.0, "other programs were using"),
     ],
 )
 def test_only_what_is_sure_is_called_better(runs: tuple[float, ...], others: float, said: str) -> None:

@@ -109,7 +109,7 @@ async def test_a_split_that_cannot_be_made_says_what_would_do(tmp_path: Path) ->
     async with far(tmp_path) as (near, _, client):
         answer = await client.post("/admin/groups/1/split", json={"at": "m"})
         assert f"is not on this host: it is on the hosts that listen on {near.address}" in answer.text
-        with pytest.raises(MembershipRejected, match="at a key of 8192 bytes at most"):
+        with pytest.raises(MembershipRejected, match="a split key can have 8192 bytes at most"):
             await near.group(1).split(b"", at=b"m" * 20_000)  # two of them would never reach the table
 
 

@@ -73,7 +73,7 @@ async def test_who_asks_how_a_host_is_hears_that_it_serves_nothing_yet(tmp_path:
             while listen[1] not in line:  # it has to be asked first
                 await trio.sleep(0.05)
                 line = verdict_line((await client.get("/admin/health")).json())
-        assert line.startswith("FAILING: the groups are not begun yet: ")
+        assert line.startswith("FAILING: waiting to bootstrap: ")
         assert (await client.get("/ready")).status_code == 503
 
 
@@ -370,7 +370,7 @@ async def test_hosts_with_other_boundaries_begin_nothing_together(tmp_path: Path
         open_one(settings[1], members=members) as (_, second),
     ):
         async with open_one(settings[2], members=members, ranges=other) as (served, third):
-            while "was told of other ranges" not in (answer := await third.get("/kv/x")).text:
+            while "is configured with other ranges" not in (answer := await third.get("/kv/x")).text:
                 assert answer.status_code == 503
                 await trio.sleep(0.01)
             assert not served.host.groups, "nobody can tell yet which are the right ones"
@@ -379,7 +379,7 @@ async def test_hosts_with_other_boundaries_begin_nothing_together(tmp_path: Path
         async with open_one(settings[2], members=members, ranges=other) as (_, third):
             await wait_ready(third)  # it has the groups, and goes by these
         empty = attrs.evolve(settings[2], data_dir=str(tmp_path / "empty"))
-        with trio.fail_after(20), pytest.raises(ConfigError, match="another way"):
+        with trio.fail_after(20), pytest.raises(ConfigError, match="different range boundaries"):
             async with open_kv(empty, members=members, ranges=other):
                 await trio.sleep_forever()
 

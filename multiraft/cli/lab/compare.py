@@ -56,13 +56,13 @@ def _doubt(
 ) -> str | None:
     """Why nothing may be called better or worse, whatever the figures are."""
     if _differences(point["result"], found["result"]):
-        return "another load has other figures"
+        return "the workloads differ"
     if taken_by_others(document) or taken_by_others(earlier):
-        return "other programs were at work on the machine"
+        return "other programs were using the machine"
     runs, then = len(point["runs"]), len(found["runs"])
     # All runs of one report lie beyond all of the other by chance in 2 of so many orders.
     if 2 / comb(runs + then, runs) > CHANCE_MAX:
-        return "chance sets so few runs apart, too (--runs 4 is enough, in both reports)"
+        return "there are too few runs (--runs 4 is enough, in both reports)"
     return None
 
 
@@ -129,7 +129,7 @@ def _notes(document: Mapping[str, Any], earlier: Mapping[str, Any], *, alone: bo
         if (doubt := _doubt(document, earlier, point, found)) is not None:
             notes.append(f"{name}: nothing is called better or worse: {doubt}.")
     if any(found for _, found in matched):
-        notes.append("Grey: no more than chance does to runs of the same.")
+        notes.append("Grey: within run-to-run noise.")
     return list(dict.fromkeys(notes))
 
 

@@ -51,15 +51,15 @@ def limits_of(hosts: int) -> dict[str, Limit]:
     return {
         "rss_mib": Limit("Memory of an idle host, MiB", room, f"a host takes more than {room:,} MiB"),
         "cpu_percent": Limit(
-            "CPU of an idle host, % of a core", 20, "a host at rest takes more than 20 % of a core"
+            "CPU of an idle host, % of a core", 20, "an idle host takes more than 20 % of a core"
         ),
         "failover_s": Limit(
-            "Until all groups are led after a host was killed, s",
+            "Failover of all groups, s",
             10,
             "a lost host leaves groups without a leader for more than 10 s",
         ),
         "restart_s": Limit(
-            "Until a killed host is back, s", 60, "a host needs more than 60 s to be back after a crash"
+            "Restart of a killed host, s", 60, "a host needs more than 60 s to be back after a crash"
         ),
     }
 
@@ -147,7 +147,7 @@ class _Ladder:
             say(f"{groups:,} groups: waiting for them to settle")
             await spread_leaders(self.children)
             await wait_settled(self.children)
-        say(f"{groups:,} groups: watching them do nothing for {seconds:g} s")
+        say(f"{groups:,} groups: measuring idle cost for {seconds:g} s")
         await ask_all(self.children, {"do": "mark"})
         processors = Processors(self.children)
         await trio.sleep(seconds)

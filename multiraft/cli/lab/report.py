@@ -58,9 +58,9 @@ def check_place(path: str) -> None:
     """Before anything is measured: a report can be written there. Raises: NoReport."""
     folder = os.path.dirname(os.path.abspath(path))
     if os.path.isdir(path):
-        raise NoReport(f"the report cannot be written: {path} is a folder")
+        raise NoReport(f"the report cannot be written: {path} is a directory")
     if not os.path.isdir(folder):
-        raise NoReport(f"the report cannot be written: there is no folder {folder}")
+        raise NoReport(f"the report cannot be written: there is no directory {folder}")
     if not os.access(path if os.path.exists(path) else folder, os.W_OK):
         raise NoReport(f"the report cannot be written: no permission for {path}")
 

@@ -42,8 +42,8 @@ def workloads(points: Sequence[Mapping[str, Any]]) -> str:
         return ""
     columns = (
         "Workload",
-        "Operations a second",
-        "CPU each, µs",
+        "Operations/s",
+        "CPU per operation, µs",
         "Of them",
         "Measured",
         "Median, ms",

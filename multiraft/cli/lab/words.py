@@ -78,7 +78,7 @@ def explained(point: Mapping[str, Any]) -> str:
     result, spread = point["result"], point["spread"]
     where = f"{count(result['hosts'], 'host')} on one machine, {count(result['groups'], 'group')}"
     if result["mode"] == "idle":
-        return f"{where}, measured after all of them had come to rest."
+        return f"{where}, measured after all of them became idle."
     durable = ""
     if result["mode"].startswith(MODE):
         about = WORKLOADS[result["mode"].removeprefix(MODE)].about
@@ -88,7 +88,7 @@ def explained(point: Mapping[str, Any]) -> str:
     waited = ""
     if "p50_ms" in spread:
         half, most = digits(spread["p50_ms"]["median"]), digits(spread["p99_ms"]["median"])
-        waited = f" Half of them took less than {half} ms, 99 of 100 less than {most} ms."
+        waited = f" Latency was {half} ms at p50 and {most} ms at p99."
     come = f", {result['rate']:,g} a second asked for, at random moments" if "rate" in result else ""
     come = come or f", {result['inflight']:,} operations outstanding at any time"
     return f"{where}{come}.{waited}{durable}"

@@ -34,11 +34,9 @@ POLL_S: Final = 0.1
 ASK_S: Final = 1.0
 RANGES_CALL: Final = "kv-ranges"
 RANGES_NOTE: Final = "ranges (--groups)"
-EMPTY: Final = "start this host with an empty data folder and --join ADDRESS: it gets its copies back"
+EMPTY: Final = "start this host with an empty data directory and --join ADDRESS to rebuild its replicas"
 OTHER_RANGES: Final = (
-    "this store divides its keys over groups in another way. Give this host the --groups that the store "
-    "began with, and its --sample or `boundaries` if it had any; a host with an empty folder needs only "
-    "--join ADDRESS"
+    "this store has different range boundaries. Use the --groups, --sample or `boundaries` that it was " "created with; a host with an empty data directory needs only --join ADDRESS"
 )
 
 log = get_logger("multiraft.kv")
@@ -81,11 +79,11 @@ class Peers:
         if self._confirmed:
             return None
         if first is not None:
-            return "the cluster has not confirmed yet how keys are divided; it needs a quorum for that"
+            return "the cluster has not confirmed the range boundaries yet; that needs a quorum"
         if self._creates:
-            return f"the groups are not begun yet: {self._waits or 'the other hosts are being asked'}"
+            return f"waiting to bootstrap: {self._waits or 'the other hosts are being asked'}"
         if DIRECTORY in self._host.groups:
-            return "the table of the cluster's groups is not here yet"
+            return "the routing table has not arrived yet"
         return f"group {FIRST_GROUP} is not on this host, which has to join it first (multiraft join)"
 
     def unreachable(self) -> str | None:
@@ -124,7 +122,7 @@ class Peers:
     async def joined(self, report: Callable[[str], None]) -> None:
         """Take the ranges of the cluster that this host has joined by address."""
         while (known := self._known()) is None:
-            report("its table of the cluster's groups is not whole: the directory needs a quorum for that")
+            report("the routing table is incomplete: the directory group needs a quorum")
             await trio.sleep(POLL_S)
         self._use(known)
         self._confirmed = True

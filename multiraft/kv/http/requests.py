@@ -35,8 +35,7 @@ def check_headers(headers: Iterable[tuple[bytes, bytes]]) -> None:
     for name, _ in headers:
         if name in CONDITIONAL:
             raise BadRequest(
-                f"{name.decode()}: a value is written as a whole, and without conditions; for these there "
-                "are POST /batch and Redis' commands, as SET with NX"
+                f"{name.decode()}: conditional and partial writes are not supported here; use POST /batch, " "or Redis commands such as SET with NX"
             )
 
 
