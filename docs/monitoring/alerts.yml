@@ -1,4 +1,4 @@
-# Rules for Prometheus: who is to be woken, and what to do. Each host tells what it knows, so the highest counts.
+# Prometheus alerting rules. Each host reports its own view, so the rules take the maximum.
 groups:
   - name: multiraft
     rules:
@@ -8,8 +8,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} groups answer nothing"
-          description: "They lost their majority. `multiraft status` on any host names them and the hosts that are silent: start those again."
+          summary: "{{ $value }} groups have no leader"
+          description: "Quorum is lost. Restart the hosts that `multiraft status` lists as unreachable."
 
       - alert: MultiraftAtRisk
         expr: max by (job) (multiraft_groups_at_risk) > 0
@@ -17,8 +17,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} groups stop when one more host is lost"
-          description: "Start the silent host again, or give its groups to another: `multiraft host replace ADDRESS --with NEW`."
+          summary: "{{ $value }} groups are one failure from losing quorum"
+          description: "Restart the unreachable host, or run `multiraft host replace ADDRESS --with NEW`."
 
       - alert: MultiraftUnderReplicated
         expr: max by (job) (multiraft_groups_under_replicated) > 0
@@ -26,8 +26,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} groups lack a member"
-          description: "`multiraft status` says which, and who is silent."
+          summary: "{{ $value }} groups are under-replicated"
+          description: "`multiraft status` lists them and any unreachable hosts."
 
       - alert: MultiraftStopped
         expr: multiraft_groups_stopped > 0
@@ -36,7 +36,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} groups are stopped on {{ $labels.instance }}"
-          description: "`multiraft group ID` says why; the other members go on."
+          description: "`multiraft group ID` shows the cause. Other replicas keep running."
 
       - alert: MultiraftHostDown
         expr: up{job="multiraft"} == 0
@@ -53,7 +53,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} takes no writes: its disk is full"
-          description: "Delete keys or other files there, or enlarge the disk. Writes go on by themselves."
+          description: "Delete keys or other files there, or enlarge the disk. Writes resume automatically."
 
       - alert: MultiraftDiskFilling
         expr: multiraft_disk_free_bytes < 2^30
@@ -88,8 +88,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "One sync in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}"
-          description: "Every write waits for the log's disk. Give it one that nobody else uses."
+          summary: "p99 log sync latency is {{ $value | humanizeDuration }} on {{ $labels.instance }}"
+          description: "Every write waits for the log's disk. Use a dedicated one."
 
       - alert: MultiraftCertificateExpires
         expr: multiraft_certificate_expiry_seconds < 14 * 86400
@@ -106,5 +106,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has used up most of the files that it may open"
-          description: "Raise the limit (`ulimit -n`, LimitNOFILE), or find out who keeps so many connections."
+          summary: "{{ $labels.instance }} is near its open-file limit"
+          description: "Raise the limit (`ulimit -n`, LimitNOFILE), or look for leaked connections."

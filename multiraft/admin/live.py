@@ -143,6 +143,7 @@ class Recorder:
                 for name in ("segments", "bytes", "live_bytes", "bytes_written", "syncs")
             },
             "laggards": list(statistics.scheduler.holding_log),
+            "transactions": dict(statistics.transactions),
             "timings": plain(statistics.timings),
             **self._operations(tally.look()),
         }

@@ -216,7 +216,8 @@ def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int
         return INCOMPLETE
     if (key := first_lacking(groups_in(folder))) is not None:
         raise HostRefused(
-            f"{folder} lacks the keys from {key!r} on, because ranges merged during the backup: start again " "with another directory"
+            f"{folder} lacks the keys from {key!r} on, because ranges merged during the backup: start again "
+            "with another directory"
         )
     return DONE
 
@@ -291,7 +292,8 @@ def _check_keys(folder: Path, cure: str) -> None:
     twice = overlapping(groups_in(folder))
     if twice is not None:
         raise HostRefused(
-            f"{folder} has files of different times: groups {twice[0]} and {twice[1]} have some of the same " f"keys, because ranges split or merged. To fix this, {cure}"
+            f"{folder} has files of different times: groups {twice[0]} and {twice[1]} have some of the same "
+            f"keys, because ranges split or merged. To fix this, {cure}"
         )
 
 

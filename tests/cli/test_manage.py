@@ -356,7 +356,7 @@ async def test_all_groups_are_backed_up_and_restored(
         assert await good(capsys, b, "backup", folder) == "2 of 2 groups saved\n"
         assert sorted(path.name for path in folder.iterdir()) == ["5.snap", "6.snap", "groups.json"]
         again = await good(capsys, b, "backup", folder)
-        assert re.search(r"has them all since 2\d{3}-\d\d-\d\d .* a new folder$", again)
+        assert re.search(r"has them all since 2\d{3}-\d\d-\d\d .* a new directory for a new backup$", again)
         assert await good(capsys, c, "restore", folder) == "2 of 2 groups restored\n"
         assert [await c.group(group).query("ann") for group in (5, 6)] == [5, 6]
         assert "has them all" in await good(capsys, c, "restore", folder)
@@ -415,4 +415,4 @@ async def test_a_backup_says_so_when_a_group_divides_meanwhile(
 
         monkeypatch.setattr(backup, "_copy", divide)
         result = await run(capsys, host, "backup", tmp_path / "backup")
-        assert (result.status, "begin again" in result.error) == (1, True), result
+        assert (result.status, "start again" in result.error) == (1, True), result

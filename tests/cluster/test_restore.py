@@ -145,7 +145,7 @@ async def test_files_of_different_times_are_no_backup(
 
         assert await run("backup", folder, "--per-group") == 0
         assert await run("split", 1, "--at", "m", "--id", 2) == 0
-        for command, cure in (("backup", "with another folder"), ("restore", "restore another backup")):
+        for command, cure in (("backup", "with another directory"), ("restore", "restore another backup")):
             assert await run(command, folder) == 1
             error = capsys.readouterr().err
             assert "groups 1 and 2 have some of the same keys" in error

@@ -104,7 +104,9 @@ def test_hosts_at_two_generations_are_not_joined_to_either() -> None:
 def test_what_else_must_be_the_same() -> None:
     ours = plan(A, B, C, ranges="1")
     other = plan(A, B, C, ranges="2")
-    assert judge(1, ours, [7], {B: told(other), C: told(ours)}).waits == ["b:1 is configured with other ranges"]
+    assert judge(1, ours, [7], {B: told(other), C: told(ours)}).waits == [
+        "b:1 is configured with other ranges"
+    ]
     running = told(other, {7: Here(GENERATION, 1, True)})
     with pytest.raises(ConfigError, match="b:1, which has the groups already, has other ranges") as caught:
         judge(1, ours, [7], {B: running, C: told(ours)})

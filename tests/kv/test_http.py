@@ -105,7 +105,9 @@ async def test_wrong_requests_are_told_what_is_wrong(tmp_path: Path) -> None:
             for method in ("PUT", "DELETE"):
                 answer = await client.request(method, "/kv/a", headers={name: value})
                 assert failure(answer) == (400, "bad_request", "no")
-                assert answer.json()["reason"].startswith(f"{name.lower()}: a value is written as a whole")
+                assert answer.json()["reason"].startswith(
+                    f"{name.lower()}: conditional and partial writes are not supported"
+                )
         answer = await client.get("/nothing")
         assert failure(answer) == (404, "no_such_path", "no")
         assert answer.json()["reason"] == "there is nothing at /nothing; keys are at /kv/<key>"

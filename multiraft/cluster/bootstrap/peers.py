@@ -36,7 +36,8 @@ RANGES_CALL: Final = "kv-ranges"
 RANGES_NOTE: Final = "ranges (--groups)"
 EMPTY: Final = "start this host with an empty data directory and --join ADDRESS to rebuild its replicas"
 OTHER_RANGES: Final = (
-    "this store has different range boundaries. Use the --groups, --sample or `boundaries` that it was " "created with; a host with an empty data directory needs only --join ADDRESS"
+    "this store has different range boundaries. Use the --groups, --sample or `boundaries` that it was "
+    "created with; a host with an empty data directory needs only --join ADDRESS"
 )
 
 log = get_logger("multiraft.kv")

@@ -35,7 +35,8 @@ def check_headers(headers: Iterable[tuple[bytes, bytes]]) -> None:
     for name, _ in headers:
         if name in CONDITIONAL:
             raise BadRequest(
-                f"{name.decode()}: conditional and partial writes are not supported here; use POST /batch, " "or Redis commands such as SET with NX"
+                f"{name.decode()}: conditional and partial writes are not supported here; use POST /batch, "
+                "or Redis commands such as SET with NX"
             )
 
 
