@@ -2,6 +2,7 @@
 # that needs them installs the pinned dependencies into .venv, in this folder.
 #
 #   make demo     a cluster that runs itself: hosts join, die and leave          (ARGS="--groups 500")
+#   make build    compiles what was edited; demo, test and bench do so too      (docs/building.md)
 #   make test     the quick tier of tests                  (ARGS=tests/raft, JOBS=0: one by one)
 #   make test-all every test
 #   make check    style, types, and who may import whom
@@ -14,10 +15,10 @@
 #   make clean    removes what was built, .venv included
 
 # Distributions build Python with profiles, version managers such as pyenv without them: all that runs takes a
-# sixth longer. So unless one is named, theirs is taken where `python3` is another.
+# sixth longer. So unless one is named, theirs is taken where `python3` is another, if it has its C headers.
 PYTHON ?= $(shell \
   python3 -c 'import sysconfig as s, sys; sys.exit("--enable-optimizations" not in s.get_config_var("CONFIG_ARGS"))' 2>/dev/null \
-  || ! /usr/bin/python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
+  || ! /usr/bin/python3 -c 'import ensurepip, os, sys, sysconfig as s; os.stat(s.get_path("include") + "/Python.h"); sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
   && echo python3 || echo /usr/bin/python3)
 ARGS ?=
 JOBS ?= 3
@@ -31,20 +32,32 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 # Some images forbid Python to keep what it compiled: each of the hundreds of processes that tests start would do it anew.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test test-all check model nemesis bench figures plots docs clean
+.PHONY: build demo test test-all check model nemesis bench figures plots docs clean
 .DEFAULT_GOAL := demo
 
-demo: $(STAMP)
+build: $(STAMP)
+	@$(BIN)/python -c 'from multiraft.compiled import COMPILED; exit(not COMPILED)' 2>/dev/null \
+		|| [ "$$MULTIRAFT_BUILD" = python ] || $(BIN)/python setup.py -q build_ext --inplace
+
+demo: build
 	$(BIN)/multiraft demo $(ARGS)
 
-test: $(STAMP)
-	$(PYTEST) -m "not full" $(ARGS)
+# Tests marked `plain` patch modules or count their calls, so they run as pure Python.
+# Status 5 means that ARGS selected nothing in one of the runs.
+VERDICT = case $$codes in *[!0$(if $(ARGS),5)]*) exit 1 ;; *0*) ;; *) exit 1 ;; esac
 
-# Tests on real time get a run of their own, so that no simulation takes the processors from their hosts.
-# Status 5 means that ARGS selected nothing in one of the two runs.
-test-all: $(STAMP)
-	$(PYTEST) -m "not timing" $(ARGS); first=$$?; $(PYTEST) -m timing $(ARGS); \
-		case $$first-$$? in 0-0 $(if $(ARGS),| 0-5 | 5-0)) ;; *) exit 1 ;; esac
+test: build
+	$(PYTEST) -m "not full and not plain" $(ARGS); codes=$$?; \
+		MULTIRAFT_BUILD=python $(PYTEST) -m "not full and plain" $(ARGS); codes=$$codes$$?; $(VERDICT)
+
+# Tests on real time get runs of their own, so that no simulation takes the processors from their hosts.
+# The pure Python build also repeats the fast tests and the smoke tests.
+test-all: build
+	codes=; for clock in "not timing" timing; do \
+		$(PYTEST) -m "$$clock and not plain" $(ARGS); codes=$$codes$$?; \
+		MULTIRAFT_BUILD=python $(PYTEST) -m "$$clock and (plain or smoke or not (slow or full))" $(ARGS); \
+		codes=$$codes$$?; \
+	done; $(VERDICT)
 
 check: $(STAMP)
 	$(BIN)/ruff check .
@@ -55,13 +68,13 @@ check: $(STAMP)
 model: $(STAMP)
 	$(BIN)/python -m tests.spec $(ARGS)
 
-nemesis: $(STAMP)
+nemesis: build
 	$(BIN)/python -m tests.nemesis $(ARGS)
 
-bench: $(STAMP)
+bench: build
 	$(BIN)/multiraft bench $(ARGS)
 
-figures: $(BENCH_STAMP)
+figures: $(BENCH_STAMP) build
 	$(BIN)/python bench/figures.py $(ARGS)
 
 plots: $(BENCH_STAMP)
@@ -72,19 +85,19 @@ docs: $(DOCS_STAMP)
 	@echo "open build/site/index.html"
 
 clean:
-	rm -rf .venv build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
+	rm -rf .venv multiraft/_binaries build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-# setuptools goes in first and the build is not isolated, because a constraints file does not
+# setuptools and Cython go in first and the build is not isolated, because a constraints file does not
 # reach into the environment that an isolated build makes for itself.
 $(STAMP): pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
 		echo "multiraft needs Python 3.11 or newer, and '$(PYTHON)' is not: $$($(PYTHON) --version 2>&1)." >&2; \
 		echo "Name another one:  make PYTHON=/path/to/python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
-	@echo "Installing the pinned dependencies into .venv ..."
+	@echo "Installing the pinned dependencies into .venv and compiling, about two minutes ..."
 	@$(PYTHON) -m venv --clear .venv || { \
 		echo "'$(PYTHON) -m venv' failed; on Debian and Ubuntu it is in the package python3-venv." >&2; exit 1; }
-	@$(PIP) install -c constraints.txt setuptools
+	@$(PIP) install -c constraints.txt setuptools cython
 	@$(PIP) install -c constraints.txt --no-build-isolation -e '.[test]'
 	@touch $@
 

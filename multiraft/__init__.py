@@ -9,6 +9,10 @@ from __future__ import annotations
 import sys as _sys
 from typing import TYPE_CHECKING, Any
 
+from multiraft import compiled as _compiled
+
+_compiled.install()
+
 _UNSUPPORTED = (
     ""
     if _sys.platform in {"linux", "darwin"}

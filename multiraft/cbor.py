@@ -11,6 +11,8 @@ from typing import Any, Final, NoReturn
 
 import cbor2
 
+from multiraft.native import try_loads
+
 DEPTH_MAX: Final = 32
 ITEMS_MAX: Final = 1 << 20
 
@@ -53,6 +55,8 @@ def loads(
     """
     if len(data) > items_max:  # an item takes at least one byte
         _check_item_count(data, items_max)
+    if try_loads is not None and (value := try_loads(data, depth_max)) is not None:
+        return value
     try:
         return cbor2.loads(
             data,

@@ -122,19 +122,21 @@ class Poller:
 
     Attributes:
         due: Whose steps this turn makes after those of the files, in order. None: there is no turn.
+        checks: Called after each `wakeup`, for threads that run without the GIL and so cannot `deliver`.
     """
 
     def __init__(self) -> None:
         self.due: list[Standby] | None = None
+        self.checks: list[Callable[[], None]] = []
         self._epoll = system.open_poll()
         self._readers: dict[int, Standby] = {}
         self._delivered: deque[Callable[[], object]] = deque()
-        self._wakeup = system.Wakeup(self._epoll)
+        self.wakeup = system.Wakeup(self._epoll)
 
     def deliver(self, call: Callable[[], object]) -> None:
         """Have `call` made in trio's thread, soon and in order. Any thread may ask; `call` must not raise."""
         self._delivered.append(call)
-        self._wakeup.wake()
+        self.wakeup.wake()
 
     def add(self, file: int, reader: Standby) -> None:
         """See `Standby.read`."""
@@ -169,10 +171,12 @@ class Poller:
         for file, _ in events:
             if file in readers:
                 readers[file].make_step()
-            elif file == self._wakeup.pipe:
-                self._wakeup.drain()
+            elif file == self.wakeup.pipe:
+                self.wakeup.drain()
         for _ in range(len(delivered)):
             delivered.popleft()()
+        for check in self.checks[:]:  # other threads add and remove them
+            check()
         for each in due:  # it grows meanwhile
             each.make_step()
         self.due = None

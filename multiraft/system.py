@@ -71,21 +71,21 @@ class Wakeup:
         self.pipe = -1
         """Call `drain` when this is readable. The eventfd is edge-triggered and is never read."""
         if LINUX:
-            self._writer = os.eventfd(0, os.EFD_CLOEXEC)
-            poll.register(self._writer, READABLE | select.EPOLLET)
+            self.writer = os.eventfd(0, os.EFD_CLOEXEC)
+            poll.register(self.writer, READABLE | select.EPOLLET)
         else:
-            self.pipe, self._writer = os.pipe()
+            self.pipe, self.writer = os.pipe()
             poll.register(self.pipe, READABLE)
-        for file in {self.pipe, self._writer} - {-1}:
+        for file in {self.pipe, self.writer} - {-1}:
             os.set_blocking(file, False)
             weakref.finalize(self, os.close, file).atexit = False
 
     def wake(self) -> None:
         if LINUX:
-            os.eventfd_write(self._writer, 1)
+            os.eventfd_write(self.writer, 1)
         else:
             with suppress(BlockingIOError):  # a full pipe is readable already
-                os.write(self._writer, b"\0")
+                os.write(self.writer, b"\0")
 
     def drain(self) -> None:
         with suppress(BlockingIOError):

@@ -13,6 +13,7 @@ Rules that recovery (recovery.py) relies on:
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from typing import Final
 from zlib import crc32
@@ -21,6 +22,7 @@ import attrs
 
 from multiraft.errors import NO_ROOM, StorageFailed
 from multiraft.interfaces import File, Files
+from multiraft.storage.files import OsFile
 from multiraft.storage.format import (
     BATCH_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
@@ -29,10 +31,13 @@ from multiraft.storage.format import (
 )
 from multiraft.storage.reserve import Reserve
 from multiraft.storage.segment import NEW_SUFFIX, SPARE_SUFFIX, Segment, segment_name
+from multiraft.storage.writer import Channel
 
 SPARES_MAX: Final = 2
 WRITE_BYTES_MAX: Final = 8 << 20
 """Batches that wait together go out in writes of about this size, to bound the copy in memory."""
+CHANNEL_BYTES_MAX: Final = 256 << 10
+"""Above this, copying and checksumming would cost the event loop more than sharing the GIL does."""
 
 
 @attrs.define(eq=False)
@@ -92,6 +97,31 @@ class Appender:
                 self._flush_and_sync()  # the LOG_START record first (rule 3)
                 self._collect(job.sequences)
         self._flush_and_sync()
+
+    def begin_write(self, jobs: list[LogJob], channel: Channel) -> bool:
+        """Hand `jobs` to `channel` if they are one small write to the open segment. Does no I/O."""
+        writes, size = [], 0
+        for job in jobs:
+            if type(job) is not WriteJob or job.segment is not self._segment:
+                return False
+            if job.count:
+                writes.append(job)
+                size += BATCH_HEADER_BYTES + job.length
+        if type(self._file) is not OsFile or not 0 < size <= CHANNEL_BYTES_MAX:
+            return False
+        for job in writes:
+            self._stage(job)
+        channel.start(self._file.fileno(), self._end - size, b"".join(self._staged))
+        return True
+
+    def end_write(self, error: int) -> None:
+        if error:
+            raise OSError(error, os.strerror(error))
+        self.writes += 1
+        self.syncs += 1
+        self.bytes_written += self._staged_bytes
+        self._staged, self._staged_bytes = [], 0
+        self._durable = self._end  # only after the sync (rule 2)
 
     def mark_durable(self) -> None:
         """Say on disk that all batches so far are durable; not synced, and overwritten by the next.

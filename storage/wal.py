@@ -26,7 +26,7 @@ from multiraft.storage.format import (
 from multiraft.storage.pace import Pace
 from multiraft.storage.segment import Segment
 from multiraft.storage.shelf import Shelf
-from multiraft.storage.writer import Writer, WriterFactory
+from multiraft.storage.writer import Channel, Writer, WriterFactory
 
 _OVERHEAD: Final = SEGMENT_HEADER_BYTES + 2 * BATCH_HEADER_BYTES
 """What a segment with one batch needs beside the records: its header, the batch's, a marker's."""
@@ -94,7 +94,7 @@ class Wal:
         size = batch.bytes
         if size + _OVERHEAD > BATCH_BYTES_MAX:
             raise ValueError(f"a batch of {size} bytes is above the limit of {BATCH_BYTES_MAX} bytes")
-        segment, offset = self._place(size) if batch else (self._active, self._active.used)
+        segment, offset = self._place(size) if batch.count else (self._active, self._active.used)
         job = WriteJob(segment, offset, batch.spend(), size, batch.count, done)
         self._under_way.append(_UnderWay(batch, job))
         self._writer.submit(job)
@@ -150,6 +150,16 @@ class Wal:
         with self.pace:
             self._appender.perform(jobs)
 
+    def begin_write(self, jobs: list[LogJob], channel: Channel) -> bool:
+        if not self._appender.begin_write(jobs, channel):
+            return False
+        self.pace.begin(channel)
+        return True
+
+    def end_write(self, channel: Channel) -> None:
+        self.pace.end(channel.seconds)
+        self._appender.end_write(channel.error)
+
     def rest(self) -> None:
         self._appender.mark_durable()
 
@@ -170,11 +180,11 @@ class Wal:
         waiting = self._under_way.popleft()
         assert waiting.job is job, "batches are done in the order of submission"
         batch = waiting.batch
-        if batch:
+        if batch.count:
             batch.apply(self.live_groups, self.shelf, job.segment, job.offset + BATCH_HEADER_BYTES)
             self.batches += 1
             self.records += job.count
-        if batch.overlay:
+        if batch.assumed:
             self._pending.clear()
             for later in self._under_way:
                 self._pending.update(later.batch.overlay)
@@ -205,7 +215,7 @@ class Wal:
             raise HostClosed("the log is closed")
 
     def _check_overlay(self, batch: Batch) -> None:
-        if batch.overlay:
+        if batch.assumed:
             for group, assumed in batch.assumed.items():
                 if self._pending.get(group, group in self.live_groups) != assumed:
                     raise GroupNotFound(group) if assumed else GroupExists(group)

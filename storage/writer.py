@@ -24,6 +24,17 @@ Deliver = Callable[[Callable[[], None]], None]
 """Runs a call in the host's own thread, soon; `Poller.deliver` is one."""
 
 
+class Channel(Protocol):
+    """Writes and syncs in another thread. `error` (an errno, or 0) and `seconds` describe the last write."""
+
+    error: int
+    seconds: float
+
+    def start(self, file: int, offset: int, data: bytes) -> None: ...
+
+    def busy(self) -> bool: ...
+
+
 class Work(Protocol):
     """What the log asks of a writer. `perform` and `rest` run in the writer's thread, one call at a
     time, with plain calls to `Files`; `finished` runs in the host's thread."""
@@ -31,6 +42,12 @@ class Work(Protocol):
     def perform(self, jobs: list[Job]) -> None:
         """Do `jobs` in order; all of it is durable on return. Raises: OSError, StorageFailed; then
         none of the jobs counts as done, and no other may be performed, ever."""
+
+    def begin_write(self, jobs: list[Job], channel: Channel) -> bool:
+        """Start `jobs` as one write of `channel`, without blocking. False: they need `perform`."""
+
+    def end_write(self, channel: Channel) -> None:
+        """Account for that write once `channel` is no longer busy. Raises like `perform`."""
 
     def rest(self) -> None:
         """Called, if convenient, when no job waits. Raises like `perform`."""
@@ -69,7 +86,7 @@ class InlineWriter:
         try:
             while self._queue and not self._failed:
                 jobs, self._queue = self._queue, []
-                error = _attempt(partial(self._work.perform, jobs))
+                error = attempt(partial(self._work.perform, jobs))
                 self._failed = error is not None
                 self._work.finished(jobs, error)
                 if not self._queue and error is None:
@@ -81,7 +98,7 @@ class InlineWriter:
         assert not self._busy, "a log is not closed from its own callback"
 
     def _rest(self) -> None:
-        error = _attempt(self._work.rest)
+        error = attempt(self._work.rest)
         if error is not None:
             self._failed = True
             self._work.finished([], error)
@@ -117,7 +134,7 @@ class ThreadWriter:
         rests = True
         while (jobs := self._take(None if rests else REST_S)) is None or jobs:
             rests = jobs is None
-            error = _attempt(self._work.rest if jobs is None else partial(self._work.perform, jobs))
+            error = attempt(self._work.rest if jobs is None else partial(self._work.perform, jobs))
             if jobs or error is not None:
                 self._hand_back(jobs or [], error)
             if error is not None:
@@ -146,7 +163,7 @@ class ThreadWriter:
             return
 
 
-def _attempt(step: Callable[[], None]) -> StorageFailed | None:
+def attempt(step: Callable[[], None]) -> StorageFailed | None:
     try:
         step()
     except Exception as error:  # whatever it is, nothing may count as durable any more

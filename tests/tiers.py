@@ -1,9 +1,13 @@
-"""The rules that give tests the markers `full` and `timing`. See docs/testing.md."""
+"""The rules that give tests the markers `full`, `timing` and `plain`. See docs/testing.md."""
 
 import inspect
 import re
 from functools import cache
 from pathlib import Path
+
+import pytest
+
+from multiraft.compiled import COMPILED
 
 TESTS = Path(__file__).parent
 HEAVY_SUITES = {"api", "bench", "cli", "cluster", "field", "formats", "fuzz", "raft", "sim", "storage"}
@@ -19,8 +23,32 @@ def starts_processes(path):
     return STARTS_PROCESSES.search(path.read_text(encoding="utf-8")) is not None
 
 
+def is_compilable(target):
+    module = target.__name__ if inspect.ismodule(target) else getattr(target, "__module__", None) or ""
+    return (TESTS.parent / (module.replace(".", "/") + ".pxd")).exists()
+
+
+@cache
+def patches_compiled_code(function):
+    """Compiled classes cannot be patched, and direct C calls bypass a patched function."""
+    code = function.__code__
+    if re.search("planted|mutant", Path(code.co_filename).name + code.co_name):
+        return True
+    if {"MUTANTS", "replaced"} & {*code.co_names} or {"plant", "mutant"} & {*code.co_varnames}:
+        return True
+    source = inspect.getsource(code) if "setattr" in code.co_names else ""
+    targets = re.findall(r'setattr\(\s*(\w+),\s*"_?[a-z_]', source)
+    return any(is_compilable(function.__globals__.get(name)) for name in targets)
+
+
 def assign(item):
+    if patches_compiled_code(inspect.unwrap(item.function)):
+        item.add_marker("plain")
     marks = {mark.name for mark in item.iter_markers()}
+    if COMPILED and "plain" in marks:
+        item.add_marker(pytest.mark.skip(reason="needs MULTIRAFT_BUILD=python"))
+    if not COMPILED and "compiled" in marks:
+        item.add_marker(pytest.mark.skip(reason="needs the compiled build"))
     suite = item.path.relative_to(TESTS).parts[0] if item.path.is_relative_to(TESTS) else None
     processes = starts_processes(item.path)
     real_clock = inspect.iscoroutinefunction(item.function) and "autojump_clock" not in item.fixturenames

@@ -24,6 +24,7 @@ from multiraft.cli.lab.sweep import SWEPT, Numbers, Point, Workloads, measure_al
 from multiraft.cli.output import print_facts, print_json, print_table, progress
 from multiraft.cli.settings import settings_option
 from multiraft.cli.ycsb import MODE
+from multiraft.compiled import BUILD
 
 RECORD_BYTES = 1000
 """Size of YCSB's records: ten fields of a hundred bytes."""
@@ -261,6 +262,7 @@ async def _bench(plans: Sequence[Plan], runs: int, data_dir: str | None) -> list
 def _print(result: dict[str, Any], others: float) -> None:
     latency = result["latency_ms"]
     facts: dict[str, object] = {
+        "build": BUILD,
         "hosts, groups": f"{result['hosts']}, {result['groups']}",
         "measured": f"{result['seconds']:.1f} s",
     }

@@ -131,8 +131,9 @@ class LazyGroup(click.Group):
 def _version(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
     if wanted:
         from multiraft import __version__  # it is looked up among all that is installed
+        from multiraft.compiled import BUILD
 
-        print("multiraft", __version__)
+        print(f"multiraft {__version__} ({BUILD})")
         ctx.exit()
 
 

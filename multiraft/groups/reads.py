@@ -8,9 +8,8 @@ change of leader. That is safe because a barrier has no effect.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
-
-import attrs
 
 from multiraft.errors import MultiraftError
 from multiraft.groups.proposals import Waiter, listens
@@ -26,7 +25,7 @@ many each time. Where answers are only late, asking again makes them later still
 question counts for nothing."""
 
 
-@attrs.define(eq=False)
+@dataclass(eq=False)
 class Round:
     context: bytes
     waiters: list[Waiter]

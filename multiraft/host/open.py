@@ -18,6 +18,7 @@ import attrs
 import trio
 
 from multiraft.agreement import HostSettings
+from multiraft.compiled import COMPILED
 from multiraft.config import HostConfig, normalize_address
 from multiraft.environment import Environment
 from multiraft.errors import (
@@ -61,6 +62,7 @@ from multiraft.peers.peer import FRAME_BYTES_MAX
 from multiraft.poller import current_poller
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.files import OsFiles
+from multiraft.storage.native_writer import NativeWriter
 from multiraft.storage.repair import Repair
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import Store, open_store
@@ -208,6 +210,7 @@ class _Opening:
                 before_first=partial(begin_anew, files, data_dir, _system_random),
                 random=self._random,
                 deliver=self._deliver,
+                writer=partial(NativeWriter, current_poller()) if COMPILED else None,
                 on_failure=self._log_failed,
             )
         )

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
-
-import attrs
 
 from multiraft.errors import ProposalDropped
 from multiraft.messages import NO_MEMBER, Message, MessageType, Snapshot
@@ -240,7 +239,7 @@ def on_transfer(state: State, message: Message) -> None:
                 Level.INFO, f"{state.id:x} no leader at term {state.term}; dropping leader transfer msg"
             )
         return
-    state.messages.append(attrs.evolve(message, to=state.leader, term=state.term))
+    state.messages.append(replace(message, to=state.leader, term=state.term))
 
 
 # --- leadership ------------------------------------------------------------------------------

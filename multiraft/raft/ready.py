@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 import attrs
 
 from multiraft.messages import HardState, Message, Run, Snapshot
@@ -19,7 +21,7 @@ class SoftState:
     role: RaftRole
 
 
-@attrs.frozen
+@dataclass
 class ReadState:
     """The read with `context` may be answered from any state applied up to `index`."""
 
@@ -27,7 +29,7 @@ class ReadState:
     context: bytes
 
 
-@attrs.define(eq=False)
+@dataclass(eq=False)
 class Ready:
     """Everything new since the last one. Taking it accepts it: nothing is handed out twice.
 

@@ -27,6 +27,7 @@ from multiraft.cli.scratch import MEMORY_FILE_SYSTEMS, file_system_type
 from tests.cli.helpers import ROOT, assert_one_clear_line, command_line, multiraft
 
 KEYS = {
+    "build",
     "mode",
     "hosts",
     "groups",

@@ -10,6 +10,7 @@ import enum
 import random
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 
 import attrs
 
@@ -206,7 +207,7 @@ class Environment:
         self._respond(work)
 
     def _announce(self, work: Message) -> None:
-        self.write("Processing:\n" + describe.message(attrs.evolve(work, responses=())) + "\n")
+        self.write("Processing:\n" + describe.message(replace(work, responses=())) + "\n")
 
     def _respond(self, work: Message) -> None:
         self.write("Responses:\n")

@@ -16,7 +16,6 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-import attrs
 import trio
 
 from multiraft import HostConfig, Member, Role
@@ -58,7 +57,7 @@ def frames() -> list[Envelope]:
 
 def told(message: Any) -> dict[str, str]:
     """The fields that say something, as text: later versions may have more of them."""
-    fields = {each.name: getattr(message, each.name) for each in attrs.fields(type(message))}
+    fields = {name: getattr(message, name) for name in message.__match_args__}
     if "runs" in fields:
         fields["runs"] = [(run.first, run.last, run.term, run.payloads) for run in fields["runs"]]
     return {"": type(message).__name__} | {name: repr(value) for name, value in fields.items() if value}

@@ -105,6 +105,7 @@ def test_one_that_is_removed_while_it_is_away_hears_of_it() -> None:
     assert group.removed is not None
 
 
+@pytest.mark.plain
 def test_the_words_of_one_that_has_no_leader_are_few(monkeypatch: pytest.MonkeyPatch) -> None:
     """There may be thousands, and nobody who leads any of them."""
     hosts = Hosts()

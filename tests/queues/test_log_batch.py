@@ -43,7 +43,7 @@ def test_a_group_is_removed_behind_what_the_pass_has_of_it() -> None:
     gathered something for its log."""
     host = BenchHost()
     group, gone = host.create(), Answer()
-    host.scheduler.call_soon(partial(vars(host.scheduler)["_log"].record_meta, group))
+    host.scheduler.call_soon(partial(host.scheduler._log.record_meta, group))
     host.scheduler.call_soon(partial(host.registry.remove_group, group.id, gone))
     host.settle()
     assert (gone.told, gone.error) == (True, None)

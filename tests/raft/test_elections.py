@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import attrs
+from dataclasses import replace
+
 import pytest
 
 from multiraft.messages import (
@@ -527,7 +528,7 @@ def test_who_refuses_a_vote_tells_what_is_committed() -> None:
         candidate = make_member(2, terms=terms, coalesce_beats=True)
         candidate.core.campaign()
         candidate.process()
-        late = attrs.evolve(answer, term=candidate.core.term)
+        late = replace(answer, term=candidate.core.term)
         candidate.core.step(late)
         assert candidate.core.committed == committed
 
@@ -544,7 +545,7 @@ def test_who_refuses_a_vote_at_a_lower_term_tells_it_too(pre_vote: bool) -> None
     voter.core.step(Message(MessageType.PRE_VOTE, 1, 2, 2, 1, 2))
     [answer] = only(voter.process(), MessageType.PRE_VOTE_RESP)
     assert (answer.reject, answer.term) == (True, 1)
-    candidate.core.step(attrs.evolve(answer, type=kind))
+    candidate.core.step(replace(answer, type=kind))
     assert candidate.core.committed == 2
 
 

@@ -36,6 +36,8 @@ def parts_of(kind: type) -> tuple[str, ...]:
     """The names of what a value of this type consists of; none: it is plain."""
     if attrs.has(kind):
         return tuple(field.name for field in attrs.fields(kind))
+    if hasattr(kind, "__dataclass_fields__"):
+        return tuple(kind.__dataclass_fields__)
     slots = [name for each in kind.__mro__ for name in getattr(each, "__slots__", ())]
     return tuple(name for name in slots if kind.__module__.startswith("multiraft.") and name not in OPAQUE)
 

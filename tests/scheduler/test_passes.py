@@ -146,6 +146,7 @@ def test_a_broken_link_is_told_to_many_groups_in_several_passes(monkeypatch: pyt
     assert told[0] < led <= told[-1]
 
 
+@pytest.mark.plain
 def test_state_machines_are_fed_in_several_passes() -> None:
     """Each of them once, and first those that are left of the pass before."""
     hosts = slow(6 * CLOCK_CHECK_ENTRIES)

@@ -37,6 +37,8 @@ IDLE = Cost(175, 122, 75, 37)
 ONE_WRITE = Cost(302, 195, 120, 20)
 """A single write in one group, whatever the number of groups."""
 
+pytestmark = pytest.mark.plain  # compiled calls cannot be counted
+
 WAVES = 2
 TICKS = 10
 

@@ -7,6 +7,7 @@ go. So whatever two parts of a host both know is compared here as soon as either
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final, cast
 
@@ -212,13 +213,20 @@ def nothing_is_left_over(host: SimHost) -> None:
                     raise Violation(f"{host.name}: {name} remembers {group}, which is not here any more")
 
 
+def _attributes(part: object) -> dict[str, object]:
+    """As `vars`, also for compiled classes. Empty for a class with slots."""
+    kind = type(part)
+    if hasattr(part, "__dict__") or hasattr(kind, "__slots__"):
+        return getattr(part, "__dict__", {})
+    return {name: getattr(part, name) for name, _ in inspect.getmembers(kind, inspect.isgetsetdescriptor)}
+
+
 def _tables(scheduler: object) -> Iterator[tuple[str, Iterable[object]]]:
     """Every collection in the parts of a scheduler, by name."""
-    for part, value in sorted(vars(scheduler).items()):
-        inside = getattr(value, "__dict__", None)
-        if inside is None or not type(value).__module__.startswith("multiraft."):
+    for part, value in sorted(_attributes(scheduler).items()):
+        if not type(value).__module__.startswith("multiraft."):
             continue
-        for name, held in sorted(inside.items()):
+        for name, held in sorted(_attributes(value).items()):
             if f"{part}.{name}" in KEPT_FOR_A_WHILE:
                 continue
             if isinstance(held, (dict, set, list)):

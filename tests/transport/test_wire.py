@@ -6,7 +6,6 @@ import contextlib
 import tracemalloc
 from typing import Any
 
-import attrs
 import cbor2
 import pytest
 from hypothesis import given, settings
@@ -75,7 +74,7 @@ def comparable(message: object) -> object:
     if isinstance(
         message, (Message, ProposalRefused, Removal, JoinRequest, JoinAnswer, OtherGeneration, Disowned)
     ):
-        return type(message), [comparable(getattr(message, a.name)) for a in attrs.fields(type(message))]
+        return type(message), [comparable(getattr(message, name)) for name in message.__match_args__]
     if isinstance(message, Run):
         return [
             *(message.first, message.last, message.term, message.kind, message.size, message.blob),

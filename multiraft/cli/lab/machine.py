@@ -10,6 +10,7 @@ from typing import Any
 
 from multiraft import system
 from multiraft.cli.scratch import scratch_folder
+from multiraft.compiled import BUILD
 
 SYNCS = 200
 SYNC_BYTES = 4096
@@ -61,7 +62,7 @@ def machine(data_dir: str | None = None) -> dict[str, Any]:
         "cores": os.cpu_count(),
         "memory_gib": round(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30, 1),
         "kernel": platform.release(),
-        "python": f"{platform.python_implementation()} {platform.python_version()}",
+        "python": f"{platform.python_implementation()} {platform.python_version()} ({BUILD})",
         "fdatasync_us_p50": round(syncs[len(syncs) // 2]),
         "fdatasync_us_p99": round(syncs[int(len(syncs) * 0.99)]),
         "spin_us": round(spin_us()),

@@ -22,6 +22,7 @@ from multiraft.cli.lab.hosts import make_groups, spread_leaders, start_again, st
 from multiraft.cli.lab.watch import Processors, histogram, load_curves, quantile_ms, step_s
 from multiraft.cli.output import Progress
 from multiraft.cli.scratch import scratch_folder
+from multiraft.compiled import BUILD
 from multiraft.counts import count
 
 START_TIMEOUT_S = 60.0
@@ -231,6 +232,7 @@ def summary(plan: Plan, results: Sequence[dict[str, Any]]) -> dict[str, Any]:
     samples = sorted(sample for each in results for sample in each["latencies_us"])
     asked = {"rate": plan.rate, "forwarded": plan.forwarded, "records": plan.records}
     return {
+        "build": BUILD,
         "mode": plan.mode,
         "hosts": plan.hosts,
         "groups": plan.groups,

@@ -1,0 +1,21 @@
+import cython
+
+from multiraft.groups.host_state cimport HostState
+from multiraft.groups.replica cimport Replica
+from multiraft.messages cimport Message
+from multiraft.peers.peer cimport Peer
+from multiraft.peers.sender cimport Sender
+from multiraft.raft.core cimport Raft
+
+@cython.final
+cdef class Steps:
+    cdef public HostState _host
+    cdef public Sender _sender
+    cdef public dict _orders
+    cdef public object _routes, _bindings, _attachments, _balance
+
+    @cython.locals(host=HostState, route=Peer, raft=Raft)
+    cpdef hear(self, peer, Replica group, Message message)
+    cpdef step(self, Replica group, Message message)
+    @cython.locals(raft=Raft)
+    cpdef _step_raft(self, Replica group, Message message)

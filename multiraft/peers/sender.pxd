@@ -1,0 +1,17 @@
+import cython
+
+from multiraft.groups.replica cimport Replica
+from multiraft.messages cimport Appends, Message, Run
+from multiraft.peers.peer cimport Peer
+
+@cython.final
+cdef class Sender:
+    cdef public dict _groups, peers
+    cdef public list _sending
+    cdef public object _transport, lost_messages
+
+    @cython.locals(peer=Peer, run=Run)
+    cpdef route(self, Replica group, Message message)
+    cpdef queue(self, Peer peer)
+    @cython.locals(lost=list, peer=Peer, sending=list, items=list)
+    cpdef flush(self)

@@ -1,0 +1,13 @@
+import cython
+
+from multiraft.messages cimport Message
+from multiraft.raft.log cimport RaftLog
+from multiraft.raft.ready cimport ReadState
+from multiraft.raft.state cimport State
+
+@cython.locals(log=RaftLog)
+cpdef handle_commit(State state, Message message)
+cpdef on_proposal(State state, Message message)
+cpdef _forward(State state, Message message)
+cpdef on_read(State state, Message message)
+cpdef on_read_answer(State state, Message message)

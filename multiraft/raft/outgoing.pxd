@@ -1,0 +1,12 @@
+import cython
+
+from multiraft.messages cimport Message, Run
+from multiraft.raft.log cimport RaftLog
+from multiraft.raft.ready cimport Ready
+from multiraft.raft.replication cimport queue_notices
+from multiraft.raft.state cimport State
+from multiraft.raft.unstable cimport Unstable
+
+@cython.locals(log=RaftLog, unstable=Unstable, committed=list, runs=list, read_states=list, messages=list,
+    responses=list, answer=Message)
+cpdef Ready take_ready(State state)

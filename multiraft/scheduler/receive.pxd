@@ -1,0 +1,28 @@
+import cython
+
+from multiraft.groups.host_state cimport HostState
+from multiraft.groups.replica cimport Replica
+from multiraft.liveness.heartbeats cimport Heartbeats
+from multiraft.liveness.steps cimport Steps
+from multiraft.messages cimport AppendAcks, Appends, Message
+from multiraft.peers.sender cimport Sender
+from multiraft.queues.inbox cimport Inbox
+from multiraft.scheduler.fast_path cimport FastPath
+from multiraft.scheduler.requests cimport Requests
+
+@cython.final
+cdef class Dispatcher:
+    cdef public FastPath _fast_path
+    cdef public Heartbeats _heartbeats
+    cdef public HostState _host
+    cdef public Inbox _inbox
+    cdef public Requests _requests
+    cdef public Sender _sender
+    cdef public Steps _steps
+    cdef public dict _groups
+    cdef public list late_reads
+    cdef public object _clock, _bindings, _removals, _elections, _joining, _questions, _pulses, _ticker
+
+    @cython.locals(inbox=Inbox, groups=dict, items=list, group=Replica)
+    cpdef drain(self, deadline)
+    cpdef _hear_request(self, Replica group, Message message)

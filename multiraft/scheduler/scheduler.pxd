@@ -1,0 +1,49 @@
+import cython
+
+from multiraft.groups.host_state cimport HostState
+from multiraft.groups.replica cimport Replica
+from multiraft.liveness.quiescence cimport Quiescence
+from multiraft.liveness.steps cimport Steps
+from multiraft.peers.peer cimport Peer
+from multiraft.peers.sender cimport Sender
+from multiraft.queues.committed cimport Committed
+from multiraft.queues.inbox cimport Inbox
+from multiraft.queues.log_batch cimport LogBatch
+from multiraft.scheduler.applied cimport Applied
+from multiraft.scheduler.apply cimport Applier
+from multiraft.scheduler.ready cimport ReadyHandler
+from multiraft.scheduler.receive cimport Dispatcher
+from multiraft.scheduler.requests cimport Requests
+
+@cython.final
+cdef class Scheduler(HostState):
+    cdef public Applied _applied
+    cdef public Applier _applier
+    cdef public Committed _committed
+    cdef public Dispatcher _dispatcher
+    cdef public Inbox _inbox
+    cdef public LogBatch _log
+    cdef public Quiescence _quiescence
+    cdef public ReadyHandler _ready
+    cdef public Requests _requests
+    cdef public Sender _sender
+    cdef public Steps _steps
+    cdef public bint _still, _collecting
+    cdef public object _store, _plan, pass_cpu, _ticker, _beat_timer, _tick_after, _holding_log, _stopped
+    cdef public object machine_access, _results, _greetings, _routes, _bindings, questions, clocks, stalls
+    cdef public object _attachments, _balance, _pulses, elections, joining, _removals, _staging, splits
+    cdef public object _conf_changes, _snapshots, _installer
+
+    cpdef run_pass(self)
+    cpdef _make_calls(self, deadline)
+    cpdef _count_tick(self, started, deadline)
+    cpdef _is_behind(self, now)
+    @cython.locals(committed=Committed)
+    cpdef _has_more(self, started)
+    @cython.locals(requests=Requests, dirty=list, log=LogBatch, group=Replica)
+    cpdef _take_turns(self, deadline)
+    @cython.locals(committed=Committed)
+    cpdef _apply(self, deadline)
+    @cython.locals(peer=Peer)
+    cpdef _send(self)
+    cpdef receive(self, peer, lane, items)

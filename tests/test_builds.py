@@ -1,0 +1,93 @@
+"""Building, choosing and naming the compiled and the pure Python build."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from multiraft.compiled import BUILD
+
+pytestmark = pytest.mark.slow
+ROOT = Path(__file__).parents[1]
+PROBE = "from multiraft import compiled, sample; print(sample.answer(), compiled.BUILD)"
+
+
+def python(where, *arguments, **variables):
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("MULTIRAFT_BUILD")}
+    env = inherited | {"PYTHONDONTWRITEBYTECODE": "1", "CFLAGS": "-O0"} | variables
+    done = subprocess.run(
+        [sys.executable, *arguments],
+        cwd=where,
+        env=env,
+        capture_output=True,
+        text=True,
+        start_new_session=True,
+    )
+    return done.stdout + done.stderr + ("FAILED" if done.returncode else "")
+
+
+def build(where, **variables):
+    return python(where, "setup.py", "build_ext", "--inplace", **variables)
+
+
+@pytest.fixture
+def project(tmp_path):
+    """The real build script and loader, with one small module."""
+    (tmp_path / "multiraft").mkdir()
+    for name in ("setup.py", "multiraft/__init__.py", "multiraft/compiled.py"):
+        shutil.copy(ROOT / name, tmp_path / name)
+    (tmp_path / "multiraft/sample.py").write_text("def answer():\n    return 1\n")
+    (tmp_path / "multiraft/sample.pxd").write_text("cpdef int answer()\n")
+    return tmp_path
+
+
+@pytest.mark.compiled
+def test_an_edited_source_never_runs_as_a_stale_binary(project):
+    assert "compiling multiraft.sample" in build(project)
+    assert "compiling multiraft.sample" not in build(project)
+    assert python(project, "-c", PROBE) == "1 compiled\n"
+    assert python(project, "-c", PROBE, MULTIRAFT_BUILD="python").startswith("1 pure Python")
+
+    source = project / "multiraft/sample.py"
+    before = source.stat()
+    source.write_text("def answer():\n    return 2\n")
+    os.utime(source, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert python(project, "-c", PROBE).startswith("2 pure Python: multiraft/sample.py")
+    assert "ImportError" in python(project, "-c", PROBE, MULTIRAFT_BUILD="compiled")
+    build(project)
+    assert python(project, "-c", PROBE) == "2 compiled\n"
+
+    source.with_suffix(".pxd").write_text("cpdef int question()\n")
+    assert python(project, "-c", PROBE).startswith("2 pure Python: multiraft/sample.pxd")
+    assert "FAILED" in build(project)
+    assert python(project, "-c", PROBE).startswith("2 pure Python")
+
+
+@pytest.mark.compiled
+def test_without_a_compiler_the_build_falls_back_and_says_so(project):
+    missing = str(project / "no-compiler")
+    said = build(project, CC=missing)
+    assert "will run as pure Python" in said
+    assert "FAILED" not in said
+    assert python(project, "-c", PROBE).startswith("1 pure Python: no working C compiler")
+    assert "FAILED" in build(project, CC=missing, MULTIRAFT_BUILD="compiled")
+
+
+def test_version_names_the_build():
+    wanted = os.environ.get("MULTIRAFT_BUILD", "")
+    assert python(ROOT, "-m", "multiraft", "--version", MULTIRAFT_BUILD=wanted).endswith(f" ({BUILD})\n")
+
+
+@pytest.mark.compiled
+@pytest.mark.parametrize(
+    ("module", "function", "seeds"),
+    [("cluster", "simulate", 12), ("fleet", "simulate_fleet", 1), ("fleet_database", "simulate_database", 1)],
+)
+def test_both_builds_simulate_the_same_history(module, function, seeds):
+    program = f"from tests.sim.{module} import {function} as run; print([*map(run, range({seeds}))])"
+    compiled, plain = (python(ROOT, "-c", program, MULTIRAFT_BUILD=name) for name in ("compiled", "python"))
+    assert compiled.count("digest=") == seeds, compiled
+    assert compiled == plain

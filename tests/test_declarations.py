@@ -1,0 +1,109 @@
+"""Each .pxd file agrees with its .py file. Needs no compiler, so it also guards the pure Python build."""
+
+import ast
+import re
+from functools import cache
+from glob import glob
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[1]
+FILES = sorted(set(glob("multiraft/**/*.pxd", root_dir=ROOT, recursive=True)) - {"multiraft/native.pxd"})
+CLOSURES = (ast.GeneratorExp, ast.Lambda, ast.FunctionDef, ast.AsyncFunctionDef, ast.Yield, ast.YieldFrom)
+
+
+@cache
+def parse(text):
+    """Return the attributes by class, including inherited ones, and (arguments, locals) by (class, name)."""
+    classes, functions, owner, variables = {}, {}, None, []
+    for line in re.sub(r"\([^)]*\)", lambda found: " ".join(found[0].split()), text).splitlines():
+        if found := re.match(r"cdef class (\w+)(?:\((\w+)\))?", line):
+            owner, base = found.groups()
+            home = re.search(rf"from (\S+) cimport .*\b{base}\b", text)
+            known = parse((ROOT / (home[1].replace(".", "/") + ".pxd")).read_text())[0] if home else classes
+            classes[owner] = set(known.get(base, ()))
+        elif found := re.match(r" +cdef public \w+ (.*)", line):
+            classes[owner] |= {each.split()[0] for each in found[1].split(",")}
+        elif "@cython.locals" in line:
+            variables = re.findall(r"(\w+)=", line)
+        elif found := re.match(r"( *)cpdef (?:\w+ )?(\w+)\((.*)\)", line):
+            arguments = [each.split()[-1] for each in found[3].split(",") if each]
+            functions[owner if found[1] else None, found[2]] = arguments, variables
+            variables = []
+    return classes, functions
+
+
+def class_problems(node, declared):
+    decorators = [ast.unparse(each) for each in node.decorator_list]
+    if any(not each.startswith("dataclass") or "slots" in each for each in decorators):
+        yield "a compiled class takes no decorator except a dataclass without slots"
+    assigned = {each.target.id for each in node.body if decorators and isinstance(each, ast.AnnAssign)}
+    for each in ast.walk(node):
+        match each:
+            case ast.Attribute(value=ast.Name(id="self"), ctx=ast.Store()):
+                assigned.add(each.attr)
+    methods = {each.name for each in node.body if hasattr(each, "name")}
+    for name in sorted(assigned - declared - methods):
+        yield f"add `cdef public object {name}`"
+    for name in sorted(declared & methods if node.bases else declared - assigned):
+        yield f"remove the attribute {name}"
+
+
+def function_problems(node, arguments, variables):
+    given, inner = node.args, list(ast.walk(node))[1:]
+    required = len(given.args) - len(given.defaults)
+    expected = [each.arg + "=*" * (at >= required) for at, each in enumerate(given.args)]
+    if expected != arguments:
+        yield f"the arguments are now ({', '.join(expected)})"
+    if given.kwonlyargs or given.vararg or given.kwarg or node.decorator_list:
+        yield "cpdef allows no decorators, keyword-only or starred arguments"
+    if isinstance(node, ast.AsyncFunctionDef) or any(isinstance(each, CLOSURES) for each in inner):
+        yield "cpdef allows no async, yield, lambda, inner function or generator expression"
+    for name in sorted(set(variables) - {each.id for each in inner if isinstance(each, ast.Name)}):
+        yield f"remove the local {name}"
+
+
+def problems(declarations, source):
+    classes, functions = parse(declarations)
+    nodes = {(None, each.name): each for each in ast.parse(source).body if hasattr(each, "name")}
+    for name, declared in classes.items():
+        if node := nodes.get((None, name)):
+            nodes |= {(name, each.name): each for each in node.body if hasattr(each, "name")}
+        yield from (f"{name}: {each}" for each in (class_problems(node, declared) if node else ["is gone"]))
+    for key, declared in functions.items():
+        found = function_problems(nodes[key], *declared) if key in nodes else ["is gone"]
+        yield from (f"{key[1]}: {each}" for each in found)
+    for module, names in re.findall(r"from (multiraft\S+) cimport (.*)", declarations):
+        offered = (ROOT / (module.replace(".", "/") + ".pxd")).read_text()
+        for name in names.split(", "):
+            if not re.search(rf"(?m)^(cdef class|cpdef( \w+)?) {name}\b", offered):
+                yield f"{name}: {module} no longer declares it"
+            if re.search(rf'__all__ = [^]]*"{name}"', source):
+                yield f"{name}: a name that is cimported cannot be re-exported"
+
+
+@pytest.mark.parametrize("pxd", FILES)
+def test_declarations_match_the_source(pxd):
+    found = list(problems((ROOT / pxd).read_text(), (ROOT / pxd).with_suffix(".py").read_text()))
+    assert not found, "\n".join([f"update {pxd} (see docs/building.md):", *found])
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "problem"),
+    [
+        ("self.a =", "self.b = self.a =", "add `cdef public object b`"),
+        ("self.a =", "a =", "remove the attribute a"),
+        ("x):", "x=1):", "(self, x=*)"),
+        ("x):", "x, *, y):", "keyword-only"),
+        ("= x", "= any(y for y in x)", "generator expression"),
+        ("def f", "def g", "f: is gone"),
+        ("class", "@attrs.define\nclass", "no decorator"),
+    ],
+)
+def test_a_mismatch_is_reported(old, new, problem):
+    declarations = "cdef class A:\n    cdef public list a\n    cpdef f(self,\n        list x)\n"
+    source = "class A:\n    def f(self, x):\n        self.a = x\n"
+    assert not list(problems(declarations, source))
+    (found,) = problems(declarations, source.replace(old, new))
+    assert problem in found
