@@ -72,6 +72,7 @@ nav:
       - asyncio, threads and clients: clients.md
       - Change feeds: feeds.md
       - Deploy: deploy.md
+      - The compiled build: building.md
       - Security: security.md
       - Operate: operations.md
       - Upgrade: upgrading.md
