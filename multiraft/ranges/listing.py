@@ -6,7 +6,7 @@ on every host, however the ranges change.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -19,7 +19,7 @@ from multiraft.ranges.commands import REPLAYED, Rejected, code_of, error_of
 from multiraft.ranges.limits import FIRST_KEY
 from multiraft.ranges.sender import Sender
 from multiraft.ranges.state.keyspace import Keyspace
-from multiraft.ranges.state.rows import KEY_AT, SUM_BYTES, SUMS, Row
+from multiraft.ranges.state.rows import SUMS, Row
 from multiraft.ranges.tasks import gather
 from multiraft.ranges.values import dumps, loads
 
@@ -29,29 +29,39 @@ COUNT: Final = "ranges-count"
 NAMES_LEAST: Final = 1000
 """Keys that one step looks at, if there are so many. Asking all ranges costs more than reading these."""
 SHARE_LEAST: Final = 8
+FOREIGN_LEAST: Final = 4 * NAMES_LEAST
+"""Keys of other ranges in the same space that one step passes over, unless it is asked for more."""
 RETRY_S: Final = 0.01
 
 
 class Listing:
     def __init__(self, sender: Sender) -> None:
         self._sender, self._router, self._replicas = sender, sender.router, sender.replicas
-        self._replicas.register(NAMES, partial(self._serve, _names))
-        self._replicas.register(COUNT, partial(self._serve, _count))
+        self._replicas.register(NAMES, self._serve_names)
+        self._replicas.register(COUNT, self._serve_count)
 
-    async def _serve(
-        self, read: Callable[..., object], group: Group, key: bytes, *arguments: object
-    ) -> bytes:
+    async def _catch_up(self, group: Group) -> None:
         try:
             await self._replicas.catch_up(group)
         except Rejected as rejected:
             raise NoLeader(rejected.detail) from None
+
+    async def _serve_count(self, group: Group, key: bytes) -> bytes:
+        await self._catch_up(group)
+        count = await self._sender.counts.of(group)
+        self._replicas.machine(group, key)
+        span = self._replicas.span(group)
+        return dumps([count, [group.id, span.start, span.end]])
+
+    async def _serve_names(self, group: Group, key: bytes, *arguments: Any) -> bytes:
+        await self._catch_up(group)
         now = self._router.host.now_ms()
         while True:
             machine = self._replicas.machine(group, key)
             span = self._replicas.span(group)
             try:
                 found = await self._sender.tasks.in_thread(
-                    partial(read, machine.keys.pinned(), now, *arguments)
+                    partial(_names, machine.keys.pinned(), now, *arguments)
                 )
                 return dumps([found, [group.id, span.start, span.end]])
             except Rejected as rejected:
@@ -141,20 +151,20 @@ class Listing:
             proposer.learn(*outcome)
 
 
-def _count(keys: Keyspace, _: int) -> int:
-    """Includes items that have expired and are not deleted yet."""
-    return sum(1 for _ in keys.parts.by_sum(keys.rows.iterate, 0))
-
-
 def _names(keys: Keyspace, now: int, start: int, count: int | None, tag: int | None) -> tuple[int, list[Row]]:
     """The next cursor, and checksums with their keys. Keys with the same checksum stay together."""
     found: list[Row] = []
-    last = b""
-    for seen, (row, _) in enumerate(keys.parts.by_sum(keys.rows.iterate, start)):
-        checksum, key = row[KEY_AT : KEY_AT + SUM_BYTES], row[KEY_AT + SUM_BYTES :]
-        if count is not None and seen >= count and checksum != last:
+    if keys.counted and not keys.count:
+        return SUMS, found
+    last, own, foreign = b"", 0, 0
+    for checksum, key in keys.parts.sample(keys.rows.iterate, start):
+        if count is not None and (own >= count or FOREIGN_LEAST <= foreign >= count) and checksum != last:
             return int.from_bytes(checksum), found
         last = checksum
+        if key is None:
+            foreign += 1
+            continue
+        own += 1
         if keys.mixed or tag:
             item = keys.load(key, now)
             if item.value is None or tag not in (None, item.tag):

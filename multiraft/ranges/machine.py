@@ -38,7 +38,7 @@ from multiraft.ranges.state.rows import (
     KEY_AT,
     NUMBER,
     PENDING,
-    Row,
+    Block,
     Space,
     after,
     applied_row,
@@ -50,7 +50,14 @@ from multiraft.ranges.state.rows import (
 from multiraft.ranges.state.shared import Changes, SharedState
 from multiraft.ranges.state.sizes import Size, pieces
 from multiraft.ranges.state.spaces import history_parts
-from multiraft.ranges.state.stream import Standing, pack_standing, read_stream, write_stream
+from multiraft.ranges.state.stream import (
+    Standing,
+    in_blocks,
+    pack_standing,
+    read_stream,
+    rows_of,
+    write_stream,
+)
 from multiraft.ranges.transactions.locks import Footprint
 from multiraft.ranges.values import Refused
 from multiraft.types import Entry, GroupId, KeyRange
@@ -72,6 +79,7 @@ class RangeMachines:
         expiring: Ranges that may have items or idempotency keys that expire.
         unresolved: Ranges that may have locks or commit records.
         retaining: Ranges that may have retained spans.
+        uncounted: Ranges that may not know how many items they have.
         requests: For each range with recent writes, how many more requests than entries it applied.
         upgraded: All hosts read the current formats.
     """
@@ -82,6 +90,7 @@ class RangeMachines:
         self.expiring: dict[GroupId, RangeMachine] = {}
         self.unresolved: dict[GroupId, RangeMachine] = {}
         self.retaining: dict[GroupId, RangeMachine] = {}
+        self.uncounted: dict[GroupId, RangeMachine] = {}
         self.requests = defaultdict[GroupId, int](int)
         self.upgraded = False
 
@@ -138,6 +147,8 @@ class RangeMachine(Divisible):
             state, group, NO_PARTS if parts is None else Parts.decode(parts), self.mark, standing.time
         )
         keys.mixed = standing.mixed
+        if standing.count is not None and parts is not None:
+            keys.count, keys.counted = standing.count, True
         if row is not None and database.get(prefix + NUMBER.pack(HORIZONS_SLOT)) is not None:
             keys.pending = Pending(state, group, database.iterate(prefix, after(prefix)))
             if (side := database.get(side_row(group))) is not None:
@@ -154,6 +165,8 @@ class RangeMachine(Divisible):
     def _register(self) -> None:
         """Tell the housekeeping about a state that did not come from `apply`."""
         keys = self.keys
+        if not keys.counted:
+            self.machines.uncounted[self.group] = self
         if keys.mixed or keys.side is not NO_PARTS:
             self.machines.expiring[self.group] = self
         if keys.pending is not None:
@@ -191,8 +204,16 @@ class RangeMachine(Divisible):
 
     def _applied(self, index: int) -> None:
         keys = self.keys
-        keys.state.writes[self._standing_row] = pack_standing(index, keys.time, keys.mixed, self._ahead)
+        count = keys.count if keys.counted else None
+        keys.state.writes[self._standing_row] = pack_standing(
+            index, keys.time, keys.mixed, self._ahead, count
+        )
         self.seen = index
+
+    def set_count(self, count: int) -> None:
+        self.keys.count, self.keys.counted = count, True
+        self._applied(self.seen)
+        self.keys.state.stage(self)
 
     # --- applying ---------------------------------------------------------------------------------
 
@@ -200,6 +221,7 @@ class RangeMachine(Divisible):
         assert entries[0].index > self.seen, "the log is applied once, in order"
         keys, state = self.keys, self.keys.state
         before = self.seen, keys.time, keys.mixed, keys.side, keys.history, keys.parts
+        count, counted = keys.count, keys.counted
         try:
             if keys.space is NOWHERE:
                 keys.allocate()
@@ -209,6 +231,7 @@ class RangeMachine(Divisible):
             state.stage(self)
         except BaseException:
             self.seen, keys.time, keys.mixed, keys.side, keys.history, parts = before
+            keys.count, keys.counted = count, counted
             keys.lie_in(parts)
             state.roll_back()
             raise
@@ -262,13 +285,16 @@ class RangeMachine(Divisible):
         """The state as of this call. RocksDB's iterators keep it while a worker reads them."""
         keys, prefix = self.keys, pending_rows(self.group)
         standing = Standing(self.seen, keys.time, keys.mixed, self._ahead)
-        rows = keys.parts.all(keys.state.iterate)
+        if keys.pending is None and keys.state.format < FORMAT_RECEIPTS:  # a peer may be older
+            return write_stream(standing, in_blocks(keys.parts.all(keys.state.iterate)), receipts=False)
+        keys.state.flush()
+        sections = [keys.state.database.blocks(*each) for each in keys.parts.tables()]
         if keys.pending is not None:
             slots = keys.state.iterate(prefix, after(prefix))
             pending = ((bytes(NUMBER.size) + PENDING + row[len(prefix) :], value) for row, value in slots)
             history = () if keys.history is None else keys.history.snapshot()
-            rows = chain(rows, keys.side.by_anchor(keys.state.iterate), history, pending)
-        return write_stream(standing, rows, receipts=keys.pending is not None)
+            sections.append(in_blocks(chain(keys.side.by_anchor(keys.state.iterate), history, pending)))
+        return write_stream(standing, chain.from_iterable(sections), receipts=True)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state by a snapshot's, atomically: its rows go to new spaces, which then take over.
@@ -279,26 +305,29 @@ class RangeMachine(Divisible):
             SnapshotInvalid: The chunks are not a complete snapshot.
         """
         state, group = self.keys.state, self.group
-        standing, rows = read_stream(chunks, receipts=True)
-        changes: Changes = {self._standing_row: standing.encode()}
+        standing, blocks = read_stream(chunks)
+        changes: Changes = {}
         spaces: list[Space] = []
-        is_large = False
+        receiver = received.Receiver(state.database)
 
-        def store(some: Iterator[Row]) -> Space:
-            nonlocal is_large
+        def store(some: Iterator[Block]) -> Space:
             spaces.append(space := state.spaces.new())
             state.database.write({DELETED + space.start: b""})  # cleaned up if the host stops here
-            is_large |= received.take_in(state.database, space, some)
+            receiver.take_in(space, some)
             changes[DELETED + space.start] = None
             return space
 
         try:
-            for section, some in groupby(rows, _section):
+            for section, some in groupby(blocks, _section):
                 if section == _PENDING:
                     state.require_format(FORMAT_RECEIPTS)
-                    changes |= {pending_rows(group) + row[len(PENDING) :]: value for row, value in some}
+                    changes |= {
+                        pending_rows(group) + row[len(PENDING) :]: value for row, value in rows_of(some)
+                    }
                 elif section == _HISTORY:
-                    changes[history_row(group)] = receive_history(some, store)
+                    changes[history_row(group)] = receive_history(
+                        rows_of(some), lambda rows: store(in_blocks(rows, 0))
+                    )
                 else:
                     changes[(side_row if section == _SIDE else part_row)(group)] = Parts(
                         (store(some),)
@@ -309,7 +338,8 @@ class RangeMachine(Divisible):
             raise
         if standing.ahead:
             state.require_format(FORMAT_SHARED)
-        self._replace(changes, sync=is_large)
+        changes[self._standing_row] = attrs.evolve(standing, count=receiver.items).encode()
+        self._replace(changes, sync=receiver.is_large)
 
     def _replace(self, changes: Changes, *, sync: bool = False) -> None:
         """Give up all rows of the range, and write `changes` in the same batch."""
@@ -347,7 +377,8 @@ class RangeMachine(Divisible):
     # --- splits and merges ------------------------------------------------------------------------
 
     def measure(self) -> Measure:
-        return Size(self.keys.parts, self.keys.state.database).read
+        keys = self.keys
+        return Size(keys.parts, keys.state.database, keys.count if keys.counted else None).read
 
     def weigh(self, apart_bytes: int) -> Iterator[Piece]:
         return pieces(self.keys.parts, self.keys.state.database.iterate, apart_bytes)
@@ -362,6 +393,7 @@ class RangeMachine(Divisible):
         keys, at = self.keys, self.span.end
         assert at is not None, "the keys above go to the new range"
         keys.allocate()
+        keys.counted = keys.counted and not keys.count
         parts, given = self._cut(keys.parts, at, right)
         side, given_side = self._cut(keys.side, at, right)
         if keys.pending is not None:
@@ -372,6 +404,7 @@ class RangeMachine(Divisible):
             keys.state.stage(self)
             return
         right._ahead, right.keys.time, right.keys.mixed = self._ahead, keys.time, keys.mixed
+        right.keys.counted = keys.counted
         right._reshape(entry, given, given_side)
         keys.state.stage(self, right)
 
@@ -442,6 +475,8 @@ class RangeMachine(Divisible):
         # Later marks must be above those of both ranges.
         self._ahead = max(self._ahead + entry.index, right.mark) - entry.index
         keys.time, keys.mixed = max(keys.time, other.time), keys.mixed or other.mixed
+        keys.count, keys.counted = keys.count + other.count, keys.counted and other.counted
+        other.count, other.counted = 0, True
         other.lie_in(NO_PARTS)
         other.side = NO_PARTS
         state.writes[part_row(right.group)] = state.writes[side_row(right.group)] = None
@@ -464,5 +499,6 @@ def _decode(data: bytes) -> list[Any] | None:
     return command if is_valid and type(command[2]) is bytes else None
 
 
-def _section(row: Row) -> int:
-    return bisect_right((IDEMPOTENCY, CHANGES, PENDING), row[0])
+def _section(block: Block) -> int:
+    row = block[0][0]
+    return bisect_right((IDEMPOTENCY, CHANGES, PENDING), row)

@@ -131,6 +131,7 @@ async def running(
         for job in (sender.run, peers.run, housekeeping.watch_requests, housekeeping.watch_expiry):
             nursery.start_soon(job)
         nursery.start_soon(housekeeping.watch_history)
+        nursery.start_soon(sender.counts.run, machines)
         await peers.refresh()
         yield database
         with trio.move_on_after(CLEANUP_S):

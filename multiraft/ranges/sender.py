@@ -42,6 +42,7 @@ from multiraft.ranges.commands import (
     code_of,
     error_of,
 )
+from multiraft.ranges.counts import Counts
 from multiraft.ranges.idempotency import Token, replayed
 from multiraft.ranges.legacy.client import LegacyClient
 from multiraft.ranges.peers import Peers
@@ -69,6 +70,7 @@ class Sender:
         self.small_bytes = self.host.config.max_proposal_bytes // 4
         """Requests up to this size can share an entry with others, and with drops."""
         self.batcher = Batcher[Request](self.router.ranges, self, self.small_bytes)
+        self.counts = Counts(replicas)
         self.coordinator = Coordinator(self, recovery)
         self.legacy = LegacyClient(self)
         self._flusher = Standby(self.flush)

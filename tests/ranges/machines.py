@@ -68,7 +68,9 @@ def scan(machine, start=b"", end=None, limit=1 << 30, max_bytes=1 << 30):
 
 def named(machine):
     found = sorted(key for _, key in listing._names(machine.keys, 0, 0, None, None)[1])
-    assert listing._count(machine.keys, 0) == len(found)
+    keys = machine.keys
+    assert sum(keys.parts.by_key(keys.state.database.count, b"\0", None)) == len(found)
+    assert not keys.counted or keys.count == len(found)
     return found
 
 

@@ -227,7 +227,7 @@ def test_a_groups_time_is_never_written_ahead_of_its_index(
     def look(start: bytes, end: bytes, **options) -> Iterator[tuple[bytes, bytes]]:
         standing = machines.state.database.get(applied_row(1))
         assert standing is not None
-        found.append(STANDING.unpack(standing)[:2])
+        found.append(STANDING.unpack_from(standing)[:2])
         return iterate(start, end, **options)
 
     monkeypatch.setattr(machines.state.database, "iterate", look)

@@ -112,6 +112,8 @@ class DatabaseFleet(StoreFleet):
 
 
 def _replicated_state(keys):
+    if keys.counted and keys.count != len([*keys.heads(b"", None)]):
+        raise Violation(f"miscounted: range {keys.group} does not have {keys.count} items")
     pending, tokens = keys.pending, keys.side.by_anchor(keys.rows.iterate)
     return (
         [*keys.heads(b"", None)],

@@ -92,6 +92,7 @@ class Keyspace:
         history: None unless it has a retained span.
         mark: Of the latest entry. It grows for every key, also through splits and merges.
         deleted: No item was deleted after this mark. In memory only, so it starts at `mark`.
+        count: Of the items. Unless `counted`, only its changes mean something (counts.py).
         mixed: False while all items are plain values. A put then need not read what it replaces.
         next_moment, next_token_expiry: No item, and no idempotency key, expires earlier. Local hints.
     """
@@ -99,6 +100,8 @@ class Keyspace:
     __slots__ = (
         "_births",
         "_pinned_locks",
+        "count",
+        "counted",
         "deleted",
         "group",
         "history",
@@ -127,6 +130,7 @@ class Keyspace:
         self.mark = self.deleted = mark
         self.time = time
         self.mixed = False
+        self.count, self.counted = 0, parts is NO_PARTS
         self._births = self.next_moment = self.next_token_expiry = 0
 
     def lie_in(self, parts: Parts) -> None:
@@ -211,11 +215,17 @@ class Keyspace:
         space, state = self.space or self.parts.of(key), self.state
         row, head = space.keys + key, STRING_HEAD + NUMBER.pack(self.mark) + value
         if self.mixed:
-            self._unlink(key)
+            if self._unlink(key) is None:
+                state.writes[space.order_row(key)] = b""
+                self.count += 1
+        elif row not in state.ordered:
+            order = space.order_row(key)  # far smaller than the item's row, so more often cached
+            if state.find(order) is None:
+                state.writes[order] = b""
+                self.count += 1
+            else:
+                state.ordered.add(row)
         state.writes[row] = head
-        if row not in state.ordered:
-            state.writes[space.order_row(key)] = b""
-            state.ordered.add(row)
         if self.history is not None:
             self.history.record(self.mark, key, value, effect)
 
@@ -225,6 +235,7 @@ class Keyspace:
             row = space.keys + key
             state.writes[row] = state.writes[space.order_row(key)] = None
             state.ordered.discard(row)
+            self.count -= 1
             self.deleted = self.mark
             if self.history is not None:
                 self.history.record(self.mark, key, None)
@@ -242,6 +253,7 @@ class Keyspace:
         birth = self._unlink(key, keep_fields=count > 0 and not replaced)
         if birth is None:
             writes[space.order_row(key)] = b""
+            self.count += 1
         if count and not birth:
             self._births += 1  # one entry can create an item, delete it and create it again
             birth = NUMBER.pack(self.mark << 20 | self._births)
@@ -299,7 +311,7 @@ class Keyspace:
         """Delete all items by moving to an empty space. The bootstrap record moves along."""
         state, before = self.state, self.parts
         state.flush()
-        self.deleted = self.mark
+        self.deleted, self.count, self.counted = self.mark, 0, True
         if self.history is not None:
             self.history.clear(self.mark)
         if not any(row[NUMBER.size : KEY_AT] == b"k" for row in state.writes) and not state.spaces.has_keys(

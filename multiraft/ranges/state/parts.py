@@ -14,10 +14,10 @@ would delete the rows of the other one.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from heapq import merge
 from itertools import chain
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 import cbor2
@@ -25,6 +25,8 @@ import cbor2
 from multiraft.ranges.state.rows import KEY_AT, NUMBER, SHARED, SHARED_UNSAID, SUM_BYTES, Row, Space, after
 from multiraft.ranges.state.shares import Iterate, by_anchor, ranges_in_order
 from multiraft.types import KeyRange
+
+T = TypeVar("T")
 
 NOWHERE: Final = Space.of((1 << 64) - 2)
 """Of groups without a row."""
@@ -104,7 +106,9 @@ class Parts:
 
     # --- reading ----------------------------------------------------------------------------------
 
-    def by_key(self, iterate: Iterate, start: bytes, end: bytes | None) -> Iterator[Row]:
+    def by_key(
+        self, iterate: Callable[[bytes, bytes], Iterator[T]], start: bytes, end: bytes | None
+    ) -> Iterator[T]:
         """Rows of the "k" table from one key to another."""
         found = []
         for space, keys in self.pieces():
@@ -140,10 +144,13 @@ class Parts:
             KEY_AT + NUMBER.size,
         )
 
-    def sample(self, iterate: Iterate) -> Iterator[tuple[bytes, bytes | None]]:
+    def sample(self, iterate: Iterate, start: int = 0) -> Iterator[tuple[bytes, bytes | None]]:
         """Sums and keys in the order of sums; None: that one is another group's. Those are not stepped over:
         in a large space that may take long."""
-        tables = [iterate(space.order, after(space.order)) for space in self._different()]
+        tables = [
+            iterate(space.order + start.to_bytes(SUM_BYTES), after(space.order))
+            for space in self._different()
+        ]
         rows, at = (tables[0] if len(tables) == 1 else merge(*tables, key=_place)), KEY_AT + SUM_BYTES
         return ((row[KEY_AT:at], row[at:] if self._has(row, row[at:]) else None) for row, _ in rows)
 
@@ -152,8 +159,13 @@ class Parts:
             return True
         return key in self.keys and row.startswith(self.of(key).start)
 
+    def tables(self) -> list[tuple[bytes, bytes]]:
+        """The bounds of its rows in the tables "f", "g" and "k", in the order of one space's."""
+        pieces = [ranges_in_order(space, keys or KeyRange()) for space, keys in self.pieces()]
+        return [*chain.from_iterable(zip(*pieces, strict=True))]
+
     def all(self, iterate: Iterate) -> Iterator[Row]:
-        """All rows, in the order of one space's: as they are at the call."""
+        """All rows, in the order of one space's: as they are at the call. For hosts of protocol 7."""
         if not self.shared:
             (space,) = self.spaces
             return iterate(space.start, space.end)

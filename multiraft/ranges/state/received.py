@@ -10,67 +10,82 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from itertools import chain, groupby, islice
+from itertools import chain, groupby
+from operator import itemgetter
 from typing import Final
+from zlib import crc32
 
 from multiraft.ranges.state.rocks import Database
-from multiraft.ranges.state.rows import Row, Space
-from multiraft.ranges.state.shares import others
-from multiraft.ranges.state.stream import pieces_in
+from multiraft.ranges.state.rows import EXPIRES, SUM_BYTES, Block, Record, Space
+from multiraft.ranges.state.stream import rows_of
 
 WRITTEN_BYTES: Final = 1 << 20
 """More rows than this go into files."""
-WRITTEN_ROWS: Final = 500
-"""Rows in one write: half a millisecond, for which the global lock is kept."""
 FILE_BYTES: Final = 64 << 20
 """Rows in one file."""
 PREFIX: Final = "received-"
 """What the names of these files begin with, while they are written."""
 
 
-def take_in(database: Database, space: Space, rows: Iterator[Row]) -> bool:
-    """Write `rows` into a new space. They are on disk after the next `flush`, if not before.
+class Receiver:
+    """Of one snapshot.
 
-    It is written already that the space is to be deleted: this may end anywhere. Rows that are written stand
-    behind that in RocksDB's memory, and reach the disk with it or after it. Files are there at once, so they
-    have to wait until it is on disk.
-
-    Returns: Whether they were so many that they went into files.
-
-    Raises: What `rows` does. Some of them may be written then.
+    Attributes:
+        items: How many it has taken in.
+        is_large: Some rows went into files.
     """
-    rows = _indexing(database, space, rows)
-    first: list[Row] = []
-    size = 0
-    for row, value in rows:
-        first.append((row, value))
-        size += len(row) + len(value)
-        if size > WRITTEN_BYTES:
-            break
-    if size <= WRITTEN_BYTES:
-        few = iter(first)
-        while part := {space.start + row: value for row, value in islice(few, WRITTEN_ROWS)}:
-            database.write(part)
-        return False
-    database.flush()
-    # A file of two tables would overlap the index rows in memory, and RocksDB would flush those first.
-    tables = groupby(chain(first, rows), lambda row: row[0][:1])
-    for number, piece in enumerate(each for _, some in tables for each in pieces_in(space, some, FILE_BYTES)):
-        database.ingest(piece, os.path.join(database.path, f"{PREFIX}{space.number}-{number}"))
-    return True
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self.items, self.is_large = 0, False
+
+    def take_in(self, space: Space, blocks: Iterator[Block]) -> None:
+        """Write blocks into a new space. They are on disk after the next `flush`, if not before.
+
+        The space is already marked as deleted, so this may stop anywhere.
+
+        Raises: What `blocks` does.
+        """
+        database, path = self._database, os.path.join(self._database.path, f"{PREFIX}{space.number}")
+        marked = database.written
+        # A file of two tables would overlap the index rows in memory, and RocksDB would flush those first.
+        for table, some in groupby(blocks, lambda block: block[0][0][:1]):
+            if table in b"hx":
+                continue
+            placed = self._place(space, some, are_items=table == b"k")
+            while first := [*_up_to(placed, WRITTEN_BYTES)]:
+                if sum(map(_size, first)) < WRITTEN_BYTES:
+                    for rows, values in first:
+                        database.write(dict(zip(rows, values, strict=True)))
+                    continue
+                # A file is durable at once, so the mark must be, or a power cut would leak the space.
+                database.flush(marked)
+                database.ingest(rows_of(_up_to(chain(first, placed), FILE_BYTES)), path)
+                self.is_large = True
+
+    def _place(self, space: Space, blocks: Iterator[Block], *, are_items: bool) -> Iterator[Block]:
+        for rows, values in blocks:
+            if are_items:
+                skip = rows[0] == b"k"  # the bootstrap record
+                self._index(space, [row[1:] for row in rows[skip:]], values[skip:])
+            yield [*map(space.start.__add__, rows)], values
+
+    def _index(self, space: Space, keys: list[bytes], values: list[bytes]) -> None:
+        """Rebuild the tables "h" and "x". The sender would have to pick them from those of other ranges."""
+        order = space.order
+        index = [order + crc32(key).to_bytes(SUM_BYTES) + key for key in keys]
+        if max(map(itemgetter(0), values), default=0) & EXPIRES:
+            expiring = (each for each in zip(keys, values, strict=True) if each[1][0] & EXPIRES)
+            index += [space.moment_row(Record.decode(value).expires, key) for key, value in expiring]
+        self._database.write(dict.fromkeys(index, b""))
+        self.items += len(keys)
 
 
-def _indexing(database: Database, space: Space, rows: Iterator[Row]) -> Iterator[Row]:
-    """Rebuild the "h" and "x" tables from the items, so that a snapshot need not have them."""
-    index: list[bytes] = []
-    for row, value in rows:
-        table = row[:1]
-        if table == b"k" and len(row) > 1:
-            index += others(space, space.start + row, value)
-            if len(index) >= WRITTEN_ROWS:
-                database.write(dict.fromkeys(index, b""))
-                index.clear()
-        if table not in b"hx":
-            yield row, value
-    if index:
-        database.write(dict.fromkeys(index, b""))
+def _size(block: Block) -> int:
+    return sum(map(len, chain(*block)))
+
+
+def _up_to(blocks: Iterator[Block], size: int) -> Iterator[Block]:
+    while size > 0 and (block := next(blocks, None)) is not None:
+        size -= _size(block)
+        yield block

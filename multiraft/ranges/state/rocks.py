@@ -34,9 +34,11 @@ import shutil
 import threading
 import time
 from bisect import bisect_left, bisect_right
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from itertools import islice
+from itertools import islice, starmap
+from operator import itemgetter
 from typing import Final
 
 import attrs
@@ -54,25 +56,34 @@ from rocksdict import (
     WriteOptions,
 )
 
+from multiraft import system
 from multiraft.errors import StorageFailed, StorageFull
 from multiraft.logs import get_logger
-from multiraft.ranges.state.rows import Row
+from multiraft.ranges.state.rows import NUMBER, Block, Row
 
 log = get_logger("multiraft.kv")
 
 FOLDER: Final = "kv"
 """Where a host keeps the database, in its data folder."""
-TABLE_BYTES: Final = 8 << 20
+TABLE_BYTES: Final = 16 << 20
 """A table in memory. What a host that was killed applies again is at most BUFFERS_MAX of these."""
 TABLE_BYTES_MIN: Final = 1 << 20
 BUFFERS_MAX: Final = 16
+BUFFERED_BYTES_MAX: Final = 128 << 20
 BACKGROUND_JOBS: Final = 2
 """Threads that write tables out and merge files."""
 OPEN_FILES_MAX: Final = 1 << 16
 OPEN_FILES_SHARE: Final = 4
 """RocksDB may use a quarter of the process's file descriptors."""
 FILE_BYTES: Final = 64 << 20
-LEVEL_0_FILES: Final = 8
+SST_BLOCK_BYTES: Final = 16 << 10
+LEVEL_FACTOR: Final = 4
+"""With RocksDB's defaults, 4 KiB and 10, compactions cost more than everything else in a large load."""
+BLOCK_BYTES: Final = 256 << 10
+BLOCK_ROWS: Final = 1024
+COUNTED_ROWS: Final = 64
+"""Rows that are stepped over before the GIL can change hands. Each may have megabytes."""
+LEVEL_0_FILES: Final = 12
 """Files of the first level, each of which a read may have to look into, after which they are merged."""
 LEVEL_0_FILES_MAX: Final = (1 << 31) - 1
 """With so many, writers would wait for a merge: never. Where there was no room for merges there may be
@@ -263,6 +274,43 @@ class Database:
             cursor = _Cursor(self, start, end, deleted_max)
         return cursor.iterate(start, end, reverse=reverse)
 
+    def blocks(self, start: bytes, end: bytes) -> Iterator[Block]:
+        """`iterate` for bulk reads. It bypasses the block cache."""
+        return self._blocks(self._bulk_iterator(end), start, end)
+
+    def count(self, start: bytes, end: bytes) -> Iterator[int]:
+        """Yield numbers that add up to that of the rows at this call. No row reaches Python."""
+        return self._count(self._bulk_iterator(end), start, end)
+
+    def _bulk_iterator(self, end: bytes) -> RdictIter:
+        """The caller keeps `end` alive: RocksDB holds only its address."""
+        options = ReadOptions()
+        options.set_iterate_upper_bound(end)
+        options.fill_cache(False)
+        return self._db.iter(options)
+
+    def _blocks(self, found: RdictIter, start: bytes, _end: bytes) -> Iterator[Block]:
+        found.seek(start)
+        steps = zip(iter(found.key, None), iter(found.value, None), iter(found.next, True), strict=False)
+        while found.valid():
+            rows, values, room, at = [], [], BLOCK_BYTES, NUMBER.size
+            for row, value, _ in islice(steps, BLOCK_ROWS):
+                rows.append(row[at:])
+                values.append(value)
+                if (room := room - len(row) - len(value)) <= 0:
+                    break
+            yield rows, values
+        with self._read_errors():
+            found.status()
+
+    def _count(self, found: RdictIter, start: bytes, _end: bytes) -> Iterator[int]:
+        found.seek(start)
+        steps = zip(iter(found.valid, False), iter(found.next, True), strict=False)
+        while found.valid():
+            yield sum(map(itemgetter(0), islice(steps, COUNTED_ROWS)))
+        with self._read_errors():
+            found.status()
+
     def view(self, start: bytes = b"", end: bytes | None = None) -> View:
         """Return a consistent snapshot. Its iterators stay within [start, end); tight bounds are faster."""
         with self._version_lock:
@@ -323,11 +371,9 @@ class Database:
         with storage_errors(self.path):
             try:
                 writer.open(room)
-                count = 0
-                for row, value in rows:
-                    writer[row] = value
-                    count += 1
-                if count:
+                if deque(starmap(writer.__setitem__, rows), maxlen=1):
+                    with open(room, "rb") as file:  # `finish` would hold the GIL while it syncs all of it
+                        system.sync_data(file.fileno())
                     writer.finish()
                     how = IngestExternalFileOptions()
                     how.set_move_files(True)
@@ -560,12 +606,15 @@ def _made(cache_bytes: int, table_bytes: int) -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_write_buffer_size(table_bytes)
-    options.set_max_write_buffer_number(BUFFERS_MAX)
+    options.set_max_write_buffer_number(min(BUFFERS_MAX, BUFFERED_BYTES_MAX // table_bytes))
     options.set_max_background_jobs(BACKGROUND_JOBS)
     options.set_max_open_files(_open_files_max())
     options.add_compact_on_deletion_collector_factory(DENSE_WINDOW, DENSE_TOMBSTONES, 0.0)
     options.set_target_file_size_base(FILE_BYTES)
     options.set_level_compaction_dynamic_level_bytes(True)
+    options.set_max_bytes_for_level_multiplier(LEVEL_FACTOR)
+    options.set_memtable_whole_key_filtering(True)  # every put of a new key looks for it first
+    options.set_memtable_prefix_bloom_ratio(0.02)
     options.set_level_zero_file_num_compaction_trigger(LEVEL_0_FILES)
     # Writers are never slowed down: see the head of this file.
     options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_MAX)
@@ -580,6 +629,7 @@ def _made(cache_bytes: int, table_bytes: int) -> Options:
     options.set_max_log_file_size(LOG_BYTES)
     options.set_stats_dump_period_sec(0)
     table = BlockBasedOptions()
+    table.set_block_size(SST_BLOCK_BYTES)
     table.set_bloom_filter(10, False)
     if cache_bytes:
         table.set_block_cache(Cache(cache_bytes))

@@ -8,7 +8,8 @@ unite, and be received anew without a row being written again: that changes "p" 
       "f"                          format of the folder: FORMAT
       "s"                          the highest space that was ever given out
       "a" group                    how far the group has applied, its time, whether it is mixed, and by how
-                                   much it is ahead of its log, if it is
+                                   much it is ahead of its log, if it is; then how many items it has, if
+                                   that is known. Earlier releases drop that number when they write
       "o" group                    its retained spans and their history (feeds/history.py)
       "p" group                    the space where the group's keys are; then SHARED if others may be there,
                                    and, as CBOR, its first key, its end, and further first keys and the spaces
@@ -80,6 +81,8 @@ SHARED_UNSAID: Final = b"+"
 """The same without the group's first key and end."""
 
 Row = tuple[bytes, bytes]
+Block = tuple[list[bytes], list[bytes]]
+"""Consecutive rows without their space, and their values. It is never empty."""
 
 STRING, HASH, ITEM = 0, 1, 2
 EXPIRES: Final = 0x80

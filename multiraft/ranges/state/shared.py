@@ -87,7 +87,7 @@ class SharedState:
 
     Attributes:
         field_writes: The field rows of `writes` again, by item, so that a scan merges only its own.
-        ordered: Keys whose checksum row is known to exist. A put need not write it again.
+        ordered: Keys whose checksum row is known to exist. A put need not look for it.
         written, unlocked: Signals by key, and by the id of an attempt.
     """
 

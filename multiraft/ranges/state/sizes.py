@@ -39,15 +39,18 @@ PIECE_BYTES: Final = 1 << 20
 class Size:
     """How much a group has. If it has many keys, some are a fair sample: in the order of their sums."""
 
-    def __init__(self, parts: Parts, database: Database) -> None:
+    def __init__(self, parts: Parts, database: Database, count: int | None = None) -> None:
         # Not as the machines have them. The other thread begins to read hashes by itself, and for that they
         # would write what they have staged, while the host's thread goes on with it.
         self._parts, self._database = parts, database
+        self._count = count
         self._first = parts.by_key(database.iterate, b"\0", None)
         self._rows = parts.sample(database.iterate)
 
     def read(self) -> tuple[int, bytes | None]:
         """For another thread: about how many bytes, and the key in the middle; None: there are too few."""
+        if self._count is not None and self._count >= SIZE_KEYS and (size := self._by_count(self._count)):
+            return size
         # Of few keys all are looked at: in the order of sums, those of other groups may lie between them.
         least = _Weights(self._parts, self._database)
         first = [least.add(row[KEY_AT:], value) for row, value in islice(self._first, SIZE_KEYS)]
@@ -73,6 +76,15 @@ class Size:
         count = len(found) * SUMS / (int.from_bytes(last, "big") + 1)
         found.sort()
         return int(some.total() / len(part) * count), found[len(found) // 2] if len(found) > 1 else None
+
+    def _by_count(self, count: int) -> tuple[int, bytes] | None:
+        """With the number of keys known, a far smaller sample will do."""
+        sample = islice(self._parts.sample(self._database.iterate), SIZE_ROWS)
+        keys = sorted(islice((key for _, key in sample if key is not None), SIZE_VALUES))
+        some = _Weights(self._parts, self._database)
+        for key in keys:
+            some.add(key, self._database.get(self._parts.of(key).keys + key))
+        return (some.total() * count // len(keys), keys[len(keys) // 2]) if len(keys) > 1 else None
 
 
 class _Weights:

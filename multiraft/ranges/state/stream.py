@@ -16,7 +16,10 @@ the stream; the end marker tells a short one.
 from __future__ import annotations
 
 import struct
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, starmap
+from operator import itemgetter, lt
 from typing import Any, Final
 
 import attrs
@@ -24,15 +27,15 @@ import cbor2
 
 from multiraft import cbor
 from multiraft.errors import LaterVersion, SnapshotInvalid
-from multiraft.ranges.state.rows import NUMBER, STANDING, Row, Space
+from multiraft.ranges.state.rocks import BLOCK_BYTES, BLOCK_ROWS
+from multiraft.ranges.state.rows import NUMBER, STANDING, Block, Row
 from multiraft.types import Index
 
 MAGIC: Final = b"multiraft kv 2\r\n"
 MAGIC_AHEAD: Final = b"multiraft kv 3\r\n"
 MAGIC_RECEIPTS: Final = b"multiraft kv 4\r\n"
-"""Of databases: like 3, with the rows of format 6."""
-BLOCK_BYTES: Final = 256 * 1024
-BLOCK_ROWS: Final = 1024
+"""Of databases: like 3, with the rows of format 6. The receiver rebuilds the tables "h" and "x"."""
+_COUNTED: Final = struct.Struct(STANDING.format + "Qq")
 _LENGTH: Final = struct.Struct(">I")
 
 
@@ -45,40 +48,55 @@ class Standing:
     mixed: bool = False
     ahead: int = 0
     """By how much its marks are ahead of its log (rows.py)."""
+    count: int | None = None
+    """Its items, if they are counted. Not part of a snapshot."""
 
     @classmethod
     def decode(cls, row: bytes) -> Standing:
         """What `encode` made."""
         applied, time, mixed = STANDING.unpack_from(row)
         ahead = NUMBER.unpack_from(row, STANDING.size)[0] if len(row) > STANDING.size else 0
-        return cls(applied, time, mixed, ahead)
+        count = _COUNTED.unpack(row)[-1] if len(row) == _COUNTED.size else None
+        return cls(applied, time, mixed, ahead, count)
 
     def encode(self) -> bytes:
-        return pack_standing(self.applied, self.time, self.mixed, self.ahead)
+        return pack_standing(self.applied, self.time, self.mixed, self.ahead, self.count)
 
 
-def pack_standing(applied: Index, time: int, mixed: bool, ahead: int) -> bytes:
+def pack_standing(applied: Index, time: int, mixed: bool, ahead: int, count: int | None) -> bytes:
     """As `Standing.encode`, without an object for each entry."""
+    if count is not None:
+        return _COUNTED.pack(applied, time, mixed, ahead, count)
     return STANDING.pack(applied, time, mixed) + (NUMBER.pack(ahead) if ahead else b"")
 
 
-def write_stream(standing: Standing, rows: Iterator[Row], *, receipts: bool = False) -> Iterator[bytes]:
-    """`rows`: of a group, all of them, in the order of one space's."""
+def write_stream(standing: Standing, blocks: Iterable[Block], *, receipts: bool) -> Iterator[bytes]:
     yield stream_header(standing, receipts=receipts)
     total = 0
-    flat: list[bytes] = []
-    size = 0
-    for row, value in rows:
-        flat += (row[NUMBER.size :], value)
-        size += len(row) + len(value)
-        if size >= BLOCK_BYTES or len(flat) >= 2 * BLOCK_ROWS:
-            total += len(flat) // 2
-            yield encode_block(flat)
-            flat, size = [], 0
-    if flat:
-        total += len(flat) // 2
+    for rows, values in blocks:
+        flat = rows + values
+        flat[::2], flat[1::2] = rows, values
+        total += len(rows)
         yield encode_block(flat)
     yield stream_end(total)
+
+
+def in_blocks(found: Iterable[Row], at: int = NUMBER.size) -> Iterator[Block]:
+    """Collect single rows, without their first `at` bytes."""
+    rows, values, size = list[bytes](), list[bytes](), 0
+    for row, value in found:
+        rows.append(row[at:])
+        values.append(value)
+        size += len(row) + len(value)
+        if size >= BLOCK_BYTES or len(rows) >= BLOCK_ROWS:
+            yield rows, values
+            rows, values, size = [], [], 0
+    if rows:
+        yield rows, values
+
+
+def rows_of(blocks: Iterable[Block]) -> Iterator[Row]:
+    return chain.from_iterable(starmap(zip, blocks))
 
 
 def stream_header(standing: Standing, *, receipts: bool) -> bytes:
@@ -102,15 +120,15 @@ def encode_block(flat: Sequence[object]) -> bytes:
     return _LENGTH.pack(len(encoded)) + encoded
 
 
-def read_stream(chunks: Iterable[bytes], *, receipts: bool = False) -> tuple[Standing, Iterator[Row]]:
-    """The standing of a stream, and its rows. `receipts`: the caller can read a database's.
+def read_stream(chunks: Iterable[bytes]) -> tuple[Standing, Iterator[Block]]:
+    """The standing of a stream, and its rows in blocks of one table each.
 
     Raises:
         SnapshotInvalid: Here or from the iterator: it is no such stream, or it ends too early.
     """
     source = _Source(chunks)
     magic = source.take(len(MAGIC))
-    if magic.startswith(MAGIC[:-3]) and magic > (MAGIC_RECEIPTS if receipts else MAGIC_AHEAD):
+    if magic.startswith(MAGIC[:-3]) and magic > MAGIC_RECEIPTS:
         raise LaterVersion(f"a snapshot that begins with {magic!r}")
     if magic not in (MAGIC, MAGIC_AHEAD, MAGIC_RECEIPTS):
         raise SnapshotInvalid("not a snapshot of a key-value group")
@@ -118,42 +136,27 @@ def read_stream(chunks: Iterable[bytes], *, receipts: bool = False) -> tuple[Sta
     return Standing.decode(source.take(size)), _read_blocks(source)
 
 
-def _read_blocks(source: _Source) -> Iterator[Row]:
+def _read_blocks(source: _Source) -> Iterator[Block]:
     rows, last = 0, b""
     while length := _LENGTH.unpack(source.take(_LENGTH.size))[0]:
         try:
             flat = cbor2.loads(source.take(length))
         except cbor2.CBORDecodeError as error:
             raise SnapshotInvalid(f"a block of the snapshot is damaged: {error}") from None
-        if type(flat) is not list or len(flat) % 2 or not all(type(each) is bytes for each in flat):
+        if type(flat) is not list or len(flat) % 2 or {*map(type, flat)} != {bytes}:
             raise SnapshotInvalid("a block of the snapshot is not a list of rows and values")
         rows += len(flat) // 2
-        for row, value in zip(flat[::2], flat[1::2], strict=True):
-            if row <= last:
-                raise SnapshotInvalid("the rows of the snapshot are not in order")
-            last = row
-            yield row, value
+        names, values, at = flat[::2], flat[1::2], 0
+        if not all(map(lt, [last, *names], names)):
+            raise SnapshotInvalid("the rows of the snapshot are not in order")
+        last = names[-1]
+        while at < len(names):
+            end = bisect_right(names, names[at][0], at, key=itemgetter(0))
+            yield names[at:end], values[at:end]
+            at = end
     (expected,) = NUMBER.unpack(source.take(NUMBER.size))
     if rows != expected:
         raise SnapshotInvalid(f"the snapshot should have {expected} rows and has {rows}")
-
-
-def pieces_in(space: Space, rows: Iterator[Row], piece_bytes: int) -> Iterator[Iterator[Row]]:
-    """The rows in that space, in pieces that are read one after the other."""
-    start = space.start
-    ahead = next(rows, None)
-
-    def part() -> Iterator[Row]:
-        nonlocal ahead
-        size = 0
-        while ahead is not None and size < piece_bytes:
-            row, value = ahead
-            yield start + row, value
-            size += len(row) + len(value)
-            ahead = next(rows, None)
-
-    while ahead is not None:
-        yield part()
 
 
 class _Source:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from random import Random
 
-from multiraft.ranges.state.rows import Row
+from multiraft.ranges.state.rows import Block, Row
+from multiraft.ranges.state.stream import in_blocks
 
 Batch = Mapping[bytes, bytes | None]
 
@@ -44,6 +45,12 @@ class MemoryRows:
 
     def iterate(self, start: bytes, end: bytes, *_: int, reverse: bool = False, **__: int) -> Iterator[Row]:
         return iter(sorted((row for row in self._rows.items() if start <= row[0] < end), reverse=reverse))
+
+    def blocks(self, start: bytes, end: bytes) -> Iterator[Block]:
+        return in_blocks(self.iterate(start, end))
+
+    def count(self, start: bytes, end: bytes) -> Iterator[int]:
+        return (1 for _ in self.iterate(start, end))
 
     def view(self, *_: object) -> MemoryRows:
         return MemoryRows(self._rows)
