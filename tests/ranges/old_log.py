@@ -56,10 +56,9 @@ def results(machine, seed, dumps):
         yield from map(dumps, machine.apply(log[at : at + 7]))
         header, *blocks, _ = machine.snapshot()
         yield header
-        for block in blocks:
-            flat = cbor2.loads(block[4:])
-            # Without fields: those of a deleted hash stay until a thread cleans them up.
-            yield dumps([row for row in zip(flat[::2], flat[1::2], strict=True) if row[0][:1] in b"hkx"])
+        flat = [each for block in blocks for each in cbor2.loads(block[4:])]
+        # Without fields: those of a deleted hash stay until a thread cleans them up.
+        yield dumps([row for row in zip(flat[::2], flat[1::2], strict=True) if row[0][:1] in b"hkx"])
 
 
 def digests(machines, dumps):
