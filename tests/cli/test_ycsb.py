@@ -71,7 +71,7 @@ def test_workloads_are_measured_and_reported(tmp_path: Path) -> None:
         assert each["operations"] > 0
         assert (each["payload"], each["records"]) == (1000, 500)
     page = report.read_text(encoding="utf-8")
-    assert re.search(r"<h2>YCSB</h2>.*<strong>E</strong> 19 scans", page)
+    assert re.search(r"<h2>YCSB</h2>.*<strong>E</strong> 95% scans", page)
 
 
 @pytest.mark.parametrize(
