@@ -87,7 +87,7 @@ class Awaited(_Member, Generic[P, R]):
 
         if self._exports:
             return partial(proxy._call, exported)
-        return partial(proxy._call, method.__func__, proxy._target)
+        return partial(proxy._call, getattr(type(proxy._target), self._name), proxy._target)
 
 
 class Plain(_Member, Generic[P, R]):

@@ -25,7 +25,7 @@ from multiraft import (
 from multiraft.cli.ports import free_ports
 from tests.ranges.hosts import add, config
 
-pytestmark = [pytest.mark.slow, pytest.mark.timing]
+pytestmark = [pytest.mark.slow, pytest.mark.timing, pytest.mark.full]
 
 
 class Counter(StateMachine):

@@ -25,9 +25,13 @@ from tests.ranges.hosts import add, lease, listed, misbehave, push
 
 pytestmark = [pytest.mark.slow, pytest.mark.timing]
 APIS = {"trio": ranges, "aio": aio, "sync": sync}
+FORMS = ["aio-embedded", "sync-connected"] + [
+    pytest.param(name, marks=pytest.mark.full)
+    for name in ("trio-embedded", "trio-connected", "aio-connected", "sync-embedded")
+]
 
 
-@pytest.fixture(scope="module", params=[f"{api}-{way}" for api in APIS for way in ("embedded", "connected")])
+@pytest.fixture(scope="module", params=FORMS)
 def form(request, tmp_path_factory):
     name, way = request.param.split("-")
     api, folder = APIS[name], tmp_path_factory.mktemp(name)
