@@ -19,15 +19,22 @@ PORTS = ("7001", "7002", "7003", "7004", "8001", "8002", "8003", "8004")
 
 
 @pytest.mark.slow
-def test_the_example_runs_and_goes_on_from_its_log(tmp_path: Path) -> None:
-    found = re.search(r"```python\n(.*?)```", README.read_text(encoding="utf-8"), re.DOTALL)
+@pytest.mark.parametrize(
+    ("page", "outputs"),
+    [(README, ("[70, 30]", "[40, 60]")), (README.parent / "docs" / "api.md", ("5 5", "10 10"))],
+    ids=["readme", "api"],
+)
+def test_the_example_runs_and_goes_on_from_its_log(
+    tmp_path: Path, page: Path, outputs: tuple[str, str]
+) -> None:
+    found = re.search(r"```python\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
     assert found is not None
     (port,) = free_ports(1)
     program = found[1]
     assert "127.0.0.1:7001" in program
     script = tmp_path / "example.py"
     script.write_text(program.replace("127.0.0.1:7001", f"127.0.0.1:{port}"), encoding="utf-8")
-    for expected in ("5 5", "10 10"):
+    for expected in outputs:
         done = subprocess.run(
             [sys.executable, "-W", "error", str(script)],
             cwd=tmp_path,
