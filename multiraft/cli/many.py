@@ -100,7 +100,7 @@ def command_of(place: int, options: Mapping[str, Any]) -> list[str]:
     if place:
         told["join"] = ",".join(filter(None, (normalize_address(first, "listen"), options["join"])))
     else:
-        told |= {name: options[name] for name in ("peers", "groups", "sample", "join")}
+        told |= {name: options.get(name) for name in ("peers", "groups", "sample", "join", "restore")}
     given = [f"--{name}={value}" for name, value in told.items() if value is not None]
     settings = {name: value for name, value in options["settings"].items() if name not in COUNTED}
     if options.get("probe_http"):

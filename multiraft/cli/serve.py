@@ -92,6 +92,9 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     "`multiraft join` or `multiraft host replace`.",
 )
 @click.option(
+    "--restore", metavar="DIR", help="Start a new cluster from this backup. Ignored once the host has data."
+)
+@click.option(
     "--hosts",
     callback=_hosts,
     metavar="N|auto",
@@ -161,7 +164,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
                 return DONE
         with _traces(wanted.host):
             shares = options["shared_http"], options["shares_late"]
-            return trio.run(_serve, wanted, functions, *shares, clock=PollingClock())
+            return trio.run(_serve, wanted, functions, *shares, options["restore"], clock=PollingClock())
     except BaseExceptionGroup as group:
         error = bare(group)
         raise error from error.__cause__
@@ -202,6 +205,7 @@ async def _serve(
             access=wanted.access,
             shared_http=shared_http,
             shares_late=shares_late,
+            restore=restore,
             functions=functions,
         )
     except Dismissed:

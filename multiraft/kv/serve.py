@@ -64,6 +64,7 @@ async def serve_kv(
     site: Site | None = None,
     shared_http: str | None = None,
     shares_late: bool = False,
+    restore: str | None = None,
     functions: Sequence[Function[..., Any]] = (),
     task_status: trio.TaskStatus[Served] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -89,6 +90,7 @@ async def serve_kv(
             Default: nowhere.
         shares_late: Not before this host serves: the others answer there meanwhile. Default: from its start.
         functions: The application's functions, for clients of `multiraft.ranges.connect`.
+        restore: A backup to start from, if the data directory is empty.
         task_status: Started with `Served` when the HTTP API is up.
 
     Raises:
@@ -108,6 +110,7 @@ async def serve_kv(
             site=site,
             shared_http=shared_http,
             shares_late=shares_late,
+            restore=restore,
             functions=functions,
         ) as served:
             log.info("serving", http=served.http, hosts=served.host.address, redis=served.redis)
@@ -134,6 +137,7 @@ async def open_kv(
     site: Site | None = None,
     shared_http: str | None = None,
     shares_late: bool = False,
+    restore: str | None = None,
     functions: Sequence[Function[..., Any]] = (),
 ) -> AsyncIterator[Served]:
     """A host of the store that serves as long as the block runs. Arguments as for `serve_kv`.
@@ -148,7 +152,9 @@ async def open_kv(
         raise ConfigError("http", "is required: the store is served there")
     ranges, site = ranges or Ranges.even(groups), site or Site()
     public = namespaced(functions)
-    peers = PeersConfig(host=config, state=StoreState(), ranges=ranges, members=members, join=join, site=site)
+    peers = PeersConfig(
+        host=config, state=StoreState(), ranges=ranges, members=members, join=join, site=site, restore=restore
+    )
     if redis is not None and shared_http is None:
         # It is served last. If the port is taken, this host must not have begun or joined a cluster by then.
         async with listening(redis.address, "kv.redis"):

@@ -73,7 +73,7 @@ async def open_database(
     if type(cache_bytes) is not int or cache_bytes <= 0:
         raise ConfigError("cache_bytes", f"must be a positive integer, not {cache_bytes!r}")
     table, path = by_name(functions), os.path.join(config.host.data_dir, directory)
-    if isinstance(config, ClusterConfig) and not config.join:
+    if not config.join:
         config = attrs.evolve(
             config, restore=await run_in_thread(stage, config.restore, config.host.data_dir)
         )

@@ -10,9 +10,10 @@ import httpx
 import pytest
 import trio
 
-from multiraft import HostConfig
+from multiraft import ConfigError, Host, HostConfig, StorageFull
 from multiraft.cli import main
 from multiraft.cluster import ClusterConfig
+from multiraft.kv.serve import open_kv
 from multiraft.ranges import open_database
 
 pytestmark = pytest.mark.slow
@@ -56,3 +57,40 @@ async def test_a_database_is_backed_up_over_its_admin_api(tmp_path, capsys):
     (full / "2.snap").unlink()
     assert await cli("verify", more) == 1
     assert "2.snap is missing" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("how", ["option", "command", "interrupted"])
+async def test_a_store_is_restored_from_an_increment(tmp_path, monkeypatch, how):
+    async with open_kv(host_config(tmp_path / "old"), groups=3) as old:
+        await old.db.put(b"a", b"1")
+        assert await cli("backup", tmp_path / "full", "--host", old.http) == 0
+        await old.db.put(b"z", b"2")
+        assert await cli("backup", tmp_path / "more", "--base", tmp_path / "full", "--host", old.http) == 0
+    new, restore, real = host_config(tmp_path / "new"), str(tmp_path / "more"), Host.restore_group
+
+    async def fail_one(host, group, **options):
+        if group == 2:
+            raise StorageFull("no space")
+        return await real(host, group, **options)
+
+    async def refused(reason, **options):
+        with pytest.raises(ConfigError, match=reason):
+            async with open_kv(new, **options):
+                pass
+
+    await refused("without --peers or --join", restore=restore, join=True)
+    if how == "interrupted":
+        with monkeypatch.context() as patch:
+            patch.setattr(Host, "restore_group", fail_one)
+            await refused("no space", restore=restore)
+        await refused("was interrupted")
+        await refused("another backup", restore=str(tmp_path / "full"))
+    async with open_kv(new, **{"join": True} if how == "command" else {"restore": restore}) as served:
+        if how == "command":
+            assert await cli("restore", restore, "--host", served.http) == 0
+        await served.db.put(b"a", b"3")
+    async with (
+        open_kv(new, restore=restore) as served,
+        open_kv(host_config(tmp_path / "other"), join=[served.host.address]) as other,
+    ):
+        assert [each async for each in other.db.scan()] == [(b"a", b"3"), (b"z", b"2")]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 import attrs
@@ -15,6 +16,8 @@ import cbor2
 import trio
 
 from multiraft import cbor
+from multiraft.backup import STAGING
+from multiraft.cluster.bootstrap.create import restore_groups
 from multiraft.cluster.bootstrap.directory import DirectoryFounding, say_address
 from multiraft.cluster.bootstrap.legacy import begun_with, claimed, keyless, tell_keys
 from multiraft.cluster.bootstrap.state import BootstrapState
@@ -26,6 +29,7 @@ from multiraft.config import HostConfig
 from multiraft.counts import count
 from multiraft.errors import ConfigError, HostClosed, MemberForgotten, MultiraftError
 from multiraft.logs import get_logger
+from multiraft.threads import run_in_thread
 from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
 
 CLAIM_RETRY_S: Final = 1.0
@@ -56,6 +60,14 @@ class PeersConfig:
     join: bool | Sequence[str] = False
     """Addresses of a cluster to join. True: create no groups; an operator adds this host to each one."""
     site: Site = attrs.Factory(Site)
+    restore: str | None = attrs.field(default=None)
+    """A backup that a host with an empty data directory starts from, alone. Others then join it."""
+
+    @restore.validator
+    def _check_alone(self, _: object, restore: str | None) -> None:
+        if restore is not None and (self.join is not False or len(self.members) > 1):
+            reason = "restore on one host without --peers or --join, then start the others with --join"
+            raise ConfigError("restore", reason)
 
 
 class Peers:
@@ -98,6 +110,12 @@ class Peers:
     async def start(self, report: Callable[[str], None]) -> None:
         """Do what needs no peer. Raises: ConfigError, NotMember."""
         host, config = self._host, self._config
+        if config.restore is not None:
+            if not host.groups or await run_in_thread(Path(host.config.data_dir, STAGING).exists):
+                report(f"it is restoring {config.restore}")
+                await restore_groups(host, config.restore)
+            else:
+                log.warning("the backup is not restored: this host already has data", backup=config.restore)
         self._initial = self._ranges = await begun_with(host, config.state, config.ranges)
         self._fingerprint = claimed(host, config.state) or self._initial.fingerprint()
         if config.join is not False:
