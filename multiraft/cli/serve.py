@@ -188,7 +188,7 @@ def _traces(config: HostConfig) -> AbstractContextManager[None]:
 
 
 async def _serve(
-    wanted: ServeConfig, functions: list[Any], shared_http: str | None, shares_late: bool
+    wanted: ServeConfig, functions: list[Any], shared_http: str | None, shares_late: bool, restore: str | None
 ) -> int:
     """Returns the exit status."""
     from multiraft.cluster.bootstrap.dismissal import Dismissed  # not for who only asks for help
