@@ -234,7 +234,10 @@ async def test_a_host_that_comes_back_with_an_old_folder_is_named_and_its_copies
         last.start("--join", first.address)
 
         def is_mended(found: Any) -> bool:
-            named = any("host 4 counts as dead" in each and "forgot" in each for each in found["warnings"])
+            named = any(
+                "host 4 counts as dead" in each and "lost its Raft state" in each
+                for each in found["warnings"]
+            )
             return named and found["groups"][0]["hosts"] == [1, 2, 3] and not found["waiting"]
 
         await until(partial(shows, client, first, is_mended))
