@@ -81,6 +81,7 @@ nav:
       - Load testing: load-testing.md
       - The key-value store over HTTP: key-value-store.md
       - The store for Redis clients: redis.md
+      - Redis data types: redis-types.md
   - Explanation:
       - Guarantees: consistency.md
       - Comparison: comparison.md

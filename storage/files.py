@@ -46,7 +46,9 @@ def _lacking(error: OSError, path: str, what: str) -> OSError:
     """`error`; or, where the file system lacks what durability needs, an error that says so."""
     if error.errno not in _MISSING:
         return error
-    text = f"the file system of {path} cannot {what}; the data folder needs one that can, such as ext4 or XFS"
+    text = (
+        f"the file system of {path} cannot {what}; the data directory needs one that can, such as ext4 or XFS"
+    )
     return OSError(error.errno, text)
 
 
@@ -72,8 +74,8 @@ def _check_same(lock: str) -> None:
     if not same:
         folder = os.path.dirname(lock)
         raise StorageFailed(
-            f"{folder} was deleted, moved or replaced while its host ran. Bring it back and start again, or "
-            "go on as after the loss of a disk"
+            f"{folder} was deleted, moved or replaced while its host ran. Put it back and restart, or "
+            "replace the host"
         )
 
 
@@ -178,7 +180,7 @@ class OsFiles:
             system.sync_all(fd)
         except OSError as error:
             # Without this sync a power cut can take the name of a segment that others count on.
-            raise _lacking(error, path, "sync folders") from error
+            raise _lacking(error, path, "sync directories") from error
         finally:
             os.close(fd)
 
@@ -201,7 +203,7 @@ class OsFiles:
             except OSError as error:
                 os.close(fd)
                 raise _lacking(
-                    error, path, "lock files, so that two hosts could write to one folder"
+                    error, path, "lock files, so two hosts could write to one directory"
                 ) from error
             _held.add(path)
             _locked[given] = _place(os.fstat(fd))

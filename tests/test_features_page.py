@@ -12,7 +12,7 @@ import pytest
 ROOT = Path(__file__).parent.parent
 PAGE = (ROOT / "docs" / "features.md").read_text(encoding="utf-8")
 NOT_YET = "not yet"
-FEATURES_MIN = 70
+FEATURES_MIN = 76
 
 TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 

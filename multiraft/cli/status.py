@@ -19,7 +19,7 @@ COUNTS = ("groups", "without_leader", "stopped", "at_risk", "under_replicated", 
 KEY_CHARS = 24
 WORST_SHOWN = 10
 """Lines about groups that are not well."""
-GROUPS_NAMED = 5
+GROUPS_NAMED = 3
 """Groups named in one such line."""
 VERDICTS = {"healthy": DONE, "degraded": DEGRADED, "failing": FAILING}
 
@@ -40,17 +40,20 @@ def status(api: Api, as_json: bool) -> int:
     if as_json:
         print_json({**api.status(), "health": health})
         return VERDICTS[health["verdict"]]
-    body = api.get("status", "address", "statistics", limit=0)
+    body = api.get("status", "address", "statistics", after=DIRECTORY - 1, limit=1)
     scheduler, log = body["statistics"]["scheduler"], body["statistics"]["log"]
     files = count(log["segments"], "file")
     data = without_directory(health)
     leading = sum(each["leading"] for each in data["hosts"] if each["address"] == body["address"])
+    idle = scheduler["at_rest"]
+    if health.get("directory"):
+        idle = max(0, idle - sum(row["at_rest"] for row in body["groups"]))
     carried = f"{data['groups']:,}{' and the directory' if health.get('directory') else ''}"
     print_facts(
         f"host {body['address']} of cluster {body['cluster_id']}",
         {
             "groups": f"{carried}; {leading:,} led here",
-            "idle": f"{scheduler['at_rest']:,}" + (", directory included" if health.get("directory") else ""),
+            "idle": f"{idle:,}",
             "applied": count(scheduler["applied_entries"], "entry", "entries"),
             "passes": f"{scheduler['passes']:,}, longest {scheduler['pass_ms_max']:.1f} ms",
             "log": f"{files} of {_mib(log['bytes'])}, {_mib(log['live_bytes'])} live",
@@ -151,7 +154,11 @@ def trouble_words(trouble: dict[str, Any]) -> str:
 def trouble_lines(health: dict[str, Any]) -> list[str]:
     """The worst first; groups that lack the same stand together."""
     alike: dict[str, list[str]] = {}
+    directory = []
     for trouble in health["worst"]:
+        if trouble["group"] == DIRECTORY and health.get("directory"):
+            directory.append(f"directory group {DIRECTORY}: {trouble_words(trouble)}")
+            continue
         name = f"{trouble['group']} {key_range(trouble['group'], trouble.get('keys'))}"
         alike.setdefault(trouble_words(trouble), []).append(name.rstrip())
     lines = []
@@ -161,7 +168,7 @@ def trouble_lines(health: dict[str, Any]) -> list[str]:
             more = " and many more"
         named = ", ".join(groups[:GROUPS_NAMED]) + more
         lines.append(f"{'group' if len(groups) == 1 else 'groups'} {named}: {words}")
-    return lines
+    return lines + directory
 
 
 def _has_directory(api: Api) -> bool:

@@ -106,26 +106,30 @@ class KvTable:
     """The table `[kv]`, as it stands in the file."""
 
     groups: int = attrs.field(default=DEFAULT_GROUPS, validator=_one(int, "not an integer"))
-    """Groups that a new store begins with, the same on every host: they divide the space of bytes evenly, and
-    then divide and unite by themselves. For who has much to load at once. Default: 1."""
+    """Initial number of ranges in a new store, the same on every host. They divide the byte space evenly,
+    which can speed up a bulk load, and then split and merge automatically. Default: 1.
+    """
     sample: str | None = attrs.field(default=None, validator=_one(str, "not a path"))
-    """Only for the first start of a store that an earlier version began with it: the same file of keys. A
-    relative path counts from the folder of this file. Default: none."""
+    """File of sample keys that set the initial boundaries. Needed only for the first start of a store that an
+    earlier version created with it. Default: none.
+    """
     boundaries: list[str] | None = attrs.field(default=None, validator=_strings)
-    """The same, for one that began with these first keys of its groups, percent-encoded. Default: none."""
+    """Initial boundaries, percent-encoded. Like `sample`, needed only for such an older store. Default: none.
+    """
     peers: list[str] | None = attrs.field(default=None, validator=_strings)
-    """Addresses (`advertise` or `listen`) of all hosts, this one among them; the same list on every host.
-    Default: this host alone."""
+    """Advertised addresses of the initial hosts, including this one; the same list on each. Default: this
+    host alone.
+    """
     join: bool | list[str] = attrs.field(default=False, validator=_joined)
-    """Addresses of any hosts of the cluster that this one joins; it is told how keys are divided there.
-    True: make no groups here, as somebody has it join those of others one by one. Default: off."""
+    """Listen addresses of any hosts in the cluster to join, or true to start empty and join groups manually.
+    Default: off.
+    """
     zone: str | None = attrs.field(default=None, validator=_one(str, "not a name"))
-    """What fails together, as a data centre or a rack. Where hosts join a cluster, copies of a group are kept
-    in different ones. Default: all hosts are in one."""
+    """Failure domain, such as a data centre or rack. Replicas are spread across zones. Default: one zone."""
     machine: str | None = attrs.field(default=None, validator=_one(str, "not a name"))
-    """The same on all hosts of a machine. Default: the kernel says which it is."""
+    """Machine name, shared by all hosts on one machine. Default: detected."""
     capacity: float = 1.0
-    """What this host takes, compared with others: with 2 it gets twice as much. Default: 1."""
+    """Relative share of replicas: a host with 2 gets twice as many. Default: 1."""
     functions: list[str] | None = attrs.field(default=None, validator=_strings)
     """Python modules whose functions clients of `connect` can call; the same on every host. Default: none."""
     http_token: str | None = attrs.field(default=None, validator=_http_token, repr=False)
@@ -139,20 +143,20 @@ class KvTable:
     and `*` are wildcards. Default: none, and the header is checked only on a loopback address without
     credentials."""
     redis: str | None = attrs.field(default=None, validator=_one(str, "not an address"))
-    """`host:port` for clients that speak Redis' protocol. Without a password and without `http_tls` it is for
-    programs on this machine alone. Default: none."""
+    """`host:port` for Redis clients. Without a password or `http_tls`, only local clients are accepted.
+    Default: none.
+    """
     redis_password: str | None = attrs.field(default=None, validator=_one(str, "not a string"))
-    """What these clients have to say in AUTH. Default: nothing."""
+    """Password that Redis clients send with AUTH. Default: none."""
     redis_password_file: str | None = attrs.field(default=None, validator=_one(str, "not a path"))
-    """A file whose first line is that password; instead of `redis_password`. A relative path counts from the
-    folder of this file. Default: none."""
+    """File whose first line is the Redis password, instead of `redis_password`. Default: none."""
     redis_split_transactions: bool | None = attrs.field(default=None, validator=_one(bool, "not a boolean"))
     """Transactions with keys of several groups are done group by group, as MSET is, and not refused. For
     caches, whose frameworks send many keys so. Those with WATCH stay refused. Default: false."""
 
     def __attrs_post_init__(self) -> None:
         if self.join and self.peers is not None:
-            raise ConfigError("kv.peers", "cannot be given together with join: no groups are made here")
+            raise ConfigError("kv.peers", "cannot be given together with join")
 
     @property
     def site(self) -> Site:
@@ -176,7 +180,7 @@ class KvTable:
         if self.redis is None:
             for name in ("redis_password", "redis_password_file", "redis_split_transactions"):
                 if getattr(self, name) is not None:
-                    raise ConfigError(f"kv.{name}", "there is no port that it is for: give `redis`, too")
+                    raise ConfigError(f"kv.{name}", "needs `redis` to be set")
             return None
         if self.redis_password is not None and self.redis_password_file is not None:
             raise ConfigError("kv.redis_password_file", "cannot be given together with redis_password")
@@ -292,7 +296,7 @@ def read_tables(
         if name not in known:
             raise no_such_field(name, known, "kv.")
     for name in known.intersection(values):
-        raise ConfigError(name, "stands in the table [kv]")
+        raise ConfigError(name, "belongs in the table [kv]")
     return values, KvTable(**table)
 
 

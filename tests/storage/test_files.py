@@ -207,7 +207,7 @@ def test_a_full_disk_is_no_lack(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.parametrize(
     ("module", "name", "says"),
     [
-        (os, "fsync", "cannot sync folders"),
+        (os, "fsync", "cannot sync directories"),
         (fcntl, "flock", "cannot lock"),
         (os, "fdatasync", "cannot sync it"),
     ],

@@ -598,8 +598,13 @@ function schedule() {
   }, 300);
 }
 
+function groupName(id) {
+  const keys = groups.get(String(id))?.keys;
+  return keys ? keyRange(keys) : isDirectory(id) ? "the directory group" : `group ${id}`;
+}
+
 const SENTENCES = {
-  LeaderChanged: ({ group, leader, term }) => (leader ? `Group ${group} is led by ${leader.address} since term ${term}` : `Group ${group} has no leader`),
+  LeaderChanged: ({ group, leader, term }) => (leader ? `${groupName(group)} is led by ${leader.address} since term ${term}` : `${groupName(group)} has no leader`),
   GroupSplit: ({ group, right }) => `Group ${group} split off group ${right}`,
   GroupUnited: ({ group, right }) => `Group ${right} merged into group ${group}`,
   PeerUp: ({ address }) => `${address} is reachable`,
@@ -608,9 +613,9 @@ const SENTENCES = {
 
 function eventLine({ at, event, count, about }) {
   const line = element("li");
-  const words = event.replace(/([a-z])([A-Z])/g, "$1 $2").toLowerCase();
+  const words = event.replace(/([a-z])([A-Z])/g, "$1 $2").toLowerCase().replace("united", "merged");
   const told = () => Object.entries(about).filter(([, value]) => value !== null && typeof value !== "object").map(([name, value]) => `${name} ${value}`);
-  const text = count > 1 && "group" in about ? `${number(count)} times: ${words}, last in group ${about.group}`
+  const text = count > 1 && "group" in about ? `${words} ×${number(count)}, last in ${groupName(about.group)}`
     : SENTENCES[event]?.(about) ?? `${words}: ${told().join(", ")}`;
   line.append(element("time", at.toLocaleTimeString()), text);
   return line;

@@ -26,7 +26,7 @@ from multiraft.cli.lab.words import (
 from multiraft.counts import count
 
 Document = Mapping[str, Any]
-SWEPT = {"groups": "groups", "payload": "bytes of a proposal", "inflight": "operations outstanding"}
+SWEPT = {"groups": "groups", "payload": "proposal bytes", "inflight": "operations outstanding"}
 TILES = ("per_second", "p50_ms", "p99_ms", "cpu_us_per_operation", "cpu_percent", "rss_mib")
 
 
@@ -237,7 +237,7 @@ def _histogram(run: Mapping[str, Any]) -> str:
         (latency["p50"], f"median {digits(latency['p50'])} ms"),
         (latency["p99"], f"99 % {digits(latency['p99'])} ms"),
     ]
-    return bar_chart("How long operations took, % of them", edges, shares, marks, "ms", tip)
+    return bar_chart("Latency distribution, %", edges, shares, marks, "ms", tip)
 
 
 def _processor_charts(run: Mapping[str, Any], bands: Sequence[Band]) -> list[str]:
@@ -302,7 +302,7 @@ def _runs(point: Mapping[str, Any]) -> str:
     if len(point["runs"]) == 1:
         return ""
     names = [name for name in NAMES if name in point["spread"]]
-    columns = ["Run", *(titled(name) for name in names), "Others, processors"]
+    columns = ["Run", *(titled(name) for name in names), "Other programs, cores"]
     rows = [
         [f"{number + 1}{' (shown)' if number == point['median'] else ''}"]
         + [digits(figures[name]) for name in names]
