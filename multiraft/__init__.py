@@ -2,6 +2,8 @@
 
 Every public name is here, and `public.py` lists them. They are imported when the first of them is asked for:
 a command that only asks a host something needs none of the engine.
+
+PYTEST_DONT_REWRITE: otherwise pytest warns if this package was imported before its plugin.
 """
 
 from __future__ import annotations

@@ -11,11 +11,14 @@ the store applies it once.
 
 from __future__ import annotations
 
+import json
 import os
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import aclosing, suppress
 from types import TracebackType
 from typing import Any, Final
-from urllib.parse import quote_from_bytes
+from urllib.parse import quote_from_bytes, unquote_to_bytes
 from uuid import UUID, uuid4
 
 import anyio
@@ -26,6 +29,8 @@ import httpx
 from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
 from multiraft.counts import count
 from multiraft.errors import ConfigError, MultiraftError, NoLeader, OutcomeUnknown
+from multiraft.ranges.errors import Compacted
+from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.transport.tls import load_tls
 
 PAUSE_S_MIN: Final = 0.02
@@ -34,7 +39,10 @@ PAUSE_S_MAX: Final = 1.0
 CBOR: Final = "application/cbor"
 BATCH: Final = "/batch"
 VALUE: Final = "application/octet-stream"
-DONE: Final = {(200, VALUE), (200, CBOR), (207, CBOR)}
+EVENTS: Final = "text/event-stream"
+HEARTBEAT_S: Final = 10.0
+"""A host sends something on an idle feed this often."""
+DONE: Final = {(200, EVENTS), (200, VALUE), (200, CBOR), (207, CBOR)}
 """What hosts answer to what they have done, beside 204. Whatever else has that port says something else."""
 
 
@@ -96,6 +104,7 @@ class Client:
             http_token = read_token(http_token_file, "http_token_file")
         scheme = "http" if tls is None else "https"
         self._hosts = [f"{scheme}://{normalize_address(host, 'hosts')}" for host in hosts]
+        self._attempt_s = attempt_s
         self._patience_s = patience_s
         self._retry_writes = retry_writes
         self._deduplicates = False
@@ -231,6 +240,48 @@ class Client:
             reason = failed[0]["reason"]
             raise OutcomeUnknown(f"{len(failed)} of {count(len(body), 'write')} not acknowledged: {reason}")
 
+    async def retain_changes(self, start: bytes, end: bytes | None, seconds: float) -> None:
+        """Keep the changes of a span for `seconds`; 0 stops that. Raises: as `put`."""
+        await self._ask("PUT", f"/changes/retention?{_span(start, end)}&seconds={seconds:f}")
+
+    async def changes(
+        self, start: bytes = b"", end: bytes | None = None, *, after: bytes | None = None, follow: bool = True
+    ) -> AsyncGenerator[ChangePage, None]:
+        """Like `multiraft.ranges.Database.changes`. If its host fails, the feed continues on another.
+
+        It holds a connection. To leave the loop early, wrap it in `contextlib.aclosing`.
+
+        Raises:
+            Compacted: Changes after the cursor are gone.
+            StoreRefused: The span is not retained, or the cursor does not cover it.
+            NoLeader: No host could continue the feed within `patience_s`.
+        """
+        path = f"/changes?{_span(start, end)}&follow={'true' if follow else 'false'}"
+        deadline = None
+        while True:
+            cursor = urlsafe_b64encode(after or b"")
+            answer = await self._ask("POST", path, repeatable=True, content=cursor, timeout=self._attempt_s)
+            # httpcore looks this up when it starts on the body, which is silent for longer than the headers.
+            answer.request.extensions["timeout"]["read"] = self._attempt_s + HEARTBEAT_S
+            reason = "the connection broke"
+            async with aclosing(_events(answer)) as events:
+                async for kind, id_, data in events:
+                    if kind == "end":
+                        return
+                    if kind == "failed":
+                        reason = data["reason"]
+                        if data["error"] in ("compacted", "bad_request"):
+                            raise (Compacted if data["error"] == "compacted" else StoreRefused)(reason)
+                    elif not kind:
+                        before, after, deadline = after, urlsafe_b64decode(id_ + "=="), None
+                        if data["changes"] or after != before or not follow:
+                            yield ChangePage([*map(_change, data["changes"])], after)
+            deadline = deadline or anyio.current_time() + self._patience_s
+            if anyio.current_time() >= deadline:
+                raise NoLeader(f"the feed did not continue within {self._patience_s:g} s: {reason}")
+            self._hosts.append(self._hosts.pop(0))
+            await anyio.sleep(PAUSE_S_MIN)
+
     async def _ask(
         self, method: str, path: str, *, repeatable: bool = False, once: str | None = None, **request: Any
     ) -> httpx.Response:
@@ -270,7 +321,11 @@ class Client:
         if once is not None:
             headers["Idempotency-Key"] = f'"{once}"'
         try:
-            answer = await self._http.request(method, host + path, headers=headers, **request)
+            built = self._http.build_request(method, host + path, headers=headers, **request)
+            answer = await self._http.send(built, stream=True)
+            if (answer.status_code, answer.headers.get("content-type")) != (200, EVENTS):
+                async with aclosing(answer):
+                    await answer.aread()
         except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as error:
             raise _NotApplied(f"{host}: {error or type(error).__name__}") from None
         except httpx.TransportError as error:
@@ -286,6 +341,8 @@ class Client:
         if answer.status_code < 500 and "error" not in told:
             raise _NotApplied(f"{host} is not a host of the store (HTTP {answer.status_code})")
         reason = f"{host}: {told.get('reason', f'HTTP {answer.status_code}')}"
+        if told.get("error") == "compacted":
+            raise Compacted(reason)
         if once is not None and told.get("error") in ("upgrading", "too_large"):
             raise _KeyRefused(reason)
         if answer.status_code < 500:
@@ -293,6 +350,39 @@ class Client:
         if told.get("applied") == "no":
             raise _NotApplied(reason)
         raise OutcomeUnknown(reason)
+
+
+async def _events(answer: httpx.Response) -> AsyncGenerator[tuple[str, str, Any], None]:
+    """The type, id and data of each complete event, until the stream ends or breaks."""
+    lines, fields = answer.aiter_lines(), dict[str, str]()
+    try:
+        with suppress(httpx.TransportError):
+            async for line in lines:
+                name, _, fields[name] = line.partition(": ")
+                if not line and "data" in fields:
+                    yield fields.pop("event", ""), fields.pop("id", ""), json.loads(fields.pop("data"))
+    finally:
+        # Closing httpx's outermost generator would leave the inner ones open. A cancellation unwinds all.
+        with anyio.CancelScope() as scope, suppress(httpx.TransportError):
+            scope.cancel()
+            async for _ in lines:
+                pass
+        await answer.aclose()
+
+
+def _change(told: dict[str, Any]) -> Change:
+    def decoded(text: str | None) -> bytes | None:
+        return None if text is None else b64decode(text)
+
+    fields = {unquote_to_bytes(name): decoded(value) for name, value in told["fields"].items()}
+    key, value = unquote_to_bytes(told["key"]), decoded(told["value"])
+    return Change(key, value, told["tag"], told["expires_ms"], fields, told["replaced"])
+
+
+def _span(start: bytes, end: bytes | None) -> str:
+    if end is not None and end <= start:  # the server would take an empty end for no end
+        raise ValueError(f"the span from {start!r} to {end!r} is empty")
+    return f"start={_quoted(start)}&end={_quoted(end or b'')}"
 
 
 def _operations(writes: Iterable[tuple[bytes, bytes | None]]) -> list[dict[str, Any]]:

@@ -165,11 +165,16 @@ class HttpApp(QuartTrio):
         """Have `task` run for as long as the app is served."""
         self._beside.append(task)
 
-    async def bounded(self, read: Callable[[], Awaitable[Response]]) -> Response:
-        """Return the reply of `read` once it fits the reply budget. `read` may be called again for that."""
+    def reservation(self) -> Reservation:
+        """The current request's place in the reply budget, which is released when the request ends."""
         visit = present()
         reservation = Reservation(visit, (lambda: None) if visit is None else visit.stream.socket.close)
         _stay.get().callback(self.replies.release, reservation)
+        return reservation
+
+    async def bounded(self, read: Callable[[], Awaitable[Response]]) -> Response:
+        """Return the reply of `read` once it fits the reply budget. `read` may be called again for that."""
+        reservation = self.reservation()
         while True:
             reply = await read()
             size = reply.content_length or 0

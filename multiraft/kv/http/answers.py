@@ -27,6 +27,7 @@ from multiraft.errors import (
     StorageFull,
 )
 from multiraft.ranges import (
+    Compacted,
     Conflict,
     FunctionFailed,
     IdempotencyError,
@@ -65,6 +66,7 @@ CODES: Final[tuple[tuple[type[Exception], int, str, Applied], ...]] = (
     (TransactionTooLarge, 413, "too_large", "no"),
     (IdempotencyError, 422, "idempotency_key_reused", "no"),
     (UpgradeInProgress, 503, "upgrading", "no"),
+    (Compacted, 410, "compacted", "no"),
     (Conflict, 503, "conflict", "no"),
     (UnknownFunction, 503, "dropped", "no"),
     (FunctionFailed, 500, "function_failed", "no"),

@@ -6,6 +6,8 @@
     GET    /kv?start=&end=&limit=         rows in key order, `next` to go on with; ?consistency= too
     POST   /kv                            many writes, each with its own outcome
     POST   /batch                         conditions, and writes or reads of any keys, atomically
+    GET    /changes?start=&end=           a change feed, as server-sent events; POST takes a long cursor
+    PUT    /changes/retention?seconds=    keeps the changes of a span
 
 A write with an `Idempotency-Key` header is applied once, however often it is sent.
 The admin API (multiraft.admin) is served beside it.
@@ -34,6 +36,7 @@ from multiraft.kv.http.access import OPEN, KeyGuard
 from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, starting, timed_out, wrong_type
 from multiraft.kv.http.batch import Batch, read_batch
 from multiraft.kv.http.bodies import JSON, BadRequest, Format, Write, page_body, read_writes
+from multiraft.kv.http.changes import STREAMS_MAX, Streams, read_cursor
 from multiraft.kv.http.openapi import document
 from multiraft.kv.http.requests import (
     accepted_format,
@@ -117,6 +120,7 @@ def make_app(
     app.url_map.merge_slashes = False
     app.url_map.converters["key"] = KeyConverter
     store = _Store(db, not_ready, request_timeout_s)
+    changes = partial(store.changes, Streams(app, db))
     for rule, method, handler in (
         ("/kv/<key:_>", "GET", partial(store.bounded, app, store.get)),
         ("/kv/<key:_>", "PUT", store.put),
@@ -124,6 +128,9 @@ def make_app(
         ("/kv", "GET", partial(store.bounded, app, store.scan)),
         ("/kv", "POST", store.write_many),
         ("/batch", "POST", partial(store.batch, app)),
+        ("/changes", "GET", changes),
+        ("/changes", "POST", changes),
+        ("/changes/retention", "PUT", store.retain),
         ("/openapi.json", "GET", _describe),
     ):
         app.add_url_rule(rule, f"{method} {rule}", _answering(handler, key_guard), methods=[method])
@@ -302,6 +309,41 @@ class _Store:
             encoded = (None if each is None else form.value(each) for each in values)
             body = await self._in_thread(lambda: form.dumps({"values": [*encoded]}))
             return Response(body, content_type=form.content_type)
+
+    # --- change feeds ------------------------------------------------------------------------
+
+    async def changes(self, streams: Streams) -> Answer:
+        arguments = read_arguments(request.query_string, "start", "end", "after", "follow")
+        start, end = read_range_end(arguments, "start") or b"", read_range_end(arguments, "end")
+        if (follow := arguments.get("follow", b"true")) not in (b"true", b"false"):
+            raise BadRequest("follow: must be true or false")
+        # The header wins: a browser that reconnects sends it along with the original URL.
+        text = (
+            request.headers.get("Last-Event-ID", "").encode() or await _body() or arguments.get("after", b"")
+        )
+        self._check_ready()
+        if streams.count >= STREAMS_MAX:
+            return _failed(Failure(503, "busy", f"this host has {STREAMS_MAX} open feeds", "no"))
+        with self._time_limit():
+            waits = follow == b"true" and request.method != "HEAD"
+            return await streams.start(start, end, read_cursor(text.strip()), follow=waits)
+
+    async def retain(self) -> Answer:
+        arguments = read_arguments(request.query_string, "start", "end", "seconds")
+        start, end = read_range_end(arguments, "start") or b"", read_range_end(arguments, "end")
+        try:
+            seconds = float(arguments["seconds"])
+        except (KeyError, ValueError):
+            raise BadRequest("seconds: a number is required; 0 turns retention off") from None
+        self._check_ready()
+        try:
+            with self._time_limit():
+                await self.db.retain_changes(start, end, seconds)
+        except ValueError as error:
+            raise BadRequest(str(error)) from None
+        done = Response(b"", 204)
+        done.headers.clear()
+        return done
 
     # --- helpers -----------------------------------------------------------------------------
 

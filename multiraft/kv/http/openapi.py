@@ -46,6 +46,47 @@ WRITE: Final = {
 }
 
 
+def _feed_paths(span: list[Schema]) -> Schema:
+    number, fields = {"type": "integer"}, {"type": "object", "additionalProperties": VALUE | OR_NULL}
+    change = _object(
+        key=KEY,
+        value=VALUE | OR_NULL,
+        tag=number,
+        expires_ms=number,
+        fields=fields,
+        replaced={"type": "boolean"},
+    )
+    replies = {
+        "200": {
+            "description": "Server-sent events. The schema is that of each message's data, and its id is a "
+            "cursor. The last event may be `end`, or `failed` with an error.",
+            "content": {"text/event-stream": {"schema": _object(changes={"type": "array", "items": change})}},
+        },
+        "410": _json("Changes after the cursor are gone.", ERROR),
+    }
+    feed = [
+        *span,
+        _parameter("follow", "query", "Wait for new changes. Default: true.", type="boolean"),
+        _parameter("after", "query", "A cursor. Default: start with the present items."),
+        _parameter("Last-Event-ID", "header", "A cursor, which overrides any other."),
+    ]
+    cursor = {"description": "A cursor.", "content": {"text/plain": {"schema": TEXT}}}
+    seconds = _parameter("seconds", "query", "0 turns it off.", type="number", minimum=0) | {"required": True}
+    return {
+        "/changes": {
+            "get": _operation("changes", "Read a change feed.", feed, replies),
+            "post": _operation(
+                "changesAfter", "Read a change feed from a long cursor.", feed, replies, cursor
+            ),
+        },
+        "/changes/retention": {
+            "put": _operation(
+                "retainChanges", "Keep a span's changes.", [*span, seconds], {"204": {"description": "Set."}}
+            )
+        },
+    }
+
+
 def document() -> Schema:
     key = _parameter("key", "path", "1 to 4,096 bytes.")
     once = _parameter(
@@ -89,6 +130,7 @@ def document() -> Schema:
                     _json("The writes.", _list(WRITE, WRITES_MAX)),
                 ),
             },
+            **_feed_paths(span[:2]),
             "/batch": {
                 "post": _operation(
                     "batch",
