@@ -71,6 +71,7 @@ nav:
       - Build on the database: ranges.md
       - asyncio, threads and clients: clients.md
       - Change feeds: feeds.md
+      - Test your application: testing-applications.md
       - Deploy: deploy.md
       - The compiled build: building.md
       - Security: security.md

@@ -25,13 +25,16 @@ def test_asyncio(multiraft_aio_db, multiraft_sync_db):
 
 def test_the_engine_is_not_rewritten():
     assert "@pytest_ar" not in function.__globals__
+    from multiraft import compiled
+    from multiraft.raft import core
+    assert core.__file__.endswith(".py") != compiled.COMPILED
 """
 UNRELATED_TEST = """
 import sys
 
 def test_nothing_is_loaded():
     loaded = {name for name in sys.modules if name.startswith(("multiraft", "rocksdict", "cbor2"))}
-    assert loaded == {"multiraft", "multiraft.testing", "multiraft.testing.plugin"}
+    assert loaded == {"multiraft", "multiraft.compiled", "multiraft.testing", "multiraft.testing.plugin"}
 """
 
 

@@ -1,6 +1,6 @@
 """pytest fixtures that give each test an empty database of one real host.
 
-pytest loads this module in every run, so it imports nothing of multiraft until a fixture is used.
+pytest loads this module in every run, so it imports nothing of the engine until a fixture is used.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from multiraft.compiled import _binaries
+
 if TYPE_CHECKING:
     from multiraft import aio, sync
     from multiraft.cluster import ClusterConfig
@@ -24,7 +26,9 @@ class _WithoutRewriting:
     """pytest rewrites the asserts of a package that has a plugin, which takes seconds for the engine."""
 
     def find_spec(self, name: str, path: Sequence[str] | None, _: object = None) -> ModuleSpec | None:
-        return PathFinder.find_spec(name, path) if name.startswith("multiraft.") else None
+        if not name.startswith("multiraft."):
+            return None
+        return _binaries.find_spec(name) or PathFinder.find_spec(name, path)
 
 
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
