@@ -245,7 +245,7 @@ def read_only_transactions_do_not_validate(patch):
     patch.setattr(replica, "validate", lambda *_, **__: None)
 
 
-@found_by("pipeline")
+@without("PipelineOrder", scenes.pipeline_meets_a_lock)  # not in the model
 def requests_overtake_a_blocked_one_of_their_pipeline(patch):
     patch.setitem(
         apply.KINDS, commands.WRITE, lambda *operands: apply.write(*operands[:-2], None, operands[-1])

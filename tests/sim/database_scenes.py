@@ -4,6 +4,7 @@ import cbor2
 import trio
 
 from multiraft.errors import OutcomeUnknown
+from multiraft.host.calls import Later
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.commands import PREPARE, RESOLVE, WRITE
 from multiraft.ranges.housekeeping import ABANDONED_S, INTERVAL_S
@@ -166,6 +167,14 @@ async def scanned_key_changes(stage, value, meanwhile=nothing):
 
     await db.transact(copy)
     expect("the copy", await db.get(B), value)
+
+
+async def pipeline_meets_a_lock(stage):
+    await increment_until(stage, RESOLVE, (B, A))
+    pipeline = stage.db.pipeline()
+    pipeline.batch([(add, A, 1), (add, BESIDE_A, 1)], blocked := Later())
+    pipeline.batch([(add, BESIDE_A, 1)], behind := Later())
+    expect("the results", [await blocked, await behind], [[2, 1], [2]])
 
 
 async def audit_spans_a_commit(stage):

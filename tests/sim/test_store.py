@@ -38,8 +38,8 @@ def test_a_seed_replays_exactly_in_another_process():
 @pytest.mark.parametrize(
     ("plant", "symptoms"),
     [
-        (store_glue.sync_does_nothing, ("SnapshotInvalid", "not linearizable")),
-        (store_glue.ranges_accept_any_key, ("not linearizable",)),
+        (store_glue.sync_does_nothing, ("SnapshotInvalid", "not linearizable", "pipeline order")),
+        (store_glue.ranges_accept_any_key, ("not linearizable", "pipeline order")),
         (store_glue.queued_requests_are_reversed, ("pipeline order",)),
     ],
 )
