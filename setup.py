@@ -31,6 +31,8 @@ CACHE = Path(os.environ.get("MULTIRAFT_BUILD_CACHE") or "build/cache")
 SUFFIX = sysconfig.get_config_var("EXT_SUFFIX")
 # Assertions, bounds, None and overflow are all checked. Only .pxd files give C types.
 DIRECTIVES = {"language_level": 3, "annotation_typing": False, "overflowcheck": True, "nonecheck": True}
+# Modules whose objects go through `copy`. The others are spared the code for pickling.
+COPIED = ("multiraft.raft.", "multiraft.messages", "multiraft.ranges.state.keyspace")
 COMPILER = [
     *shlex.split(os.environ.get("CC") or "cc"),
     *(["-bundle", "-undefined", "dynamic_lookup"] if sys.platform == "darwin" else ["-shared", "-fno-plt"]),
@@ -86,8 +88,7 @@ def translate(sources: dict[str, Path], scratch: str, jobs: int) -> dict[str, Pa
     """Return the C file of each module."""
     from Cython.Build import cythonize
 
-    # Only the Raft core is ever copied, and pickling support is much code.
-    copied = {name for name in sources if name.startswith(("multiraft.raft.", "multiraft.messages"))}
+    copied = {name for name in sources if name.startswith(COPIED)}
     return {
         made.name: Path(made.sources[0])
         for names in (copied, sources.keys() - copied)

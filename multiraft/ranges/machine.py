@@ -18,6 +18,7 @@ from typing import Any, Final
 import attrs
 import cbor2
 
+from multiraft import native
 from multiraft.cluster.machines import ASKED_KEYS, NOT_MINE, Divisible, Measure, Piece
 from multiraft.interfaces import StateMachine
 from multiraft.ranges.apply import KINDS, frees_space
@@ -488,7 +489,7 @@ class RangeMachine(Divisible):
 def _decode(data: bytes) -> list[Any] | None:
     """An entry of the current format, else None. Raises: UnknownCommand for a later format."""
     try:
-        command = cbor2.loads(data)
+        command = native.loads(data)
     except cbor2.CBORDecodeError:
         return None
     if type(command) is not list or not command or type(command[0]) is not int:

@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-import cbor2
-
+from multiraft import native
 from multiraft.ranges.item import Effect
 from multiraft.ranges.state.rows import NUMBER, Row, pending_rows
 from multiraft.ranges.transactions.locks import ConflictIndex, Footprint, Lock, Span
@@ -58,7 +57,7 @@ class Pending:
         for row, value in rows:
             slot = NUMBER.unpack(row[-NUMBER.size :])[0]
             used.add(slot)
-            kind, *record = cbor2.loads(value)
+            kind, *record = native.loads(value)
             if kind == HORIZONS:
                 self.horizon, self.uuid_horizon = record
             elif kind == RECEIPT:
@@ -73,7 +72,7 @@ class Pending:
             slot = self._free.pop()
         else:
             slot = self._slots = self._slots + 1
-        self._state.writes[self._prefix + NUMBER.pack(slot)] = cbor2.dumps(record)
+        self._state.writes[self._prefix + NUMBER.pack(slot)] = native.dumps(record)
         return slot
 
     def _erase(self, slot: int) -> None:
@@ -82,7 +81,7 @@ class Pending:
 
     def raise_horizons(self, horizon: bytes = b"", uuid_horizon: int = 0) -> None:
         self.horizon, self.uuid_horizon = max(self.horizon, horizon), max(self.uuid_horizon, uuid_horizon)
-        record = cbor2.dumps((HORIZONS, self.horizon, self.uuid_horizon))
+        record = native.dumps((HORIZONS, self.horizon, self.uuid_horizon))
         self._state.writes[self._prefix + NUMBER.pack(HORIZONS_SLOT)] = record
 
     # --- receipts ---------------------------------------------------------------------------------
@@ -98,7 +97,7 @@ class Pending:
         """What the entry with this id returned. None if it has no receipt, or a tombstone."""
         receipt = self.receipts.get(id_)
         row = None if receipt is None else self._state.find(self._prefix + NUMBER.pack(receipt.slot))
-        return None if row is None else cbor2.loads(row)[-1]
+        return None if row is None else native.loads(row)[-1]
 
     def drop(self, id_: bytes) -> None:
         receipt = self.receipts.pop(id_, None)

@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-import cbor2
 import trio
 
+from multiraft import native
 from multiraft.cluster.machines import NOT_MINE
 from multiraft.cluster.routing.batching import Batch, Batcher, Order
 from multiraft.cluster.routing.wire import Elsewhere, is_elsewhere
@@ -261,7 +261,7 @@ class _Writes:
         if first.alone and first.age:
             sender.in_task(batch, self._route)
             return
-        data, group = cbor2.dumps(self._entry), sender.router.local(batch.range, may_write=True)
+        data, group = native.dumps(self._entry), sender.router.local(batch.range, may_write=True)
         if group is None:
             sender.router.start_at(batch.range.group, PROPOSE, [first.key, data, None], self)
             return
@@ -300,7 +300,7 @@ class _Writes:
 
     def _finish(self, outcomes: Sequence[Any]) -> None:
         # Only a receipt may be dropped. A tombstone must stay, or the entry could still be applied.
-        if type(outcomes[0]) is not list or any(type(each) is not list for each in outcomes):
+        if type(outcomes[0]) is not list or {*map(type, outcomes)} != {list}:
             self._sender.proposer.drop_later(self._entry[2], self._entry[ID_AT])
         self._sender.finish(self._batch, outcomes)
 

@@ -7,6 +7,8 @@ from typing import Any, Final
 import attrs
 import cbor2
 
+from multiraft.native import try_loads
+
 REFUSED_TAG: Final = 25501
 SCALARS: Final = frozenset({bytes, int, bool, float, type(None)})
 """Types that come back from CBOR unchanged, whatever the value."""
@@ -29,6 +31,8 @@ def dumps(value: object, *, canonical: bool = False) -> bytes:
 
 def loads(data: bytes) -> Any:
     """Decode what `dumps` made. Raises: TypeError, for example if it is nested too deeply."""
+    if try_loads is not None and (value := try_loads(data, 8)) is not None:
+        return value
     try:
         return cbor2.loads(data, tag_hook=_decode)
     except (cbor2.CBORError, ValueError) as error:
