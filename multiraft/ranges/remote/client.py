@@ -114,8 +114,10 @@ class RemoteDatabase(Database):
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
+            # Inherited methods that need a host fail on a private attribute.
+            what = "local host" if name.startswith("_") else repr(name)
             raise AttributeError(
-                f"a connected database has no {name!r}; cluster, statistics(), backup() and pipeline() "
+                f"a connected database has no {what}; cluster, statistics(), backup() and pipeline() "
                 "need open_database()"
             )
 
