@@ -35,6 +35,8 @@ class Job:
     scope: trio.CancelScope | None = None
     listening = True
     """False once the caller has left."""
+    relays = False
+    """A thread is blocked on it, and will wake the next one."""
 
     def __init__(
         self,
@@ -74,11 +76,6 @@ class Job:
         self.resolve(value)
 
 
-def _release(jobs: list[Job]) -> None:
-    for job in jobs:
-        job.waker.release()
-
-
 class Portal:
     """The thread. Its queues are bounded by the number of callers, as each one waits for its job.
 
@@ -92,6 +89,7 @@ class Portal:
         self._context, self._on_exit = context, on_exit
         self._target: Any = None
         self._inbox: deque[Job] = deque()
+        self._unreleased: deque[Job] = deque()
         self._running: set[Job] = set()
         self._finished: dict[Deliver, list[Job]] = {}
         self._opening, self._opened, self._stop = trio.CancelScope(), trio.Event(), trio.Event()
@@ -135,7 +133,7 @@ class Portal:
         """Start a job for a thread that may block on it."""
         if threading.current_thread() is self._thread:
             raise RuntimeError("this call would deadlock: it was made in the host's own thread")
-        job = Job(self, _release, threading.Lock(), function, args, options)
+        job = Job(self, self._release, threading.Lock(), function, args, options)
         job.waker.acquire()
         self.queue(job)
         self.wake()
@@ -143,10 +141,15 @@ class Portal:
 
     def block(self, job: Job, timeout_s: float = -1) -> Any:
         """Return the result of `start`. A timeout or a signal handler's exception cancels the job."""
+        # Signal handlers run in the main thread, and could break the relay.
+        relays = job.relays = threading.current_thread() is not threading.main_thread()
         is_done = False
         try:
             is_done = job.waker.acquire(timeout=timeout_s)
         finally:
+            job.relays = False  # first: after a timeout, `_release` must not count on this thread
+            if relays:
+                self._release([])
             if not is_done:
                 job.cancel()
         if not is_done:
@@ -154,6 +157,17 @@ class Portal:
         if job.error is not None:
             raise job.error
         return job.value
+
+    def _release(self, jobs: list[Job]) -> None:
+        """Wake blocked threads one after another. Woken together, they would all contend for the GIL."""
+        self._unreleased.extend(jobs)
+        with suppress(IndexError):
+            while self._unreleased:
+                job = self._unreleased.popleft()
+                relays = job.relays
+                job.waker.release()
+                if relays:
+                    return
 
     def evaluate(self, function: Callable[[], Any]) -> Any:
         """Run a plain function in the trio thread, and block until it returns."""

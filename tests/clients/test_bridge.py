@@ -191,6 +191,18 @@ def test_timeouts_lose_no_change(tmp_path):
         assert values == [*range(1, 51)]
 
 
+def test_threads_that_time_out_leave_no_other_thread_blocked(tmp_path):
+    def work(number):
+        for turn in range(100):
+            with suppress(TimeoutError), sync.timeout(turn / 50_000):
+                db.get(b"a")
+            db.call(add, b"a", number)
+
+    with sync.open_database(config(tmp_path), [add]) as db, ThreadPoolExecutor(16) as pool:
+        list(pool.map(work, range(16)))
+        assert db.get(b"a") == b"12000"
+
+
 def test_a_failed_host_fails_later_calls_and_its_block(tmp_path):
     async def crash():
         raise OSError("broken")
