@@ -132,8 +132,8 @@ class ReadQueue:
         if self._sent_ticks is _NOTHING:
             self._sent_ticks = {}
         sent = self._sent_ticks
-        while sent and sent[first := next(iter(sent))] < tick - lease_ticks_max:
-            del sent[first]  # no lease counts from there any more
+        while sent and sent[next(iter(sent))] < tick - lease_ticks_max:
+            del sent[next(iter(sent))]  # no lease counts from there any more
         sent[self._position] = tick
         return self._position
 

@@ -271,7 +271,9 @@ class RangeMachine(Divisible):
         try:
             command = _decode(data)
             return legacy.frees_space(data) if command is None else frees_space(command, self.functions)
-        except (UnknownCommand, *MALFORMED):
+        except UnknownCommand:
+            return False
+        except MALFORMED:
             return False
 
     def query(self, request: object) -> object:
