@@ -47,7 +47,7 @@ class _Process:
             on_failure.pop_all()
         self._stream = trio.SocketStream(ours)
 
-    async def exchange(self, message: object) -> Any:
+    async def exchange(self, message: Any) -> Any:
         """Raises: TransactionTooLarge if the process has died."""
         data, received, size = marshal.dumps(message), bytearray(), 0
         try:

@@ -9,7 +9,7 @@ from multiraft.kv.redis.limits import REPLY_BYTES_MAX
 from multiraft.ranges import Refused
 
 OK: Final = b"+OK\r\n"
-_RESP3_TYPES: Final = {dict: b"%", Members: b"~", Push: b">"}
+_RESP3_TYPES: Final[dict[type, bytes]] = {dict: b"%", Members: b"~", Push: b">"}
 
 COPY_BYTES_MAX: Final = 1024
 """Longer values are copied only once, when the whole reply is known to fit."""

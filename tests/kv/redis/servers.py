@@ -8,9 +8,9 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import hiredis
 import pytest
@@ -145,3 +145,34 @@ def one_host(folder: Path, *more: str) -> Iterator[int]:
 
 def plain(text: object) -> str:
     return re.sub(r"\s+", " ", str(text)).strip()
+
+
+class Served(NamedTuple):
+    process: Command
+    http: str
+    port: int
+
+
+@contextmanager
+def three_hosts(folder, *more):
+    addresses = free_addresses(9)
+    with ExitStack() as stack:
+        hosts = []
+        for number in range(3):
+            listen, http, redis = addresses[number::3]
+            command = ["serve", "--listen", listen, "--http", http, "--redis", redis, *more]
+            command += ["--data-dir", str(folder / str(number)), "--peers", ",".join(addresses[:3])]
+            process = Command(command, str(folder / f"{number}.log"))
+            stack.callback(process.kill)
+            hosts.append(Served(process, http, int(redis.rpartition(":")[2])))
+        for host in hosts:
+            wait_for(host.port, lambda: any(each.process.status is not None for each in hosts))
+        yield hosts
+
+
+def until(condition, seconds=60):
+    end = time.monotonic() + seconds
+    while not (found := condition()):
+        assert time.monotonic() < end, "timed out"
+        time.sleep(0.02)
+    return found

@@ -86,7 +86,7 @@ def _evaluate(host: BufferedRWPair, request: list[Any]) -> Any:
     return lua.execute(_bytecode(b"environment"), call, random.getrandbits(31), *map(to_lua, request))
 
 
-def _send(host: BufferedRWPair, message: object) -> None:
+def _send(host: BufferedRWPair, message: Any) -> None:
     data = marshal.dumps(message)
     host.write(len(data).to_bytes(HEADER_BYTES) + data)
     host.flush()
