@@ -150,7 +150,7 @@ class Client:
         """
         if value is None:  # which deletes the key in `write_many`
             raise TypeError("a value is bytes, not None; `delete` deletes a key")
-        await self._write(key, value.encode() if isinstance(value, str) else value, idempotency_key)
+        await self._write(key, value, idempotency_key)
 
     async def delete(self, key: bytes, *, idempotency_key: str | UUID | None = None) -> None:
         """Delete one key, whether or not it is there. Raises: as `put`."""
@@ -159,7 +159,8 @@ class Client:
     async def _write(self, key: bytes, value: bytes | None, given: str | UUID | None) -> None:
         method, path = "DELETE" if value is None else "PUT", f"/kv/{_quoted(key)}"
         try:
-            if given is not None or self._retry_writes:
+            # httpx also sends text and streams, which a batch cannot carry.
+            if given is not None or (self._retry_writes and type(value) in (bytes, type(None))):
                 if self._deduplicates:
                     await self._ask(method, path, once=self._key(given), repeatable=True, content=value)
                 else:  # an older host would ignore the key of a PUT, but it refuses a batch

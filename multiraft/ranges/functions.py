@@ -37,6 +37,8 @@ class Function(Generic[P, R]):
         self.name = name
         self.run = run
         self.read_only = read_only
+        self.returns_value = name == GET
+        """A promise that it just returns the value of an untagged item, so that a read can skip the call."""
         self.frees_space = frees_space
         self.max_fields = inf if max_fields is None else max_fields
 

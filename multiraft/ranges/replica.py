@@ -31,6 +31,7 @@ from multiraft.ranges.idempotency import Token
 from multiraft.ranges.legacy.commands import encode_operations
 from multiraft.ranges.machine import RangeMachine
 from multiraft.ranges.proposer import ID_AT, PROPOSE, QUEUE
+from multiraft.ranges.state.rows import HEAD_BYTES, STRING
 from multiraft.ranges.tasks import Tasks
 from multiraft.ranges.transactions.locks import Footprint, Lock
 from multiraft.ranges.transactions.queue import LockQueue
@@ -91,6 +92,12 @@ def read_now(machine: RangeMachine, body: Sequence[Any], now: int) -> list[objec
         elif now and intents_in(machine, footprint):
             raise Rejected(BLOCKED)
         validate(keys, checks, lock_free=True)
+    elif len(calls[0]) == 2 and (function := machine.functions.get(calls[0][0])) and function.returns_value:
+        key = calls[0][1]
+        row = keys.rows.find((keys.space or keys.parts.of(key)).keys + key)
+        if row is None or row[0] == STRING:  # no tag, expiry or fields
+            machine.read.append(key)
+            return [row and row[HEAD_BYTES:]]
     if calls:
         machine.read.append(calls[0][1])
     return run_calls(keys, machine.functions, calls, {}, now=now, inline_fields=INLINE_FIELDS)
