@@ -18,6 +18,9 @@ def get(item: Item) -> bytes | None:
     return item.value
 
 
+get.returns_value = True
+
+
 @function("put")
 def put(
     item: Item, value: bytes, expires_ms: int, keep_expiry: bool, only: bool | None, give_old: bool
