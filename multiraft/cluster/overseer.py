@@ -332,7 +332,13 @@ class Overseer:
         if (heir := self._heir(group, self._presence, now)) is not None:
             await group.transfer_leadership(heir)
             return False
-        if table.settings.paused or not self._presence.complete(table.hosts, table.settings, now):
+        # A dead host that is being replaced will not report.
+        awaited = [
+            number
+            for number, host in table.hosts.items()
+            if host.state is not HostState.DRAINING or not self._host.is_silent(host.address)
+        ]
+        if table.settings.paused or not self._presence.complete(awaited, table.settings, now):
             return False
         return await self._plan(nursery, self._presence, table, table.settings)
 

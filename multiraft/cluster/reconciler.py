@@ -428,6 +428,8 @@ class Reconciler:
         gone = {id_ for id_, number in numbers.items() if hosts[number].state is HostState.GONE}
         for id_ in {*step.remove} - gone - {group.member_id}:  # the own one sees to that itself
             stands = said.get(id_)
+            if stands is None and self._host.silent_s(group.members[id_].address) > patience_s:
+                continue  # it has had that time already
             if (stands is None or stands.busy) and waited_s <= patience_s * (BUSY_TIMES if stands else 1):
                 return group.members[id_]
         return None

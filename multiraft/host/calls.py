@@ -352,6 +352,9 @@ class Calls:
         is_stalled = address in self._scheduler.stalled_peers
         return is_stalled or address in self._mute or self._questions.silent_s(address) > 0
 
+    def silent_s(self, address: str) -> float:
+        return self._questions.silent_s(address)
+
     async def wait_links(self) -> None:
         """Return when a link opens or breaks."""
         await self._links_changed.park()

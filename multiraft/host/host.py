@@ -180,6 +180,10 @@ class Host(RecoveryCalls):
         """Whether the host there is unreachable or reports stalled storage. Calls should go elsewhere."""
         return self._calls.is_silent(address)
 
+    def silent_s(self, address: str) -> float:
+        """For how long the heartbeats of the host there have been missing; 0 if they are not."""
+        return self._calls.silent_s(address)
+
     async def wait_links(self) -> None:
         """Return when a link to another host opens or breaks."""
         await self._calls.wait_links()

@@ -90,7 +90,8 @@ class Backups:
                     check_pause(pause_s)
                     return cbor2.dumps([None, await self._cut(id_, pause_s)])
                 case [str(method), bytes(id_), str(address), *rest] if method == READ:
-                    if not self._host.met(address) and address not in self._addresses():
+                    is_linked = address == self._host.address or self._host.met(address)
+                    if not is_linked and address not in self._addresses():
                         raise BackupFailed(f"{address} is not a host of this cluster")
                     return await self._host.call(address, CALL, cbor2.dumps([READ, id_, *rest]))
                 case [str(method), bytes(id_)] if method in (RENEW, RELEASE):
