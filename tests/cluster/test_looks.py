@@ -239,3 +239,12 @@ async def test_of_four_copies_in_three_zones_one_in_each_votes(
     with trio.move_on_after(5):
         await look(first_host(zones), steps)
     assert {*steps} == expected
+
+
+@pytest.mark.parametrize(("silent_s", "waits"), [(0, True), (9, True), (11, False)])
+async def test_a_move_does_not_wait_again_for_a_host_that_has_long_been_unreachable(silent_s, waits):
+    router = first_host("AAAA")
+    router.host.config, router.host.silent_s = SimpleNamespace(leader_wait_s=10), lambda _: silent_s
+    row, group = router.table.groups[GROUP], router.host.groups[GROUP]
+    busy = Reconciler(router, lambda _: None)._busy_at(row, group, Step(remove=(3,)), {})
+    assert (busy is not None) == waits

@@ -108,12 +108,16 @@ def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tm
             hosts.start(n)
             hosts.wait_ready()
             if n == order[1]:
+                hosts.manage("backup", str(tmp_path / "during"))
+                assert (tmp_path / "during/groups.json").exists()
                 hosts.manage("split", "2", "--at", "m")
             for each in range(4):
                 hosts.use(each)
         with hosts.client(0) as client:
             eventually(lambda: client.lpush("list", 1))
             assert client.pipeline().incr("0").incr("z").execute() == [17, 17]
+        hosts.manage("backup", str(tmp_path / "after"))
+        assert (tmp_path / "after/manifest.json").exists()
     finally:
         for process in hosts.processes.values():
             process.kill()
