@@ -26,6 +26,8 @@ from tempfile import TemporaryDirectory
 
 import httpx
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import Bench, Figures, RunFailed, arguments, run_json
@@ -40,7 +42,7 @@ class Host:
     def __init__(self, folder: Path, ports: list[int]) -> None:
         self.folder = folder
         self.listen, self.http, self.redis = (f"127.0.0.1:{port}" for port in ports)
-        self.client = redis.Redis("127.0.0.1", ports[2], retry=None, socket_timeout=120)
+        self.client = redis.Redis("127.0.0.1", ports[2], retry=Retry(NoBackoff(), 0), socket_timeout=120)
         self.process: subprocess.Popen[bytes] | None = None
         self.peak_mib = 0
 

@@ -132,7 +132,7 @@ class _Copy:
         async with trio.open_nursery() as nursery:
             for address, todo in [*by_host.items()] * RANGES_PER_HOST:
                 nursery.start_soon(work, address, todo)
-            while True:
+            while not nursery.cancel_scope.cancel_called:
                 await trio.sleep(LEASE_S / 6)
                 with trio.move_on_after(LEASE_S / 6), suppress(Exception):  # the reads report failures
                     await self._ask(RENEW)

@@ -286,7 +286,7 @@ class Database:
         """The caller keeps `end` alive: RocksDB holds only its address."""
         options = ReadOptions()
         options.set_iterate_upper_bound(end)
-        options.fill_cache(False)
+        options.fill_cache(False)  # type: ignore[call-arg]  # rocksdict's stubs lack the argument
         return self._db.iter(options)
 
     def _blocks(self, found: RdictIter, start: bytes, _end: bytes) -> Iterator[Block]:
