@@ -130,10 +130,12 @@ def footprint_of(
 
 
 def with_locks(footprint: Footprint, locks: Sequence[Any]) -> Footprint:
-    """Add the keys and spans of a locking read."""
-    for each in locks:
+    """Add the keys and spans of a locking read. One that is wrapped in a list is shared."""
+    for lock in locks:
+        exclusive = type(lock) is bytes or len(lock) != 1
+        each = lock if exclusive else lock[0]
         if type(each) is bytes:
-            footprint.points[each] = True
+            footprint.points[each] = exclusive or footprint.points.get(each, False)
         else:
-            footprint.spans.append((each[0], each[1], True))
+            footprint.spans.append((each[0], each[1], exclusive))
     return footprint

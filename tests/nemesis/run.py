@@ -1,5 +1,6 @@
 """One run: clients, faults and range changes at the same time, and then the checks."""
 
+import signal
 import time
 from collections import Counter
 from itertools import pairwise
@@ -65,9 +66,10 @@ class Run:
 
     async def _inject_faults(self, random):
         cluster, options = self.cluster, self.options
-        until, names = trio.current_time() + options.seconds, []
+        self._until, names = trio.current_time() + options.seconds, []
+        signal.signal(signal.SIGUSR1, lambda *_: setattr(self, "_until", 0))
         await trio.sleep(CALM_S)
-        while trio.current_time() < until or self.counts["faults"] < len(options.faults):
+        while trio.current_time() < self._until or self.counts["faults"] < len(options.faults):
             names = names or random.sample(options.faults, len(options.faults))
             fault, began = FAULTS[names.pop()], trio.current_time()
             victim, *others = random.sample(cluster.hosts, len(cluster.hosts))

@@ -91,6 +91,7 @@ class Attempt:
     Attributes:
         anchor: Set by the first `lock` or `commit` if it is not given.
         failed: A Prepare had an unknown outcome, so the attempt must not commit.
+        shared: `lock` takes shared locks. A write to such a key still waits for the other holders.
     """
 
     def __init__(
@@ -99,7 +100,7 @@ class Attempt:
         self._proposer, self._recovery, self._tasks = proposer, recovery, tasks
         self._host, self._ranges = proposer.router.host, proposer.router.ranges
         self.id, self.age, self.anchor = proposer.new_id(), age, anchor
-        self.failed = False
+        self.failed = self.shared = False
         self._spans: dict[Range, Span] = {}
         """Where it may have locks."""
         self._results: dict[int, Any] = {}
@@ -130,7 +131,7 @@ class Attempt:
             self._recovery.running.discard(self.id)
 
     async def lock(self, locks: Sequence[bytes | Span]) -> None:
-        """Lock keys and spans exclusively, before they are read."""
+        """Lock keys and spans before they are read."""
         work = Work(locks=[*locks])
         self.anchor = self.anchor or work.hull()[0]
         while work:
@@ -201,7 +202,8 @@ class Attempt:
         (range_, work), host = part, self._host
         while True:
             request, span = work.encode(), work.hull()
-            size = len(request) + len(span[0]) + len(host.address) + len(dumps(work.locks))
+            locks = [[each] if self.shared else each for each in work.locks]
+            size = len(request) + len(span[0]) + len(host.address) + len(dumps(locks))
             if size <= self._room(range_) or len(work) == 1:
                 break
             left.add(work.split_off_half())
@@ -209,7 +211,7 @@ class Attempt:
         head = [FORMAT, commands.PREPARE, span[0], host.now_ms(), self.id]
         try:
             (outcome,) = await self._proposer.propose(
-                [*head, self.anchor, host.address, self.age, request, work.locks], self.age
+                [*head, self.anchor, host.address, self.age, request, locks], self.age
             )
         except (OutcomeUnknown, trio.Cancelled) as error:
             # It could arrive after the Resolve, and a commit record would then apply it a second time.

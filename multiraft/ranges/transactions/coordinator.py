@@ -70,14 +70,24 @@ class Coordinator:
             return await attempt.commit(calls, reads, token)
 
     async def transact(self, body: Body, token: Token | None) -> Any:
-        age = self._sender.proposer.new_id()
+        age, has_written = self._sender.proposer.new_id(), False
+
+        async def run(locking: Attempt | None) -> list[Any]:
+            nonlocal has_written
+            tx = HostTransaction(self._sender, age, locking)
+            try:
+                return await self._run_body(body, tx, token)
+            finally:
+                has_written |= bool(tx._calls)
 
         async def attempt(number: int) -> list[Any]:
             if number < OPTIMISTIC_ATTEMPTS or not self._sender.peers.upgraded:
-                return await self._run_body(body, HostTransaction(self._sender, age, None), token)
+                return await run(None)
             await self._sender.replicas.pause.wait()
             with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
-                return await self._run_body(body, HostTransaction(self._sender, age, locking), token)
+                # Readers with exclusive locks would run one at a time, and writers queue behind them all.
+                locking.shared = not has_written
+                return await run(locking)
 
         return (await self._repeat(attempt, token))[0]
 
