@@ -26,7 +26,12 @@ def parse():
     )
     add = parser.add_argument
     add("--seed", type=int, default=1, help="fixes the faults and their victims, but not the timing")
-    add("--seconds", type=positive, default=180, help="duration, or until SIGUSR1; each fault runs once at least")
+    add(
+        "--seconds",
+        type=positive,
+        default=180,
+        help="duration, or until SIGUSR1; each fault runs once at least",
+    )
     add("--rate", type=positive, default=30, help="requests started per second")
     add("--hosts", type=int, default=4, choices=range(4, 8), help="number of hosts")
     add("--faults", nargs="+", default=[*FAULTS], choices=FAULTS, metavar="FAULT", help="faults to inject")

@@ -189,6 +189,16 @@ def a_merge_keeps_the_left_mark(patch):
     wrap(patch, RangeMachine, "merge", merged)
 
 
+@without("SharedLocks", scenes.locking_readers_overlap, scan=False)  # not in the model
+def locking_reads_are_always_exclusive(patch):
+    async def lock(real, attempt, locks):
+        attempt.shared = False
+        await real(attempt, locks)
+
+    wrap(patch, Attempt, "lock", lock)
+
+
+@without("ReadLocks", scenes.locking_readers_overlap, scan=False)
 @without("ReadLocks", scenes.write_skew)
 def prepare_takes_no_shared_locks(patch):
     def add_lock(real, pending, lock):
@@ -198,6 +208,7 @@ def prepare_takes_no_shared_locks(patch):
     wrap(patch, Pending, "add_lock", add_lock)
 
 
+@without("GapLocks", scenes.locking_readers_overlap, scan=True)
 @without("GapLocks", scenes.write_skew, scan=True)
 def scans_lock_no_spans(patch):
     def add_lock(real, pending, lock):

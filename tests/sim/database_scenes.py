@@ -9,6 +9,7 @@ from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.commands import PREPARE, RESOLVE, WRITE
 from multiraft.ranges.housekeeping import ABANDONED_S, INTERVAL_S
 from multiraft.ranges.sender import Sender
+from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.queue import ABORT_S
 from tests.sim.database_backups import backups
 from tests.sim.database_clients import add
@@ -167,6 +168,25 @@ async def scanned_key_changes(stage, value, meanwhile=nothing):
 
     await db.transact(copy)
     expect("the copy", await db.get(B), value)
+
+
+async def locking_readers_overlap(stage, scan):
+    """They hold their locks at the same time, and lose no update when they write after all."""
+    stage.patch.setattr(coordinator, "OPTIMISTIC_ATTEMPTS", 0)
+    seen, resume = [], trio.Event()
+
+    async def extend(tx):
+        value = dict(await tx.scan(A, A + b"!")).get(A) if scan else await tx.get(A)
+        seen.append(value)
+        await resume.wait()
+        tx.put(A, (value or b"") + b"x")
+
+    results = [stage.start(stage.db.transact, extend) for _ in range(3)]
+    await trio.sleep(1)
+    expect("concurrent readers", len(seen), 3)
+    resume.set()
+    expect("the results", [await each for each in results], [None] * 3)
+    expect("the value", await stage.db.get(A), b"xxx")
 
 
 async def pipeline_meets_a_lock(stage):

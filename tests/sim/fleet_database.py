@@ -10,6 +10,7 @@ from multiraft.cluster.routing.router import Router
 from multiraft.errors import OutcomeUnknown
 from multiraft.ranges import housekeeping, proposer
 from multiraft.ranges.state.rows import KEY_AT
+from multiraft.ranges.transactions import coordinator
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.world import Violation
 from tests.sim.database_backups import make_deterministic
@@ -53,6 +54,8 @@ class DatabaseFleet(StoreFleet):
             patch.setattr(housekeeping, "INTERVAL_S", 0.1)
             patch.setattr(housekeeping, "RECEIPTS_S", 0.1)
             patch.setattr(housekeeping, "ABANDONED_S", 0.3)
+        if plan.seed % 4 == 2:  # all transactions start with shared locks, and writers upgrade them
+            patch.setattr(coordinator, "OPTIMISTIC_ATTEMPTS", 0)
         self._disturb_proposals()
 
     def _disturb_proposals(self):
