@@ -116,7 +116,13 @@ def _commit(machine: RangeMachine, pending: Pending, id_: bytes, request: bytes)
         machine.check_keys(Footprint({token.anchor: False}))
         idempotency.check_unused(keys, token)
     _admit(machine, pending, footprint, id_)
-    results, effects = _run(machine, pending, id_, calls, checks, len(request))
+    puts = None if checks or pending.locks is not None else _plain_puts(calls)
+    if puts is None:
+        results, effects = _run(machine, pending, id_, calls, checks, len(request))
+    else:  # they cannot fail, and need not load what they replace
+        results, effects = dumps([None] * len(calls)), []
+        for key, value in puts.items():
+            keys.put(key, value)
     if pending.locks is not None:
         effects = [*(pending.intents_of(id_) | {each.key: each for each in effects}).values()]
         pending.release(id_)
@@ -126,6 +132,16 @@ def _commit(machine: RangeMachine, pending: Pending, id_: bytes, request: bytes)
         idempotency.remember(keys, token, results)
         machine.machines.expiring[machine.group] = machine
     return results
+
+
+def _plain_puts(calls: Sequence[Call]) -> dict[bytes, bytes] | None:
+    """The last value of each key, if all calls are puts."""
+    puts = {}
+    for call in calls:
+        if call[0] != PUT or type(call[2]) is not bytes:
+            return None
+        puts[call[1]] = call[2]
+    return puts
 
 
 def _run(
