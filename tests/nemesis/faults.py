@@ -72,5 +72,12 @@ async def chaos(cluster, random, _victim, _others):
 
 
 MINORITY = (kill, pause, isolate, inbound, outbound, link, flap, reset, *[stall] * CAN_STALL)
-"""These leave every range a majority, so no host but the victim may report an unknown outcome."""
+"""These leave every range a majority."""
 FAULTS = {each.__name__: each for each in (*MINORITY, halves, killall, chaos)}
+
+
+def cut_off(fault, victim, others):
+    """The hosts that may report an unknown outcome. A broken link affects both of its ends alike."""
+    if fault is link:
+        return [victim, others[0]]
+    return [victim] if fault in MINORITY else [victim, *others]

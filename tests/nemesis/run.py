@@ -11,7 +11,7 @@ import trio
 from multiraft.testing.simulator.world import Violation
 from tests.nemesis.backups import run_backups
 from tests.nemesis.clients import ACCOUNTS, COUNTERS, LISTS, RETRIED, TOTAL, Clients
-from tests.nemesis.faults import FAULTS, MINORITY
+from tests.nemesis.faults import FAULTS, cut_off
 from tests.nemesis.feed import FeedReader
 from tests.nemesis.hosts import TIMEOUT_S
 from tests.sim.linearizability import Outcome
@@ -36,7 +36,7 @@ class Run:
         self._feed = FeedReader(cluster.hosts, self._random("feed"), self.counts)
         self._stop = trio.Event()
         self._outages = []
-        """Hosts that could not count on a majority, from when and until when."""
+        """Hosts that may have been unable to reach a leader, from when and until when."""
 
     def _random(self, name):
         return Random(f"{self.options.seed}/{name}")
@@ -81,9 +81,7 @@ class Run:
             cluster.heal()
             await cluster.wait_ready()
             await trio.sleep(CALM_S)
-            self._outages.append(
-                ([victim] if fault in MINORITY else cluster.hosts, began, trio.current_time())
-            )
+            self._outages.append((cut_off(fault, victim, others), began, trio.current_time()))
             say("   ", dict(self.counts - before), *self._unexplained(since=began)[:1])
             self.counts["faults"] += 1
 
