@@ -61,7 +61,7 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     "--redis-split-transactions",
     type=bool,
     metavar="true|false",
-    help="Have their transactions over several groups done group by group, not refused.  [default: false]",
+    help="Make MULTI without WATCH atomic only within each range, which is cheaper.  [default: false]",
 )
 @click.option(
     "--functions",

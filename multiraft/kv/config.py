@@ -151,8 +151,7 @@ class KvTable:
     redis_password_file: str | None = attrs.field(default=None, validator=_one(str, "not a path"))
     """File whose first line is the Redis password, instead of `redis_password`. Default: none."""
     redis_split_transactions: bool | None = attrs.field(default=None, validator=_one(bool, "not a boolean"))
-    """Transactions with keys of several groups are done group by group, as MSET is, and not refused. For
-    caches, whose frameworks send many keys so. Those with WATCH stay refused. Default: false."""
+    """MULTI without WATCH is atomic only within each range, which is cheaper. Default: false."""
 
     def __attrs_post_init__(self) -> None:
         if self.join and self.peers is not None:

@@ -41,7 +41,7 @@ from multiraft.kv.redis.words import Words, Wrong
 from multiraft.kv.redis.workspace import Workspace, turn_for
 from multiraft.kv.types import keys, strings
 from multiraft.logs import get_logger
-from multiraft.ranges import KEY_BYTES_MAX, Refused, Seen
+from multiraft.ranges import KEY_BYTES_MAX, Refused
 
 WATCHED_MAX: Final = 1_000
 
@@ -421,12 +421,12 @@ class Session:
                 return self.server.about.answer(words)
         return "OK"
 
-    def _end_multi(self, name: str) -> tuple[Multi, list[Seen]]:
+    def _end_multi(self, name: str) -> tuple[Multi, dict[bytes, int]]:
         multi, watched = self._multi, self._watched
         if multi is None:
             raise Wrong(f"ERR {name} without MULTI")
         self._multi, self._watched = None, {}
-        return multi, [Seen(key, version) for key, version in watched.items()]
+        return multi, watched
 
     async def _watch(self, names: Words) -> Reply:
         if self._multi is not None:
@@ -434,7 +434,7 @@ class Session:
         if len(self._watched.keys() | names) > WATCHED_MAX:
             raise Wrong(f"ERR {WATCHED_MAX} keys can be watched at most")
         try:
-            calls = for_each(keys.version, names, list).calls
+            calls = for_each(keys.watch if self.server.db.upgraded else keys.version, names, list).calls
         except ValueError as wrong:
             raise Wrong(f"ERR {wrong}") from None
         versions = await run_by_range(self.server.db, calls, divisible=True)

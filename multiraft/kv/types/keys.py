@@ -33,6 +33,12 @@ def version(item: Item) -> int:
     return 0 if item.value is None else item.version
 
 
+@function("key.watch", read_only=True, frees_space=True)
+def watch(item: Item) -> int:
+    """Return the version, or for a missing key its last version, negated."""
+    return item.version or -item.last_version
+
+
 @function("expiry", read_only=True, frees_space=True)
 def expiry(item: Item) -> int | None:
     """Return when the key expires: 0 for never, None if it is missing."""

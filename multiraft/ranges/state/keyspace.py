@@ -35,6 +35,7 @@ from multiraft.ranges.state.shared import SharedState
 from multiraft.ranges.transactions.locks import Footprint
 from multiraft.types import GroupId
 
+DELETED_VERSIONS_MAX: Final = 1 << 15
 PURGE_KEYS: Final = 1000
 """Expired items that one entry deletes."""
 NO_PARTS: Final = Parts()
@@ -191,6 +192,8 @@ class Keyspace:
         """
         item = Item(key, max(self.time, now))
         head = self.head(key)
+        if now:  # only in reads, because replicas remember different deletions
+            item.last_version = head.version if head else self.state.deleted_versions.get(hash(key), 0)
         if head is None:
             return item
         if head.expires and self.has_expired(key, head.expires, now):
@@ -230,8 +233,13 @@ class Keyspace:
             self.history.record(self.mark, key, value, effect)
 
     def delete(self, key: bytes) -> None:
-        if self._unlink(key) is not None:
+        if (head := self.head(key)) is not None:
+            self._unlink(key)
             space, state = self.space or self.parts.of(key), self.state
+            state.deleted_versions[hash(key)] = head.version
+            state.deleted_versions.move_to_end(hash(key))
+            if len(state.deleted_versions) > DELETED_VERSIONS_MAX:
+                state.deleted_versions.popitem(last=False)
             row = space.keys + key
             state.writes[row] = state.writes[space.order_row(key)] = None
             state.ordered.discard(row)

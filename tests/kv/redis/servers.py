@@ -170,9 +170,9 @@ def three_hosts(folder, *more):
         yield hosts
 
 
-def until(condition, seconds=60):
+def until(condition, seconds=60, pause_s=0.02):
     end = time.monotonic() + seconds
     while not (found := condition()):
         assert time.monotonic() < end, "timed out"
-        time.sleep(0.02)
+        time.sleep(pause_s)
     return found

@@ -143,6 +143,13 @@ def test_a_transaction_can_span_ranges(client: Client, port: int) -> None:
     assert client("DEL", "a", far, "m") == 2
 
 
+def test_watch_notices_a_key_that_came_and_went(client):
+    """arq relies on this to run each job once."""
+    for changed, reply in [("claim", None), ("claim2", [b"PONG"]), ("claim", None)]:
+        commands = [["WATCH", "claim"], ["SET", changed, 1], ["DEL", changed], ["MULTI"], ["PING"], ["EXEC"]]
+        assert client.many(commands)[-1] == reply
+
+
 def test_readers_never_see_half_a_write(client, port):
     names = ["0half", "half", b"\xffhalf"]
 
