@@ -187,8 +187,8 @@ async def test_proposals_that_are_none(tmp_path: Path) -> None:
         many: list[tuple[Any, str]] = [
             (None, "NoneType"),
             (5, "int"),
-            ("abc", "not as str"),
-            (b"abc", "not as bytes"),
+            ("abc", "objects, not str"),
+            (b"abc", "objects, not bytes"),
             ([b"{}", "x"], "not str"),
             ([None], "not NoneType"),
         ]

@@ -115,7 +115,7 @@ def make_app(
         "multiraft.kv",
         body_bytes_max=largest,
         body_timeout_s=request_timeout_s + largest // SLOW_BYTES_S,
-        body_hint="; what is written at once has up to max_proposal_bytes, a setting of all hosts",
+        body_hint="; max_proposal_bytes limits the size of one write",
     )
     app.url_map.merge_slashes = False
     app.url_map.converters["key"] = KeyConverter
