@@ -1,21 +1,20 @@
 """How do other systems do at the same work, on this machine, in the same run?
 
-    python bench/bench_peers.py [--only etcd] [--seconds 5] [--runs 3] [--check-perf] [--record]
+    python bench/bench_peers.py [--only multiraft] [--seconds 5] [--runs 3] [--record]
 
 Three processes each, on loopback, writes of 16 bytes. Three kinds of rows:
 
 inside  the load starts in the servers' own process, through the library's API:
         multiraft (1 group, and 48) and PySyncObj, which does not sync its journal to disk
 http    64 and 256 clients, each with a connection, spread over the three servers, from one Python
-        process beside them (peers/load.py): multiraft's key-value store, and etcd's JSON gateway
+        process beside them (peers/load.py): multiraft's key-value store
 
 redis   redis-benchmark, 64 clients spread over the three servers, through multiraft's port for Redis'
-        clients: SET and GET, one at a time and, with -P 16, sixteen; to be compared with http, 64,
-        where etcd has one group as well
+        clients: SET and GET, one at a time and, with -P 16, sixteen
 
 `server_cpu_us` is of all three servers, per write, and where the load comes from inside, of that
-too; `generator_cpu_us` is what the load from outside took on the same processors. `--check-perf` adds
-etcd's own load generator, which writes 1,000 clients' 256 bytes for a minute, 15,000/s at most.
+too; `generator_cpu_us` is what the load from outside took on the same processors.
+bench_scaling.py has the comparison with etcd.
 A system that is not installed is left out, with a word on how to install it.
 """
 
@@ -31,7 +30,7 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import Bench, Figures, Missing, Row, RunFailed, arguments, bench_command
-from bench.peers import etcd, redis_port, store, syncobj
+from bench.peers import redis_port, store, syncobj
 from bench.peers.load import load
 from multiraft.cli.scratch import scratch_folder
 
@@ -68,32 +67,12 @@ def multiraft_http(groups: int, clients: int, seconds: float) -> Figures:
     return bare(run)
 
 
-def etcd_http(clients: int, seconds: float) -> Figures:
-    async def run() -> Figures:
-        with scratch_folder("etcd") as folder:
-            async with etcd.open_etcd(folder) as servers:
-                return await load(
-                    servers, lambda n: etcd.request(b"%08d" % n, PAYLOAD), clients, seconds, WARMUP_S
-                )
-
-    return bare(run)
-
-
 def multiraft_redis(groups: int, command: str, pipeline: int, clients: int, seconds: float) -> Figures:
     async def run() -> Figures:
         with scratch_folder("store") as folder:
             keys = redis_port.key_names()
             async with store.open_store(folder, groups, keys, redis=True) as servers:
                 return await redis_port.load(servers, command, clients, pipeline, seconds)
-
-    return bare(run)
-
-
-def etcd_check_perf() -> Figures:
-    async def run() -> Figures:
-        with scratch_folder("etcd") as folder:
-            async with etcd.open_etcd(folder) as servers:
-                return {"per_second": await trio.to_thread.run_sync(etcd.check_perf, servers)}
 
     return bare(run)
 
@@ -110,7 +89,7 @@ def bare(run: Callable[[], object]) -> Figures:
     return figures
 
 
-def rows(seconds: float, check_perf: bool) -> list[tuple[Row, Callable[[], Figures]]]:
+def rows(seconds: float) -> list[tuple[Row, Callable[[], Figures]]]:
     found: list[tuple[Row, Callable[[], Figures]]] = []
     for outstanding in INSIDE:
         for groups in (1, 48):
@@ -122,27 +101,21 @@ def rows(seconds: float, check_perf: bool) -> list[tuple[Row, Callable[[], Figur
         for groups in (1, 48):
             row = {"system": "multiraft", "load": "http", "groups": groups, "outstanding": clients}
             found.append((row, partial(multiraft_http, groups, clients, seconds)))
-        row = {"system": "etcd", "load": "http", "groups": 1, "outstanding": clients}
-        found.append((row, partial(etcd_http, clients, seconds)))
     for pipeline, groups, command in product((1, 16), REDIS_GROUPS, ("set", "get")):
         each = command if pipeline == 1 else f"{command} -P {pipeline}"
         row = {"system": "multiraft", "load": f"redis {each}", "groups": groups, "outstanding": 64}
         found.append((row, partial(multiraft_redis, groups, command, pipeline, 64, seconds)))
-    if check_perf:
-        row = {"system": "etcd", "load": "etcdctl check perf", "groups": 1, "outstanding": 1000}
-        found.append((row, etcd_check_perf))
     return found
 
 
 def main() -> None:
     parser = arguments(__doc__, seconds=5)
-    parser.add_argument("--only", choices=("multiraft", "etcd", "PySyncObj"), help="one system")
+    parser.add_argument("--only", choices=("multiraft", "PySyncObj"), help="one system")
     parser.add_argument("--load", choices=("inside", "http", "redis"), help="one kind of rows")
-    parser.add_argument("--check-perf", action="store_true", help="etcd's own load generator too: a minute")
     options = parser.parse_args()
     wanted = [
         (row, once)
-        for row, once in rows(options.seconds, options.check_perf)
+        for row, once in rows(options.seconds)
         if options.only in (None, row["system"]) and (options.load or row["load"]) in row["load"]
     ]
     Bench("peers", options).measure(wanted, warmup=False)

@@ -33,6 +33,7 @@ QUESTIONS = (
     "ranges",
     "ycsb",
     "peers",
+    "scaling",
 )
 QUICK = {
     "throughput": ("--runs", "1", "--seconds", "3", "--warmup", "1.5"),
@@ -42,6 +43,7 @@ QUICK = {
     "restart": ("--groups", "2000", "--mib", "100"),
     "fairness": ("--runs", "1", "--windows", "1"),
     "many": ("--seconds", "5"),
+    "scaling": ("--runs", "1", "--seconds", "3"),
     "peers": ("--runs", "1", "--seconds", "3"),
     "spread": ("--groups", "100", "--still", "10"),
     "moves": ("--runs", "1", "--groups", "100", "--seconds", "10"),

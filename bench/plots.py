@@ -134,6 +134,21 @@ def by_groups() -> Any:
     return throughput("groups", "inflight", (1024, 8192), title, "groups")
 
 
+def scaling() -> Any:
+    lines = [each for each in newest("scaling") if each["row"]["load"] == "engine"]
+    figure, axes = plt.subplots(figsize=(7.2, 4.2), layout="constrained")
+    systems = dict.fromkeys(each["row"]["system"] for each in lines)
+    for system, color in zip(systems, (OURS, BARE, THIRD), strict=False):
+        line(axes, points(lines, "groups", "per_second", system=system), system, color)
+    title = "Throughput by groups (three hosts, 16 bytes, fdatasync)"
+    label = "groups (1,024 writes in flight; 8,192 with 10,000 groups)"
+    axes.set(xscale="log", ylim=(0, None), xlabel=label, ylabel="writes per second", title=title)
+    measured_ticks(axes.xaxis, (each["row"]["groups"] for each in lines))
+    axes.yaxis.set_major_formatter(FuncFormatter(short))
+    axes.legend()
+    return figure
+
+
 def by_outstanding() -> Any:
     title = "Throughput by writes outstanding (three hosts, 16 bytes, fdatasync)"
     return throughput("inflight", "groups", (1, 48), title, "writes outstanding, in all groups together")
@@ -233,7 +248,7 @@ def spread() -> Any:
     return figure
 
 
-NAMES = {"etcd": "etcd", "PySyncObj": "PySyncObj, nothing synced to disk"}
+NAMES = {"PySyncObj": "PySyncObj, nothing synced to disk"}
 
 
 def redis_bars(axes: Any, rows: Sequence[Line]) -> None:
@@ -319,6 +334,7 @@ DRAWN: dict[str, tuple[str, Callable[[], Any]]] = {
     "idle": ("idle", idle),
     "spread": ("spread", spread),
     "peers": ("peers", peers),
+    "scaling": ("scaling", scaling),
     "ranges": ("ranges", ranges),
 }
 """File name: the question whose figures it shows, and who draws it."""

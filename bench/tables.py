@@ -23,6 +23,8 @@ Line = dict[str, Any]
 
 def newest(question: str) -> list[Line]:
     """What was recorded last for each row, in the order in which the rows came first."""
+    if question == "scaling":
+        return last_run(question)
     if question == "peers":
         return side_by_side(recorded(question))
     found: dict[str, Line] = {}
@@ -360,6 +362,26 @@ def peers(lines: Sequence[Line]) -> str:
     return table([*head, "CPU-µs of the load"], rows)
 
 
+def scaling(lines: Sequence[Line]) -> str:
+    def work(line: Line) -> tuple[object, ...]:
+        row = line["row"]
+        return row["load"], row["outstanding"], row["load"] == "engine" and row["groups"]
+
+    # The system to compare with is measured last.
+    references = {work(line): line["figures"]["per_second"]["median"] for line in lines}
+    rows = [
+        [
+            "{load}, {outstanding:,} in flight: {system}".format_map(line["row"]),
+            f"{line['row']['groups']:,}",
+            spread(line, "per_second"),
+            digits(line["figures"]["per_second"]["median"] / references[work(line)]),
+            cell(line, "server_cpu_us"),
+        ]
+        for line in lines
+    ]
+    return table(["load: system", "groups", "operations/s", "ratio", "CPU-µs of the servers"], rows)
+
+
 TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "throughput": throughput,
     "rate": rate,
@@ -377,6 +399,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "ranges": ranges,
     "ycsb": ycsb,
     "peers": peers,
+    "scaling": scaling,
 }
 
 
@@ -387,7 +410,10 @@ def beside(lines: Sequence[Line]) -> str:
 
 PAGES: dict[Path, dict[str, Callable[[Sequence[Line]], str]]] = {
     README: TABLES,
-    COMPARISON: {"peers": beside},
+    COMPARISON: {
+        "peers": beside,
+        "scaling": lambda lines: scaling([x for x in lines if x["row"]["load"] != "engine"]),
+    },
 }
 """Which tables each page has."""
 

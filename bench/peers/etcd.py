@@ -1,32 +1,30 @@
-"""etcd: three members on loopback, over the JSON gateway of its gRPC API.
-
-Debian: apt-get install etcd-server etcd-client (the packages also start a service of their own, which
-nothing here needs). Its settings are left alone. The gateway turns each request into a gRPC call
-inside the member and so costs it CPU that a gRPC client would spend itself; `check_perf` has etcd's
-own load generator, which is such a client, for comparison.
-"""
+"""etcd: three members on loopback with default settings, loaded through its gRPC client (etcd_load.go)."""
 
 from __future__ import annotations
 
 import base64
 import json
-import re
+import os
 import shutil
 import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import cache
 
-from bench.measure import Missing, RunFailed
+import httpx
+
+from bench.measure import ROOT, Figures, Missing, RunFailed, run_json
 from bench.peers.processes import Servers, started, wait_ready
+from bench.peers.redis_port import KEYS
 from multiraft.cli.ports import free_ports
 
 MEMBERS = 3
 PATIENCE_S = 30.0
-HOW_TO_INSTALL = "apt-get install etcd-server etcd-client"
-CHECK_PERF_PATIENCE_S = 180
+HOW_TO_INSTALL = "apt-get install etcd-server golang-go golang-etcd-server-dev"
 
 
 def request(key: bytes, payload: int, address: str = "etcd") -> bytes:
+    """A write through the JSON gateway, to see whether a member is ready."""
     fields = {"key": base64.b64encode(key).decode(), "value": base64.b64encode(bytes(payload)).decode()}
     body = json.dumps(fields).encode()
     head = f"POST /v3/kv/put HTTP/1.1\r\nHost: {address}\r\nContent-Length: {len(body)}\r\n\r\n"
@@ -57,23 +55,27 @@ async def open_etcd(folder: str) -> AsyncIterator[Servers]:
         yield Servers(clients, processes)
 
 
-def check_perf(servers: Servers) -> float:
-    """Writes per second by `etcdctl check perf --load xl`: 1,000 clients, at most 15,000/s, 60 s.
+@cache
+def generator() -> str:
+    """Build the load generator from Debian's Go sources. Raises: Missing."""
+    binary = str(ROOT / "build" / "etcd_load")
+    env = {**os.environ, "GO111MODULE": "off", "GOPATH": "/usr/share/gocode"}
+    try:
+        subprocess.run(["go", "build", "-o", binary, ROOT / "bench/peers/etcd_load.go"], env=env, check=True)
+    except (OSError, subprocess.CalledProcessError):
+        raise Missing(f"etcd's Go client cannot be built ({HOW_TO_INSTALL})") from None
+    return binary
 
-    Raises: Missing, RunFailed.
-    """
-    binary = shutil.which("etcdctl")
-    if binary is None:
-        raise Missing(f"etcdctl is not installed ({HOW_TO_INSTALL})")
-    done = subprocess.run(
-        [binary, "--endpoints", ",".join(servers.addresses), "check", "perf", "--load", "xl"],
-        env={"ETCDCTL_API": "3"},
-        capture_output=True,
-        text=True,
-        timeout=CHECK_PERF_PATIENCE_S,
-        check=False,  # it fails if the cluster is slower than it should be
-    )
-    found = re.search(r"(\d+) writes/s", done.stdout)
-    if found is None:
-        raise RunFailed(f"etcdctl check perf said: {(done.stdout + done.stderr)[-300:]}")
-    return float(found[1])
+
+def load(servers: Servers, command: str, clients: int, seconds: float) -> Figures:
+    """Send `command` (set or get) to the leader. Raises: Missing, RunFailed."""
+    for address in servers.addresses:
+        if "\netcd_server_is_leader 1" in httpx.get(f"http://{address}/metrics", trust_env=False).text:
+            break
+    else:
+        raise RunFailed("etcd has no leader")
+    options = f"-endpoint {address} -command {command} -clients {clients} -keys {KEYS} -seconds {seconds}"
+    binary, before = generator(), servers.cpu_s()
+    got = run_json(["timeout", str(seconds + PATIENCE_S), binary, *options.split()])
+    got["server_cpu_us"] = (servers.cpu_s() - before) / got.pop("operations") * 1e6
+    return got

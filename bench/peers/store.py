@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
-import httpx
-
 from bench.measure import ROOT
 from bench.peers.processes import Servers, started, wait_ready
-from multiraft.cli.cluster import divide
 from multiraft.cli.ports import free_ports
 
 MEMBERS = 3
@@ -18,7 +16,7 @@ PATIENCE_S = 60.0
 HTTP_KEYS = [f"{number:08d}" for number in range(10_000)]
 
 
-def request(key: bytes, payload: int, address: str = "store") -> bytes:
+def request(key: bytes, payload: int, address: str = "localhost") -> bytes:
     """A request that writes."""
     head = f"PUT /kv/{key.decode()} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {payload}\r\n\r\n"
     return head.encode() + bytes(payload)
@@ -36,8 +34,10 @@ async def open_store(
     hosts = [f"127.0.0.1:{port}" for port in ports[:MEMBERS]]
     https = [f"127.0.0.1:{port}" for port in ports[MEMBERS : 2 * MEMBERS]]
     doors = [f"127.0.0.1:{port}" for port in ports[2 * MEMBERS :]]
+    cuts = [keys[len(keys) * number // groups] for number in range(1, groups)]
     commands = {
         f"{folder}/store{number}.log": (
+            *(("env", f"MULTIRAFT_KV_BOUNDARIES={json.dumps(cuts)}") if cuts else ()),
             *(sys.executable, "-m", "multiraft", "serve", "--listen", host, "--http", http),
             *("--data-dir", f"{folder}/store{number}", "--peers", ",".join(hosts)),
             *("--cluster-id", "bench", "--redis", door),
@@ -47,8 +47,6 @@ async def open_store(
     assert ROOT.is_dir()
     async with started(commands) as processes:
         await wait_ready({http: request(b"ready", 1) for http in https}, list(commands), PATIENCE_S)
-        async with httpx.AsyncClient(
-            base_url=f"http://{https[0]}", timeout=PATIENCE_S, trust_env=False
-        ) as client:
-            await divide(client, (key.encode() for key in keys), groups)
+        probes = dict.fromkeys(https, b"GET /ready HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        await wait_ready(probes, list(commands), PATIENCE_S)
         yield Servers(doors if redis else https, processes)
