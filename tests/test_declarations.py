@@ -11,6 +11,14 @@ import pytest
 ROOT = Path(__file__).parents[1]
 FILES = sorted(set(glob("multiraft/**/*.pxd", root_dir=ROOT, recursive=True)) - {"multiraft/native.pxd"})
 CLOSURES = (ast.GeneratorExp, ast.Lambda, ast.FunctionDef, ast.AsyncFunctionDef, ast.Yield, ast.YieldFrom)
+# Compiled coroutines lack `cr_suspended`, so a task that starts with one crashes when it takes a trio lock.
+# Each of these is only awaited, or takes no lock.
+COROUTINES = {
+    "multiraft/groups/host_state.pxd": {"wait_group"},
+    "multiraft/groups/replica.pxd": {"watch_leader"},
+    "multiraft/kv/redis/connection.pxd": {"part"},
+    "multiraft/kv/redis/port.pxd": {"read", "write", "watch", "resume", "_part", "close", "open_port"},
+}
 
 
 @cache
@@ -87,6 +95,14 @@ def problems(declarations, source):
 def test_declarations_match_the_source(pxd):
     found = list(problems((ROOT / pxd).read_text(), (ROOT / pxd).with_suffix(".py").read_text()))
     assert not found, "\n".join([f"update {pxd} (see docs/building.md):", *found])
+
+
+@pytest.mark.parametrize("pxd", FILES)
+def test_sources_avoid_what_cython_gets_wrong(pxd):
+    for node in ast.walk(ast.parse((ROOT / pxd).with_suffix(".py").read_text())):
+        assert not isinstance(node, ast.Match), "Cython 3.3 can drop the code after a match statement"
+        if isinstance(node, ast.AsyncFunctionDef):
+            assert node.name in COROUTINES.get(pxd, ()), "see the comment on COROUTINES"
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@ import cython
 
 from multiraft.groups.host_state cimport HostState
 from multiraft.groups.replica cimport Replica
+from multiraft.liveness.attachments cimport Attachments
 from multiraft.messages cimport Message
 from multiraft.peers.peer cimport Peer
 from multiraft.peers.sender cimport Sender
@@ -9,10 +10,11 @@ from multiraft.raft.core cimport Raft
 
 @cython.final
 cdef class Steps:
+    cdef public Attachments _attachments
     cdef public HostState _host
     cdef public Sender _sender
     cdef public dict _orders
-    cdef public object _routes, _bindings, _attachments, _balance
+    cdef public object _routes, _bindings, _balance
 
     @cython.locals(host=HostState, route=Peer, raft=Raft)
     cpdef hear(self, peer, Replica group, Message message)

@@ -15,3 +15,5 @@ cdef class Sender:
     cpdef queue(self, Peer peer)
     @cython.locals(lost=list, peer=Peer, sending=list, items=list)
     cpdef flush(self)
+    @cython.locals(peer=Peer)
+    cpdef Peer peer(self, address)

@@ -9,6 +9,7 @@ cdef class Inbox:
 
     @cython.locals(piece=list)
     cpdef put(self, peer, lane, items)
+    cpdef _put_pulses(self, peer, items)
     cpdef take(self)
 
 cpdef weight_of(items)

@@ -5,6 +5,8 @@ from multiraft.raft.log cimport RaftLog
 from multiraft.raft.ready cimport ReadState
 from multiraft.raft.state cimport State
 
+cpdef _hear(State state, leader)
+cpdef on_commit(State state, Message message)
 @cython.locals(log=RaftLog)
 cpdef handle_commit(State state, Message message)
 cpdef on_proposal(State state, Message message)

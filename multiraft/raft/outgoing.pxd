@@ -10,3 +10,5 @@ from multiraft.raft.unstable cimport Unstable
 @cython.locals(log=RaftLog, unstable=Unstable, committed=list, runs=list, read_states=list, messages=list,
     responses=list, answer=Message)
 cpdef Ready take_ready(State state)
+@cython.locals(committed=list, run=Run)
+cpdef _take_committed(State state, allow_unstable)

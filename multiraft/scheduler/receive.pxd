@@ -3,6 +3,7 @@ import cython
 from multiraft.groups.host_state cimport HostState
 from multiraft.groups.replica cimport Replica
 from multiraft.liveness.heartbeats cimport Heartbeats
+from multiraft.liveness.pulses cimport Pulses
 from multiraft.liveness.steps cimport Steps
 from multiraft.messages cimport AppendAcks, Appends, Message
 from multiraft.peers.sender cimport Sender
@@ -16,12 +17,13 @@ cdef class Dispatcher:
     cdef public Heartbeats _heartbeats
     cdef public HostState _host
     cdef public Inbox _inbox
+    cdef public Pulses _pulses
     cdef public Requests _requests
     cdef public Sender _sender
     cdef public Steps _steps
     cdef public dict _groups
     cdef public list late_reads
-    cdef public object _clock, _bindings, _removals, _elections, _joining, _questions, _pulses, _ticker
+    cdef public object _clock, _bindings, _removals, _elections, _joining, _questions, _ticker
 
     @cython.locals(inbox=Inbox, groups=dict, items=list, group=Replica)
     cpdef drain(self, deadline)

@@ -2,6 +2,8 @@ import cython
 
 from multiraft.groups.host_state cimport HostState
 from multiraft.groups.replica cimport Replica
+from multiraft.liveness.attachments cimport Attachments
+from multiraft.liveness.pulses cimport Pulses
 from multiraft.liveness.quiescence cimport Quiescence
 from multiraft.liveness.steps cimport Steps
 from multiraft.peers.peer cimport Peer
@@ -9,6 +11,7 @@ from multiraft.peers.sender cimport Sender
 from multiraft.queues.committed cimport Committed
 from multiraft.queues.inbox cimport Inbox
 from multiraft.queues.log_batch cimport LogBatch
+from multiraft.queues.results cimport Results
 from multiraft.scheduler.applied cimport Applied
 from multiraft.scheduler.apply cimport Applier
 from multiraft.scheduler.ready cimport ReadyHandler
@@ -19,20 +22,23 @@ from multiraft.scheduler.requests cimport Requests
 cdef class Scheduler(HostState):
     cdef public Applied _applied
     cdef public Applier _applier
+    cdef public Attachments _attachments
     cdef public Committed _committed
     cdef public Dispatcher _dispatcher
     cdef public Inbox _inbox
     cdef public LogBatch _log
+    cdef public Pulses _pulses
     cdef public Quiescence _quiescence
     cdef public ReadyHandler _ready
     cdef public Requests _requests
+    cdef public Results _results
     cdef public Sender _sender
     cdef public Steps _steps
     cdef public bint _still, _collecting
     cdef public object _store, _plan, pass_cpu, _ticker, _beat_timer, _tick_after, _holding_log, _stopped
-    cdef public object machine_access, _results, _greetings, _routes, _bindings, questions, clocks, stalls
-    cdef public object _attachments, _balance, _pulses, elections, joining, _removals, _staging, splits
-    cdef public object _conf_changes, _snapshots, _installer
+    cdef public object machine_access, _greetings, _routes, _bindings, questions, clocks, stalls, _balance
+    cdef public object elections, joining, _removals, _staging, splits, _conf_changes, _snapshots
+    cdef public object _installer
 
     cpdef run_pass(self)
     cpdef _make_calls(self, deadline)
@@ -42,7 +48,7 @@ cdef class Scheduler(HostState):
     cpdef _has_more(self, started)
     @cython.locals(requests=Requests, dirty=list, log=LogBatch, group=Replica)
     cpdef _take_turns(self, deadline)
-    @cython.locals(committed=Committed)
+    @cython.locals(committed=Committed, results=Results)
     cpdef _apply(self, deadline)
     @cython.locals(peer=Peer)
     cpdef _send(self)

@@ -1,0 +1,18 @@
+import cython
+
+from multiraft.kv.redis.parser cimport RequestParser
+
+@cython.final
+cdef class Connection:
+    cdef public RequestParser _parser
+    cdef public bint more, queued
+    cdef public list held
+    cdef public object sock, number, session, _tls, request_bytes, _pieces, _sent, unsent, progress, ended
+    cdef public object events
+
+    cpdef receive(self)
+    @cython.locals(words=list)
+    cpdef next(self)
+    cpdef count_requests(self)
+    cpdef send(self, data)
+    cpdef _send(self, data)

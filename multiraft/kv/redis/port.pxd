@@ -1,0 +1,21 @@
+import cython
+
+from multiraft.kv.redis.connection cimport Connection
+
+@cython.final
+cdef class Port:
+    cdef public bint _open_to_all, _closing
+    cdef public dict _starved, _listeners, _clients
+    cdef public list _ready
+    cdef public object _tls, _nursery, _epoll, server, _parting, _reader, _writer
+
+    @cython.locals(client=Connection)
+    cpdef _read(self)
+    @cython.locals(client=Connection, ready=list)
+    cpdef _write(self)
+    cpdef _served(self, Connection client, events)
+    cpdef _queue(self, Connection client)
+    @cython.locals(words=list)
+    cpdef _go_on(self, Connection client)
+    cpdef _answer(self, Connection client)
+    cpdef _watch(self, Connection client, events)

@@ -1,0 +1,21 @@
+import cython
+
+from multiraft.groups.host_state cimport HostState
+from multiraft.groups.replica cimport Replica
+from multiraft.liveness.sessions cimport Session
+from multiraft.messages cimport Message
+from multiraft.peers.peer cimport Peer
+from multiraft.peers.sender cimport Sender
+from multiraft.raft.progress cimport Progress
+
+@cython.final
+cdef class Attachments:
+    cdef public HostState _host
+    cdef public Sender _sender
+    cdef public list queued
+    cdef public object _halves
+
+    cpdef Session session(self, Peer peer)
+    cpdef queue(self, Session session)
+    @cython.locals(progress=Progress, session=Session)
+    cpdef carry(self, Replica group, Message message)

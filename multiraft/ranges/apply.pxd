@@ -1,0 +1,7 @@
+import cython
+
+from multiraft.ranges.receipts cimport Pending
+from multiraft.ranges.state.keyspace cimport Keyspace
+
+@cython.locals(outcomes=list, stopped=list, keys=Keyspace)
+cpdef write(machine, Pending pending, anchor, now, id_, drops, requests, streams, spans)

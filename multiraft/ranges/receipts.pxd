@@ -1,0 +1,13 @@
+from multiraft.ranges.state.shared cimport SharedState
+
+cdef class Pending:
+    cdef public SharedState _state
+    cdef public dict receipts
+    cdef public list _free
+    cdef public object _prefix, horizon, uuid_horizon, locks, _slots
+
+    cpdef _store(self, record)
+    cpdef _erase(self, slot)
+    cpdef admits(self, id_)
+    cpdef add_receipt(self, id_, anchor, mark, spans, outcomes)
+    cpdef drop(self, id_)
