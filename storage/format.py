@@ -242,6 +242,8 @@ def first_of_record(head: bytes) -> int:
 def run_of_record(head: bytes, blob: bytes) -> Run:
     """The run in a record that is known to hold entries."""
     _, kind, _, _, _, first, term, origin, sequence, count, size = ENTRIES_HEAD.unpack(head)
+    if (first + count | term) >> 63:
+        raise ValueError("a term or index is out of range")
     return Run(first, first + count - 1, term, EntryKind(kind), size, blob, origin, sequence)
 
 
