@@ -399,7 +399,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "ranges": ranges,
     "ycsb": ycsb,
     "peers": peers,
-    "scaling": scaling,
+    "scaling": lambda lines: f"![Throughput by groups](plots/scaling.svg)\n\n{scaling(lines)}",
 }
 
 

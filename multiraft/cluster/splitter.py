@@ -152,7 +152,8 @@ class Splitter:
             self.sizes.forget(group.id)
             for table in (self.led, self._since, self._not_before, self._patience_s):
                 table.pop(group.id, None)
-        for group in leading - self._leading:
+        # A set of groups is ordered by memory address, which would make simulations unrepeatable.
+        for group in sorted(leading - self._leading, key=lambda each: each.id):
             self._leading.add(group)
             if isinstance(group.machine, Divisible):
                 self.led[group.id] = group, group.machine
