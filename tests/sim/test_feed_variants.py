@@ -90,7 +90,7 @@ def split_resets_marks(patch):
         right._ahead = -entry.index
 
     wrap(patch, RangeMachine, "split", split)
-    wrap(patch, machine, "pack_standing", lambda real, *standing: real(*standing[:3], max(standing[3], 0)))
+    wrap(patch, machine, "pack_standing", lambda real, *row: real(*row[:3], max(row[3], 0), *row[4:]))
 
 
 def merge_keeps_the_left_mark(patch):
