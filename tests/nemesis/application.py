@@ -3,16 +3,19 @@
 import json
 import sys
 from functools import partial
+from itertools import count
 from math import inf
 
 import trio
 
 from multiraft import HostConfig, MultiraftError, OutcomeUnknown
 from multiraft.cluster import ClusterConfig
-from multiraft.logs import log_to_stderr
+from multiraft.logs import get_logger, log_to_stderr
 from multiraft.ranges import function, open_database
 from tests.nemesis.wire import Wire
 from tests.ranges.hosts import add
+
+SLOW_S = 30
 
 
 @function("append")
@@ -60,7 +63,15 @@ class Requests:
         await self.db.transact(body)
 
     async def snapshot(self, start, end):
-        return dict(await self.db.transact(lambda tx: tx.scan(start, end)))
+        called, attempts = trio.current_time(), count(1)
+
+        async def body(tx):
+            attempt, seconds = next(attempts), trio.current_time() - called
+            if seconds > SLOW_S:
+                get_logger().warning("slow transaction", attempt=attempt, seconds=round(seconds))
+            return await tx.scan(start, end)
+
+        return dict(await self.db.transact(body))
 
     async def dump(self):
         return {key: value async for key, value in self.db.scan()}

@@ -101,12 +101,16 @@ class Host:
             return Outcome.FAILED, "Down()"
         reply = self._waiting[number := next(self._numbers)] = Later()
         self.cluster.nursery.start_soon(self._wire.send, number, name, arguments)  # never cancelled halfway
-        with trio.move_on_after(TIMEOUT_S):
-            return await reply
-        raise Violation(f"{self} has not answered {name}{arguments} within {TIMEOUT_S} s")
+        called = trio.current_time()
+        outcome, result = await reply
+        if (seconds := trio.current_time() - called) > TIMEOUT_S:
+            self.cluster.overdue.append(f"{self} took {seconds:.0f} s for {name}{arguments}: {outcome.name}")
+        return outcome, result
 
     async def require(self, name, *arguments):
-        outcome, result = await self.ask(name, *arguments)
+        outcome, result = Outcome.UNKNOWN, f"no answer within {TIMEOUT_S} s"
+        with trio.move_on_after(TIMEOUT_S):
+            outcome, result = await self.ask(name, *arguments)
         if outcome is not Outcome.DONE:
             raise Violation(f"{name} failed on {self} in a healthy cluster: {result}")
         return result
@@ -118,6 +122,8 @@ class Cluster:
         self.environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
         first = Host(self, "h1")
         self.hosts = [first, *(Host(self, f"h{n}", join=[first.address]) for n in range(2, size + 1))]
+        self.overdue = []
+        """Slow requests fail a run only at its end, so that its history is still checked."""
         self._paused = set()
         if CAN_STALL:
             library = folder / "hang.so"

@@ -140,7 +140,7 @@ class Run:
         self.clients.check(final)
         await self._feed.check(final)
         say("the history is consistent; errors:", dict(self.clients.errors))
-        found = self._unexplained()
+        found = self._unexplained() + self.cluster.overdue
         found += [f"{host.log} has a traceback" for host in hosts if "Traceback" in host.log.read_text()]
         if found:
             raise Violation("\n".join(found[:20]))
