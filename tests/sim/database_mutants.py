@@ -171,6 +171,11 @@ def younger_transactions_abort_older_ones(patch):
     patch.setattr(queue, "ABORT_S", queue.WOUND_S)
 
 
+@without("GrowingLimit", scenes.slow_transaction_among_writers)  # not in the model
+def every_attempt_has_the_same_time_limit(patch):
+    patch.setattr(queue, "ABORT_S_MAX", queue.ABORT_S)
+
+
 # --- isolation ------------------------------------------------------------------------------------
 
 

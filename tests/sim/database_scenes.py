@@ -189,6 +189,25 @@ async def locking_readers_overlap(stage, scan):
     expect("the value", await stage.db.get(A), b"xxx")
 
 
+async def slow_transaction_among_writers(stage):
+    attempts = []
+
+    async def keep_writing():
+        while True:
+            await stage.db.call(add, A, 1)
+            await trio.sleep(0.5)
+
+    async def slow_copy(tx):
+        attempts.append(await tx.get(A))
+        expect("starved", len(attempts) > coordinator.OPTIMISTIC_ATTEMPTS + 3, False)
+        await trio.sleep(ABORT_S + 2)
+        tx.put(B, attempts[-1] or b"")
+
+    stage.start(keep_writing)
+    await stage.db.transact(slow_copy)
+    expect("the copy", await stage.db.get(B), attempts[-1])
+
+
 async def pipeline_meets_a_lock(stage):
     await increment_until(stage, RESOLVE, (B, A))
     pipeline = stage.db.pipeline()

@@ -25,7 +25,17 @@ WOUND_S: Final = 0.01
 POLL_S: Final = 0.2
 """Between two questions to a holder's coordinator, and two checks that the range is still here."""
 ABORT_S: Final = 5.0
-"""After blocking others for this long, any attempt is aborted."""
+ABORT_S_MAX: Final = 60.0
+
+
+def _abort_after_s(lock: Lock) -> float:
+    """How long a running attempt may block younger requests: as long as its earlier attempts took in all.
+
+    With a fixed limit, a transaction that needs longer would be aborted every time, even as the oldest.
+    Both ids start with the coordinator's time in microseconds.
+    """
+    earlier_s = (int.from_bytes(lock.id[:8]) - int.from_bytes(lock.age[:8])) / 1e6
+    return min(max(ABORT_S, earlier_s), ABORT_S_MAX)
 
 
 @attrs.define(eq=False)
@@ -97,7 +107,7 @@ class LockQueue:
     async def _wait_for_release(self, place: Place, locks: Sequence[Lock]) -> None:
         pause_s = POLL_S
         for lock in {each.id: each for each in locks}.values():
-            held_s, limit_s = self.held_s(lock), WOUND_S if place.age < lock.age else ABORT_S
+            held_s, limit_s = self.held_s(lock), WOUND_S if place.age < lock.age else _abort_after_s(lock)
             if held_s >= min(limit_s, POLL_S):
                 self._recovery.start(lock, ask_first=held_s < limit_s)
             else:
