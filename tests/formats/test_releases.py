@@ -1,5 +1,6 @@
 """The data and the public surface of every release, as recorded by record.py, still work."""
 
+import inspect
 import re
 import sys
 import tarfile
@@ -13,6 +14,7 @@ import redis
 import trio
 
 from multiraft import (
+    Group,
     GroupStatus,
     HostConfig,
     HostStatistics,
@@ -195,3 +197,9 @@ async def test_results_are_built_and_read_as_in_the_first_release(tmp_path):
     assert str(StateMachineFailed()) == ""
     assert counted.scheduler.pass_cpu_ms_max > 0
     assert 1 < sum(counted.scheduler.pass_cpu_histogram_ms.values()) < counted.scheduler.passes
+
+
+def test_inherited_methods_of_a_group_are_python_functions_in_both_builds():
+    assert inspect.isfunction(Group.limit)
+    assert [*inspect.signature(Group.limit).parameters] == ["self", "name"]
+    assert inspect.iscoroutinefunction(Group.watch_leader)

@@ -61,10 +61,11 @@ class Joining:
         self.may_begin = False
         """Whether this host creates a new cluster if no other host admits it."""
         self.host.answer(JOIN, self._let_in)
+        self.wanted: Callable[[], str] = self._request_directory
         answer_hosts(router)
         tell_which(self.host, runs)
 
-    def wanted(self) -> str:
+    def _request_directory(self) -> str:
         """Ask for the directory group to be created. Returns why this host does not have it yet."""
         request = self.directory_request
         if request is None or request.waits is None:
