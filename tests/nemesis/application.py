@@ -86,8 +86,8 @@ class Requests:
                 pages.append(page)  # noqa: PERF401 - kept when cancelled
         return pages
 
-    async def backup(self, folder, base):
-        await self.db.backup(folder, base=base)
+    async def backup(self, folder, base, pause_s):
+        await self.db.backup(folder, base=base, pause_s=pause_s)
 
     async def status(self):
         """The ranges as `(id, first key, hosts)`, and what keeps the cluster from being healthy."""

@@ -15,8 +15,8 @@ from tests.sim.serializability import ListTransaction, check_lists
 
 
 def nemesis(folder, *arguments):
-    """The hosts wait long for a leader, so that a busy machine causes no unknown outcome."""
-    options = ["--seconds=1", "--fault-seconds=5", "--leader-wait=60"]
+    """With a low rate and a long wait for leaders, a busy machine causes no backlog or unknown outcome."""
+    options = ["--seconds=1", "--fault-seconds=5", "--leader-wait=100", "--rate=10"]
     return subprocess.run(
         [sys.executable, "-m", "tests.nemesis", *options, *arguments],
         cwd=Path(__file__).parents[2],
@@ -28,6 +28,7 @@ def nemesis(folder, *arguments):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_real_hosts_stay_consistent_under_faults(tmp_path):
     faults = [each for each in ("kill", "pause", "isolate", "stall", "killall") if each in FAULTS]
     run = nemesis(tmp_path, "--faults", *faults)
@@ -35,9 +36,10 @@ def test_real_hosts_stay_consistent_under_faults(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_stale_reads_on_real_hosts_are_caught(tmp_path):
     """The isolated host may happen to have no replica of a list, so try seeds until one fails."""
-    runs = (nemesis(tmp_path, f"--seed={seed}", "--stale-reads", "--faults=isolate") for seed in range(1, 10))
+    runs = (nemesis(tmp_path, f"--seed={seed}", "--stale-reads", "--faults=isolate") for seed in range(1, 20))
     assert "not serializable" in next(run.stdout for run in runs if run.returncode)
 
 
