@@ -24,6 +24,8 @@ class SnapshotSender:
         self._transport = transport
         self._store = store
         self._events = host.events
+        self._latest: dict[tuple[int, int], SnapshotOffer] = {}
+        """The newest transfer in progress for each group and member."""
 
     def send(self, group: Group, message: Message) -> None:
         """Send the group's newest file where `message` of type SNAP says; raft is told what came of it."""
@@ -61,6 +63,7 @@ class SnapshotSender:
             if faults:
                 self._host.call_soon(partial(self._forget, group, file))
 
+        self._latest[group.id, to] = offer
         self._transport.send_snapshot(peer.address, offer, chunks, done)
 
     @staticmethod
@@ -75,6 +78,10 @@ class SnapshotSender:
             self._events.emit(SnapshotNotSent(*place, str(error)))
         elif self._events.on:
             self._events.emit(SnapshotSent(*place))
+        if self._latest.get((group.id, offer.to)) is offer:
+            del self._latest[group.id, offer.to]
+        elif error is not None:
+            return  # a newer transfer has replaced it. A retry would replace that one, and so on forever
         if group.failed is None:
             group.raft.report_snapshot(offer.to, error is None)
             self._host.mark_dirty(group)

@@ -382,6 +382,7 @@ async def test_a_copy_that_never_got_to_join_goes_when_its_group_is_taken_in(tmp
             await until(lambda: 2 not in second.host.groups)
 
 
+@pytest.mark.plain
 async def test_a_copy_without_state_stays_while_its_group_counts_on_it(tmp_path: Path) -> None:
     """So is that of a voter that missed a split, and with it the half may have its majority."""
     async with clusters(tmp_path, 2, machines=lambda _: Shelves()) as (first, second):

@@ -248,3 +248,34 @@ def test_default_snapshots_wait_for_as_many_bytes_as_the_state_has(settings, tak
         host.settle()
         counts.append(host.scheduler.statistics().snapshots_taken)
     assert counts == taken
+
+
+def test_a_transfer_that_a_newer_one_has_replaced_is_not_retried():
+    host = BenchHost(snapshot_keep_entries=0)
+    group = host.create(hosts=3)
+    host.elect(group)
+    host.propose(group, b"a", b"b")
+    host.settle()
+    host.hear(group, 2, MessageType.APP_RESP, term=group.raft.term, index=group.raft.last_index)
+    host.settle()
+    told = Answer()
+    host.scheduler.want_snapshot(group, told)
+    host.settle()
+
+    def answer() -> None:
+        """Member 3 does, to a heartbeat."""
+        host.hear(group, 3, MessageType.HEARTBEAT_RESP, term=group.raft.term)
+        host.settle()
+
+    answer()
+    tried = [each.index for each in host.wires.messages(MessageType.APP) if each.to == 3][-1]
+    host.hear(group, 3, MessageType.APP_RESP, term=group.raft.term, index=tried, reject=True)
+    host.settle()
+    group.raft.report_snapshot(3, False)  # as after any event that makes Raft probe the member again
+    answer()
+    replaced, newer = (done for *_, done in host.wires.transfers)
+    for done, transfers in (replaced, 2), (newer, 3):
+        done(ConnectionError())
+        host.settle()
+        answer()
+        assert len(host.wires.transfers) == transfers
