@@ -30,6 +30,7 @@ u8, u32, u64 = (st.integers(0, 2**bits - 1) for bits in (8, 32, 64))
 def test_cbor_round_trip(value):
     encoded = plain.dumps(value)
     assert native.dumps(value) == encoded
+    assert native.try_dumps(value) in (None, cbor2.dumps(value, canonical=True))
     assert repr(native.loads(encoded)) == repr(plain.loads(encoded))
 
 

@@ -152,7 +152,8 @@ def _run(
     checks: Sequence[Check],
     size: int,
 ) -> tuple[bytes, list[Effect]]:
-    keys, items = machine.keys, dict[bytes, Item]()
+    keys = machine.keys
+    items: dict[bytes, Item] = {}
     if checks:
         validate(keys, checks)
     if pending.locks is not None and (intents := pending.intents_of(id_)):

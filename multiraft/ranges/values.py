@@ -7,7 +7,7 @@ from typing import Any, Final
 import attrs
 import cbor2
 
-from multiraft.native import try_loads
+from multiraft.native import try_dumps, try_loads
 
 REFUSED_TAG: Final = 25501
 SCALARS: Final = frozenset({bytes, int, bool, float, type(None)})
@@ -23,6 +23,8 @@ class Refused:
 
 def dumps(value: object, *, canonical: bool = False) -> bytes:
     """Encode a value. Raises: TypeError if CBOR cannot represent it."""
+    if try_dumps is not None and (data := try_dumps(value)) is not None:
+        return data  # without maps and floats, it is canonical too
     try:
         return cbor2.dumps(value, default=_encode, canonical=canonical)
     except (cbor2.CBORError, ValueError) as error:

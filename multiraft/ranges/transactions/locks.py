@@ -59,7 +59,9 @@ class Footprint:
         for key in self.points:
             if key not in keys:
                 return False
-        return all(start in keys and lower(end, keys.end) == end for start, end, _ in self.spans)
+        return not self.spans or all(
+            start in keys and lower(end, keys.end) == end for start, end, _ in self.spans
+        )
 
     def cut(self, keys: KeyRange) -> Footprint:
         """The part of it that is in `keys`."""
