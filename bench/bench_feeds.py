@@ -115,7 +115,8 @@ def main() -> None:
         [
             ({"case": case, "readers": options.readers}, partial(run, case, options.readers, options.seconds))
             for case in options.cases
-        ]
+        ],
+        warmup=False,
     )
 
 

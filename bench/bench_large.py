@@ -125,6 +125,7 @@ class Run:
         self.figures["last_to_first"] = (
             self.figures["tenth_10_per_second"] / self.figures["tenth_1_per_second"]
         )
+        print(self.figures, file=sys.stderr)
         with self.timed("dbsize"):
             self.check_count(self.hosts[1])
 

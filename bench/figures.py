@@ -34,8 +34,18 @@ QUESTIONS = (
     "ycsb",
     "peers",
     "scaling",
+    "transactions",
+    "types",
+    "feeds",
+    "bridge",
+    "large",
 )
 QUICK = {
+    "transactions": ("--runs", "1"),
+    "types": ("--runs", "1", "--elements", "10000"),
+    "feeds": ("--runs", "1"),
+    "bridge": ("--runs", "1", "--seconds", "1"),
+    "large": ("--megabytes", "100"),
     "throughput": ("--runs", "1", "--seconds", "3", "--warmup", "1.5"),
     "rate": ("--runs", "1", "--seconds", "3"),
     "idle": ("--seconds", "5"),

@@ -81,8 +81,10 @@ def taken(lines: Sequence[Line]) -> str:
     others = max(
         (line["figures"].get("others_percent", {"high": 0.0})["high"] for line in lines), default=0.0
     )
+    commits = ", ".join(dict.fromkeys(line["revision"] for line in lines))
+    builds = " and ".join(dict.fromkeys(line.get("build", "pure Python") for line in lines))
     text = (
-        f"{last['at'][:10]}; {machine['cpu']}, {machine['cores']} cores, "
+        f"{last['at'][:10]}, commit {commits}, {builds}; {machine['cpu']}, {machine['cores']} cores, "
         f"{machine['python']}, Linux {machine['kernel']}, fdatasync {machine['fdatasync_us_p50']} µs; "
         f"runs per row: {' or '.join(map(str, runs))}."
     )
@@ -382,6 +384,71 @@ def scaling(lines: Sequence[Line]) -> str:
     return table(["load: system", "groups", "operations/s", "ratio", "CPU-µs of the servers"], rows)
 
 
+def columns(lines: Sequence[Line], title: str, label: str, **heads: str) -> str:
+    """A row for each result, named by the template `label`, and a column for each figure in `heads`."""
+    rows = [[label.format_map(line["row"]), *(spread(line, name) for name in heads)] for line in lines]
+    return table([title, *heads.values()], rows)
+
+
+def transactions(lines: Sequence[Line]) -> str:
+    return columns(
+        lines,
+        "`multiraft bench`",
+        "`{options}`",
+        per_second="operations/s",
+        p50_ms="p50, ms",
+        p99_ms="p99, ms",
+        max_ms="slowest, ms",
+        cpu_us="CPU-µs, all hosts",
+    )
+
+
+def data_types(lines: Sequence[Line]) -> str:
+    tables = []
+    if rates := [line for line in lines if "pipeline" in line["row"]]:
+        heads = {"per_s": "commands/s", "percent_of_set": "% of SET"}
+        tables.append(columns(rates, "command, pipeline depth", "{command}, {pipeline}", **heads))
+    if sizes := [line for line in lines if "elements" in line["row"]]:
+        heads = {"small_us": "1,000 elements, µs", "large_us": "N elements", "popped_us": "after N pops"}
+        tables.append(columns(sizes, "command, N", "{command}, {elements:,}", **heads))
+    return "\n\n".join(tables)
+
+
+def feeds(lines: Sequence[Line]) -> str:
+    return columns(
+        lines, "case", "{case}", per_s="puts/s", cpu_us="CPU-µs, all hosts", awake="idle ranges awake"
+    )
+
+
+def bridge(lines: Sequence[Line]) -> str:
+    return columns(
+        lines, "operation, API", "{operation}, {form}", per_s="operations/s", cpu_us="CPU-µs of the caller"
+    )
+
+
+def large(lines: Sequence[Line]) -> str:
+    names = {
+        "load_s": "load, s",
+        "tenth_1_per_second": "SETs/s, first 10%",
+        "tenth_10_per_second": "SETs/s, last 10%",
+        "load_wait_ms": "slowest write during the load, ms",
+        "ranges": "ranges after the load",
+        "dbsize_s": "DBSIZE, s",
+        "backup_s": "full backup, s",
+        "backup_wait_ms": "slowest write during the full backup, ms",
+        "increment_s": "incremental backup, s",
+        "increment_wait_ms": "slowest write during the incremental backup, ms",
+        "increment_percent": "incremental size, % of full",
+        "restore_s": "restore to one host, s",
+        "replace_s": "host replacement, s",
+        "replace_wait_ms": "slowest write during the replacement, ms",
+        "peak_mib": "peak memory of a host, MiB",
+    }
+    rows = [[text, *(spread(line, name) for line in lines)] for name, text in names.items()]
+    heads = ["`--megabytes {megabytes} --groups {groups}`".format_map(line["row"]) for line in lines]
+    return table(["measure", *heads], [row for row in rows if any(row[1:])])
+
+
 TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "throughput": throughput,
     "rate": rate,
@@ -398,6 +465,11 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "routes": routes,
     "ranges": ranges,
     "ycsb": ycsb,
+    "transactions": transactions,
+    "types": data_types,
+    "feeds": feeds,
+    "bridge": bridge,
+    "large": large,
     "peers": peers,
     "scaling": lambda lines: f"![Throughput by groups](plots/scaling.svg)\n\n{scaling(lines)}",
 }
