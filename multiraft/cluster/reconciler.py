@@ -116,6 +116,7 @@ class Reconciler:
     def __init__(self, router: Router, key_ranges: Callable[[Group], KeyRange | None]) -> None:
         self._host = router.host
         self._router = router
+        self._started = trio.current_time()
         self._key_ranges = key_ranges
         self._due: dict[GroupId, float] = {}
         """Groups to look at, and from when on."""
@@ -200,7 +201,7 @@ class Reconciler:
                         await trio.lowlevel.checkpoint()
                 if directory.changed:  # meanwhile
                     continue
-            with trio.move_on_after(LOOK_S if self._due or self._busy else IDLE_S):
+            with trio.move_on_after(LOOK_S if self._due or self._busy or self._is_starting() else IDLE_S):
                 # Hosts have to hear soon which groups are to leave them: what is under way there ends first.
                 await (trio.sleep_forever if directory is None else directory.moved.park)()
 
@@ -556,10 +557,14 @@ class Reconciler:
 
     # --- the directory ------------------------------------------------------------------------------------
 
+    def _is_starting(self) -> bool:
+        """Whether a new cluster may be waiting for its first rows."""
+        return not self._router.table.groups and trio.current_time() < self._started + 2 * IDLE_S
+
     async def _report(self) -> None:
         """Tell the table what it lacks, many rows at a time. Without a quorum that waits."""
         while True:
-            await trio.sleep(LOOK_S if self._news else IDLE_S)
+            await trio.sleep(LOOK_S if self._news or self._is_starting() else IDLE_S)
             directory = self._host.groups.get(DIRECTORY)
             if directory is None or directory.failed is not None:
                 continue

@@ -55,6 +55,7 @@ class Peers:
         self._lacking: dict[str, str] = {}
         self._reported: set[str] = set()
         """Older hosts that others have met. One may have been down since this host started."""
+        self._peer_upgraded = False
         self._refreshing = trio.Lock()
         self._host.answer(FUNCTIONS, self._answer)
 
@@ -68,7 +69,7 @@ class Peers:
 
     def _answer(self, body: bytes) -> Later:
         self._heard(*cbor2.loads(body))
-        return Later.of(cbor2.dumps([self._older_peer(), [*self.functions]]))
+        return Later.of(cbor2.dumps([self._older_peer(), self.upgraded, [*self.functions]]))
 
     def _older_peer(self) -> str | None:
         groups = self._host.groups.values()
@@ -113,14 +114,19 @@ class Peers:
                 await gather(self._exchange, asked)
             if not self.upgraded:
                 self.older = self._older_peer() or min(self._reported - {self._host.address}, default=None)
-                is_known = has_leader or (self._missing and (not self.may_be_older or self._has_new_format()))
+                is_known = (
+                    has_leader
+                    or self._peer_upgraded
+                    or (self._missing and (not self.may_be_older or self._has_new_format()))
+                )
                 self.upgraded = self._machines.upgraded = bool(is_known) and self.older is None
 
     async def _exchange(self, address: str) -> None:
         own = cbor2.dumps([self._host.address, [*self.functions]])
         with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
-            older, names = cbor2.loads(await self._host.call(address, FUNCTIONS, own))
+            older, upgraded, names = cbor2.loads(await self._host.call(address, FUNCTIONS, own))
             self._heard(address, names)
+            self._peer_upgraded |= upgraded
             if older is not None:
                 self._reported.add(older)
 
@@ -130,6 +136,8 @@ class Peers:
         while not self._is_decided():
             self._host.check_open()
             group = next(iter(self._host.groups.values()), None)
+            if group is not None and all(each.removed or each.failed for each in self._host.groups.values()):
+                group.check_running()
             if not self._refreshing.locked():
                 await self.refresh()
                 if self._is_decided():

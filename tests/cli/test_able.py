@@ -49,7 +49,8 @@ def test_a_folder_in_memory_is_named() -> None:
     ]
 
 
-def test_an_old_interpreter_is_named() -> None:
+def test_an_old_interpreter_is_named(monkeypatch) -> None:
+    monkeypatch.delenv("MULTIRAFT_BUILD", raising=False)
     found = Path.home().glob(".pyenv/versions/3.[89].*/bin/python")
     old = next(found, None) or shutil.which("python3.9")
     if old is None:

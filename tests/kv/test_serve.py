@@ -282,6 +282,7 @@ WAYS_TO_READ = ("/kv/a?", "/kv?start=a&end=b&")
 
 
 @pytest.mark.slow
+@pytest.mark.plain
 async def test_a_follower_that_is_held_back_has_old_values_for_stale_reads_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

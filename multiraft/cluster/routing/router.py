@@ -401,9 +401,8 @@ class Router:
     ) -> Any:
         """Here, where it is led, and at its other members. Raises: _InVain."""
         group = self.host.groups.get(row.id)
-        is_removed = group is not None and group.removed is not None and self.host.taken_into(row.id) is None
-        if is_removed and self._expected and not self.has_table:
-            self.host.group(row.id).check_running()  # members are managed by hand: tell the client
+        if group is not None and self._expected and not self.has_table and not self.host.taken_into(row.id):
+            group.check_running()  # members are managed by hand: report a failed or removed one
         failed = {self.host.address: failure_of(None if group is None else group.failed)}
         full: dict[str, str | None] = {}
         if group is not None and self.serves(group, stale=stale, may_write=verb not in self.reading):
