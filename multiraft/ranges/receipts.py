@@ -140,7 +140,9 @@ class Pending:
         return [each for each in self.locks or () if each.id == id_]
 
     def intents_of(self, id_: bytes) -> dict[bytes, Effect]:
-        locks = sorted(self.locks_of(id_), key=lambda each: each.mark)
+        # After a merge marks can be equal, and a restart reorders the locks. The order of the intents
+        # numbers their changes and field rows, so it must be the same on every replica.
+        locks = sorted(self.locks_of(id_), key=lambda each: (each.mark, each.footprint.hull()[0]))
         return {effect.key: effect for lock in locks for effect in lock.intents}
 
     def release(self, id_: bytes) -> None:
