@@ -126,8 +126,9 @@ def check_size(size: int, limit: int = BYTES_MAX) -> None:
 
 def check_seen(seen: Sequence[Seen]) -> None:
     for each in seen:
-        if not isinstance(each, Seen):
+        if not isinstance(each, Seen) or not isinstance(each.version, int):
             raise TypeError(f"expected a result of watch(), not {each!r:.80}")
+        check_key(each.key)
 
 
 def make_call(
