@@ -27,7 +27,7 @@ from multiraft.ranges.values import copied, dumps
 RESULT_BYTES_MAX: Final = 64 << 20
 """Values that the calls of one request return."""
 MESSAGE_MAX: Final = 1000
-LOCAL_ERRORS: Final = (StorageFailed, MemoryError, RecursionError)
+LOCAL_ERRORS: Final = (StorageFailed, MemoryError, RecursionError, KeyboardInterrupt)
 """These can happen on one replica and not on another. As an outcome they would make replicas diverge."""
 
 
@@ -104,8 +104,8 @@ def run_calls(
             raise failed.args[0] from None
         except (Rejected, *LOCAL_ERRORS):
             raise
-        except (Exception, SystemExit) as error:
-            text = f"{name}({key!r:.100}) raised {type(error).__name__}: {error}"[:MESSAGE_MAX]
+        except BaseException as error:
+            text = f"{name}({key!r:.100}) raised {_describe(error)}"[:MESSAGE_MAX]
             raise Rejected(FAILED, text.encode(errors="replace").decode()) from None
         if item._writes != writes:
             if function.read_only:
@@ -119,6 +119,13 @@ def run_calls(
             )
         results.append(result)
     return results
+
+
+def _describe(error: BaseException) -> str:
+    try:
+        return f"{type(error).__name__}: {error}"
+    except Exception:  # `__str__` is the application's code too
+        return type(error).__name__
 
 
 def result_bytes(result: object) -> int:

@@ -47,7 +47,11 @@ def copied(value: object) -> Any:
     if kind in SCALARS or (isinstance(value, str) and kind is str and value.isascii()):
         return value
     # Requests and answers wrap it in arrays. It must fail here, not there, if that nests it too deeply.
-    return loads(dumps([[[[[[value]]]]]]))[0][0][0][0][0][0]
+    data = dumps([[[[[[value]]]]]])
+    wrapped = loads(data)
+    if b"\xd8\x1d" in data:  # tag 29, a reference, can decode to a cycle that cannot be encoded again
+        dumps(wrapped)
+    return wrapped[0][0][0][0][0][0]
 
 
 def _encode(encoder: cbor2.CBOREncoder, value: object) -> None:
