@@ -123,6 +123,9 @@ class DiskWatch:
         if free >= AMPLE_BYTES or not reserve.low:
             host.proposal_credit = host.append_credit = None
         else:
+            store = host.stalls.store
+            if store is not None and store.pending_write() is not None:  # applied, but not on disk yet
+                free -= int(store.metrics().get("memtable_bytes", 0))
             fits = (free - reserve.last) // 2  # each byte goes to both the log and the state
             host.proposal_credit = fits - max(host.budget.used, host.log_backlog_bytes)
             host.append_credit = fits - host.log_backlog_bytes

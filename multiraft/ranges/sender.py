@@ -51,7 +51,7 @@ from multiraft.ranges.replica import READ, READ_ONE, NotHere, Replicas, reachabl
 from multiraft.ranges.requests import Read, Request
 from multiraft.ranges.transactions.coordinator import Coordinator, SpansRanges
 from multiraft.ranges.transactions.recovery import Recovery
-from multiraft.ranges.values import dumps, loads
+from multiraft.ranges.values import Refused, dumps, loads
 
 PUT_RESULTS: Final = (None,)
 RETRY_S_MIN: Final = 1.0
@@ -273,7 +273,9 @@ class _Writes:
             self.fail(error)
 
     def resolve(self, outcomes: Any) -> None:
-        if outcomes is NOT_MINE or code_of(outcomes[0]) == AHEAD:
+        if type(outcomes) is Refused:
+            self._sender.fail(self._batch, OutcomeUnknown(outcomes.reason))
+        elif outcomes is NOT_MINE or code_of(outcomes[0]) == AHEAD:
             self._sender.in_task(self._batch, self._route)
         else:
             self._finish(outcomes)

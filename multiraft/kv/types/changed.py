@@ -1,5 +1,7 @@
 """A change of a collection as its clients know it: without checksums, slots and index entries."""
 
+import struct
+
 import attrs
 
 from multiraft.kv.types import hashed, sets, sorted_sets, tags
@@ -19,7 +21,10 @@ def visible(change: Change) -> Change:
     elif change.tag == tags.SORTED_SET:
         at = len(sorted_sets._name(b""))
         members = ((name, score) for name, score in stored if name.startswith(sorted_sets._MEMBER))
-        fields = {name[at:]: score and b"%r" % sorted_sets._score(score) for name, score in members}
+        try:
+            fields = {name[at:]: score and b"%r" % sorted_sets._score(score) for name, score in members}
+        except (OverflowError, struct.error):  # an application's function uses the same tag
+            return change
     else:
         return change
     return attrs.evolve(change, value=b"", fields=fields)

@@ -25,7 +25,7 @@ def exists(item: Item) -> int:
 
 @function("kind", read_only=True, frees_space=True)
 def kind(item: Item) -> str:
-    return "none" if item.value is None else NAMES[item.tag]
+    return "none" if item.value is None else NAMES.get(item.tag, "unknown")
 
 
 @function("version", read_only=True, frees_space=True)

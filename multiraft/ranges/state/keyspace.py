@@ -38,6 +38,8 @@ from multiraft.types import GroupId
 DELETED_VERSIONS_MAX: Final = 1 << 15
 PURGE_KEYS: Final = 1000
 """Expired items that one entry deletes."""
+CACHED_ROW_BYTES: Final = 160
+"""Bounds `SharedState.ordered` in bytes."""
 NO_PARTS: Final = Parts()
 
 
@@ -226,7 +228,7 @@ class Keyspace:
             if state.find(order) is None:
                 state.writes[order] = b""
                 self.count += 1
-            else:
+            elif len(row) <= CACHED_ROW_BYTES:
                 state.ordered.add(row)
         state.writes[row] = head
         if self.history is not None:
