@@ -126,7 +126,8 @@ class DiskWatch:
             store = host.stalls.store
             if store is not None and store.pending_write() is not None:  # applied, but not on disk yet
                 free -= int(store.metrics().get("memtable_bytes", 0))
-            fits = (free - reserve.last) // 2  # each byte goes to both the log and the state
+            # Each byte goes to the state and to the log, where large entries can leave segments half empty.
+            fits = (free - reserve.last) // 4
             host.proposal_credit = fits - max(host.budget.used, host.log_backlog_bytes)
             host.append_credit = fits - host.log_backlog_bytes
 
