@@ -84,7 +84,7 @@ async def with_tasks(opening: Any, operation: Operation, keys: list[bytes], seco
 
 def measure(form: str, operation: Operation, in_flight: int, seconds: float) -> Figures:
     keys = [b"key %d" % each for each in range(in_flight)]
-    listen, http = (f"127.0.0.1:{port}" for port in free_ports(2))
+    listen, http = "127.0.0.1:0", f"127.0.0.1:{free_ports(1)[0]}"
     with TemporaryDirectory() as folder:
         config = ClusterConfig(host=HostConfig(data_dir=folder, listen=listen))
         if form == "sync":

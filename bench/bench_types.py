@@ -93,6 +93,9 @@ async def once(part: str, hosts: int, elements: int) -> list[tuple[Row, Figures]
     with scratch_folder("types") as folder:
         async with open_cluster(folder, hosts, begin=hosts) as cluster:
             await cluster.wait_leaders(1)
+            with trio.fail_after(60):
+                while not (await cluster.hosts[0].client.get("/ready")).is_success:  # noqa: ASYNC110 - another process
+                    await trio.sleep(0.1)
             port = cluster.hosts[0].door.address.rpartition(":")[2]
             rows = await (rates(port) if part == "rate" else trio.to_thread.run_sync(sizes, port, elements))
     return [({"hosts": hosts, **row}, figures) for row, figures in rows]

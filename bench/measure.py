@@ -21,7 +21,6 @@ from typing import Any
 import attrs
 
 from multiraft.cli.lab.machine import jiffies, machine, processor_times
-from multiraft.compiled import BUILD
 
 ROOT = Path(__file__).resolve().parents[1]
 RESULTS = ROOT / "bench" / "results"
@@ -133,13 +132,7 @@ class Bench:
         self.runs: int = options.runs
         self._record: bool = options.record
         at = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-        self._head = {
-            "question": question,
-            "at": at,
-            "revision": revision(),
-            "build": BUILD,
-            "machine": machine(),
-        }
+        self._head = {"question": question, "at": at, "revision": revision(), "machine": machine()}
         print("{cpu}, {cores} cores, {memory_gib} GiB, Linux {kernel}, {python}".format_map(machine()))
         print(
             "fdatasync of 4 KiB: p50 {fdatasync_us_p50} us, p99 {fdatasync_us_p99} us; "

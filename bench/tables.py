@@ -82,10 +82,12 @@ def taken(lines: Sequence[Line]) -> str:
         (line["figures"].get("others_percent", {"high": 0.0})["high"] for line in lines), default=0.0
     )
     commits = ", ".join(dict.fromkeys(line["revision"] for line in lines))
-    builds = " and ".join(dict.fromkeys(line.get("build", "pure Python") for line in lines))
+    python = machine["python"]
+    if "(" not in python:  # recorded before there was a compiled build
+        python += " (pure Python)"
     text = (
-        f"{last['at'][:10]}, commit {commits}, {builds}; {machine['cpu']}, {machine['cores']} cores, "
-        f"{machine['python']}, Linux {machine['kernel']}, fdatasync {machine['fdatasync_us_p50']} µs; "
+        f"{last['at'][:10]}, commit {commits}; {machine['cpu']}, {machine['cores']} cores, "
+        f"{python}, Linux {machine['kernel']}, fdatasync {machine['fdatasync_us_p50']} µs; "
         f"runs per row: {' or '.join(map(str, runs))}."
     )
     if others > QUIET_PERCENT:
