@@ -378,7 +378,8 @@ async def serve(
         reply({"address": host.address})
         async for request in heard:
             command: Callable[[dict[str, Any]], Awaitable[dict[str, Any]]] = getattr(worker, request["do"])
-            reply(await command(request))
+            # A long reply blocks until the parent reads it. Other hosts may need this one meanwhile.
+            await trio.to_thread.run_sync(reply, await command(request))
 
 
 def main(worker_type: type[Worker] = Worker, machines: MachinesIn = lambda _: counters) -> None:

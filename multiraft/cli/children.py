@@ -136,7 +136,7 @@ async def start_child(name: str, module: str, arguments: Sequence[str], log: str
             env={
                 name: value
                 for name, value in python_environment(module).items()
-                if not name.startswith("MULTIRAFT_")
+                if name == "MULTIRAFT_BUILD" or not name.startswith("MULTIRAFT_")
             },
             process_group=0,
         )
