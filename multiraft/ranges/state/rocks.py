@@ -245,7 +245,12 @@ class Database:
         Room for twice what a merge may leave: while it runs others write, at most as fast as it does.
         """
         with storage_errors(self.path):
-            merging = self.can_merge(2 * sum(each["size"] for each in self._db.live_files()))
+            files = self._db.live_files()
+            # A burst can fill level 0 before the next call. Its bytes count in the log (up to twice), in
+            # level 0, and twice for the compaction that they trigger.
+            lacking = max(0, LEVEL_0_FILES - sum(each["level"] == 0 for each in files))
+            size = sum(each["size"] for each in files)
+            merging = self.can_merge(2 * size + 5 * lacking * self._table_bytes)
             if merging == self._merging:
                 return
             try:
