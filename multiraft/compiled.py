@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Awaitable, Callable
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec
 from zlib import crc32
 
@@ -68,6 +69,12 @@ _binaries = Binaries(_PACKAGE, os.environ.get("MULTIRAFT_BUILD", ""))
 COMPILED = bool(_binaries.paths)
 BUILD = "compiled" if COMPILED else f"pure Python: {_binaries.reason}"
 """The name of the build, for `--version` and reports."""
+
+
+async def task_entry(job: Callable[..., Awaitable[object]], *arguments: object) -> None:
+    """Start tasks of compiled modules with this. trio's locks read `cr_suspended` of a task's outermost
+    coroutine, which Cython's coroutines lack."""
+    await job(*arguments)
 
 
 def install() -> None:

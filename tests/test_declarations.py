@@ -12,12 +12,15 @@ ROOT = Path(__file__).parents[1]
 FILES = sorted(set(glob("multiraft/**/*.pxd", root_dir=ROOT, recursive=True)) - {"multiraft/native.pxd"})
 CLOSURES = (ast.GeneratorExp, ast.Lambda, ast.FunctionDef, ast.AsyncFunctionDef, ast.Yield, ast.YieldFrom)
 # Compiled coroutines lack `cr_suspended`, so a task that starts with one crashes when it takes a trio lock.
-# Each of these is only awaited, or takes no lock.
+# Compiled modules start their tasks with `task_entry`. These are the coroutines that other modules can reach:
+# each is only awaited, or takes no lock.
 COROUTINES = {
+    "multiraft/cluster/routing/routes.pxd": {"wait"},
     "multiraft/groups/host_state.pxd": {"wait_group"},
     "multiraft/groups/replica.pxd": {"watch_leader"},
     "multiraft/kv/redis/connection.pxd": {"part"},
-    "multiraft/kv/redis/port.pxd": {"read", "write", "watch", "resume", "_part", "close", "open_port"},
+    "multiraft/kv/redis/port.pxd": {"read", "write", "watch", "resume", "close", "open_port"},
+    "multiraft/ranges/sender.pxd": {"request", "run"},
 }
 
 
@@ -97,12 +100,34 @@ def test_declarations_match_the_source(pxd):
     assert not found, "\n".join([f"update {pxd} (see docs/building.md):", *found])
 
 
+def traps(source, coroutines=()):
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Match():
+                yield "Cython 3.3 can drop the code after a match statement"
+            case ast.AsyncFunctionDef(name=name) if not name.startswith("_") and name not in coroutines:
+                yield f"{name}: see the comment on COROUTINES"
+            case ast.Call(func=ast.Attribute(attr="start_soon" | "spawn_system_task"), args=[entry, *_]):
+                if ast.unparse(entry) != "task_entry":
+                    yield f"start {ast.unparse(entry)} with task_entry"
+
+
 @pytest.mark.parametrize("pxd", FILES)
 def test_sources_avoid_what_cython_gets_wrong(pxd):
-    for node in ast.walk(ast.parse((ROOT / pxd).with_suffix(".py").read_text())):
-        assert not isinstance(node, ast.Match), "Cython 3.3 can drop the code after a match statement"
-        if isinstance(node, ast.AsyncFunctionDef):
-            assert node.name in COROUTINES.get(pxd, ()), "see the comment on COROUTINES"
+    assert not list(traps((ROOT / pxd).with_suffix(".py").read_text(), COROUTINES.get(pxd, ())))
+
+
+@pytest.mark.parametrize(
+    ("source", "problem"),
+    [
+        ("match x:\n    case 1: pass", "match statement"),
+        ("async def run(): pass", "COROUTINES"),
+        ("nursery.start_soon(self._run, job)", "start self._run with task_entry"),
+    ],
+)
+def test_a_trap_is_reported(source, problem):
+    (found,) = traps(source)
+    assert problem in found
 
 
 @pytest.mark.parametrize(

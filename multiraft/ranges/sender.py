@@ -15,6 +15,7 @@ from multiraft import native
 from multiraft.cluster.machines import NOT_MINE
 from multiraft.cluster.routing.batching import Batch, Batcher, Order
 from multiraft.cluster.routing.wire import Elsewhere, is_elsewhere
+from multiraft.compiled import task_entry
 from multiraft.errors import (
     HostClosed,
     MultiraftError,
@@ -184,7 +185,7 @@ class Sender:
         if self.tasks.closed:
             closed()
         else:
-            self.tasks.nursery.start_soon(run)
+            self.tasks.nursery.start_soon(task_entry, run)
 
     # --- outcomes ---------------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ import trio
 from multiraft import ClusterMismatch, MembershipRejected
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.machines import FORMAT, Directory
-from multiraft.cluster.routing.router import CALL
+from multiraft.cluster.routing.routes import CALL
 from multiraft.cluster.routing.wire import decode, plain
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.kv.serve import open_kv

@@ -15,7 +15,7 @@ import trio
 from multiraft import ConfigError, Entry, HostConfig, MembershipRejected, StateMachine
 from multiraft.cli import main
 from multiraft.cluster import Cluster, ClusterConfig, open_cluster
-from multiraft.cluster.routing.router import BARRIER
+from multiraft.cluster.routing.routes import BARRIER
 from multiraft.groups.host_state import as_keeper
 from multiraft.kv.serve import open_kv
 from tests.cluster.joined import Process, command, processes, until, write

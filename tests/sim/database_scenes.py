@@ -8,7 +8,6 @@ from multiraft.host.calls import Later
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.commands import PREPARE, RESOLVE, WRITE
 from multiraft.ranges.housekeeping import ABANDONED_S, INTERVAL_S
-from multiraft.ranges.sender import Sender
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.queue import ABORT_S
 from tests.sim.database_backups import backups
@@ -244,10 +243,13 @@ async def item_evades_an_audit(stage):
         await move(A, B)
         return found
 
-    def validates_b(_sender, _calls, _write, reads=(), *_):
+    def validates_b(_calls, _write, reads=(), *_):
         return [read.key for read in reads] == [B]
 
-    validation, result = Held(stage.patch, Sender, "request", validates_b), stage.start(db.transact, audit)
+    validation, result = (
+        Held(stage.patch, db._sender, "request", validates_b),
+        stage.start(db.transact, audit),
+    )
     await validation.reached.wait()
     await trio.sleep(0.5)
     await move(B, A)

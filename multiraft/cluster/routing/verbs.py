@@ -9,7 +9,8 @@ from typing import Any, Final
 import trio
 
 from multiraft.cluster.machines import NOT_MINE, pack
-from multiraft.cluster.routing.router import BARRIER, Router, Verb
+from multiraft.cluster.routing.router import Router
+from multiraft.cluster.routing.routes import BARRIER, Verb
 from multiraft.cluster.routing.wire import is_elsewhere
 from multiraft.cluster.standing import key_range, stamp
 from multiraft.errors import MembershipRejected, MultiraftError, OutcomeUnknown

@@ -1,13 +1,15 @@
 import cython
 
 from multiraft.kv.redis.parser cimport RequestParser
+from multiraft.kv.redis.session cimport Session
 
 @cython.final
 cdef class Connection:
     cdef public RequestParser _parser
+    cdef public Session session
     cdef public bint more, queued
     cdef public list held
-    cdef public object sock, number, session, _tls, request_bytes, _pieces, _sent, unsent, progress, ended
+    cdef public object sock, number, _tls, request_bytes, _pieces, _sent, unsent, progress, ended
     cdef public object events
 
     cpdef receive(self)

@@ -21,6 +21,7 @@ import trio
 
 from multiraft import system
 from multiraft.admin.guard import is_loopback
+from multiraft.compiled import task_entry
 from multiraft.kv.redis.connection import Broken, Connection, has_hung_up
 from multiraft.kv.redis.limits import TOTAL_REPLY_BYTES_HIGH
 from multiraft.kv.redis.server import Server
@@ -247,7 +248,7 @@ class Port:
             if listener.fileno() >= 0:  # else the port was closed meanwhile
                 self._epoll.register(listener, system.READABLE)
 
-        self._nursery.start_soon(resume)
+        self._nursery.start_soon(task_entry, resume)
 
     def _queue(self, client: Connection) -> None:
         if not client.queued:
@@ -328,7 +329,7 @@ class Port:
             with suppress(Broken):
                 client.send(client.session.ready() + error(f"ERR {reason}"))
             self._parting += 1
-            self._nursery.start_soon(self._part, client)
+            self._nursery.start_soon(task_entry, self._part, client)
         else:
             client.close()
         client.release()
@@ -407,7 +408,7 @@ async def open_port(
             nursery=nursery,
         )
         for task in (port.read, port.write, port.watch):
-            nursery.start_soon(task)
+            nursery.start_soon(task_entry, task)
         try:
             yield port
         finally:

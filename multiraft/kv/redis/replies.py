@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from multiraft.kv.redis.commands.plan import Plan
 from multiraft.kv.redis.failures import failure_text
 from multiraft.kv.redis.limits import GUARANTEED_BYTES, TOTAL_REPLY_BYTES_MAX
 from multiraft.kv.redis.wire import OK, ReplyTooLarge, encode, error
@@ -66,7 +65,6 @@ class Planned(Pending):
     """The reply to a `Plan`."""
 
     __slots__ = ()
-    request: Plan
 
     def resolve(self, results: Any) -> None:
         self.reply(self.request.reply(results))

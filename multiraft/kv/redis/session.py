@@ -13,6 +13,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from multiraft.compiled import task_entry
 from multiraft.errors import MultiraftError
 from multiraft.kv.redis import clients, listing, pubsub, scripts
 from multiraft.kv.redis.arity import WRITES, check_command
@@ -181,7 +182,7 @@ class Session:
         self.reply_bytes += size
         self.total.replies += size
         decayed = self._expected_bytes * 7 >> 3
-        self._expected_bytes = decayed if decayed > size else size  # noqa: FURB136 - faster than max
+        self._expected_bytes = max(decayed, size)
         if self.deferred:
             self.deferred.discard(reply)
             if reply is self._repeating:
@@ -348,7 +349,9 @@ class Session:
         if self._alone or self.open != 1 or not self.replies or self.replies[-1] is not reply:
             return False
         self._alone = True
-        self.server.nursery.start_soon(self._run, partial(self._run_plan, reply.request, reply.write), reply)
+        self.server.nursery.start_soon(
+            task_entry, self._run, partial(self._run_plan, reply.request, reply.write), reply
+        )
         return True
 
     async def _run_plan(self, plan: Plan | Procedure, write: bool) -> Reply:
@@ -362,7 +365,7 @@ class Session:
         self._check_ready()
         pending = Pending(self, write)
         self._alone, self._sent_bytes = True, size
-        self.server.nursery.start_soon(self._run, job, pending)
+        self.server.nursery.start_soon(task_entry, self._run, job, pending)
         return pending
 
     async def _run(self, job: Callable[[], Awaitable[Reply]], pending: Pending) -> None:
@@ -397,28 +400,28 @@ class Session:
 
     def answer_locally(self, words: Words) -> Reply:
         """Run a command that needs neither the database nor other hosts. Raises: Wrong."""
-        match words[0]:
-            case b"MULTI" if self._multi is not None:
-                raise Wrong("ERR MULTI calls can not be nested")
-            case b"MULTI":
-                self._multi = Multi()
-            case b"DISCARD":
-                self._end_multi("DISCARD")
-            case b"UNWATCH":
-                self._watched.clear()
-            case b"QUIT":
-                self.close()
-            case b"RESET":
-                self.server.broker.remove_all(self)
-                self._multi, self._watched, self.resp3, self.name = None, {}, False, b""
-                self.allowed = self.server.password is None
-                return "RESET"
-            case b"PING" if self.subscription_bytes and not self.resp3 and len(words) <= 2:
-                return [b"pong", b"".join(words[1:])]
-            case name if name in clients.HANDLERS:
-                return clients.HANDLERS[name](self, words)
-            case _:
-                return self.server.about.answer(words)
+        name = words[0]
+        if name == b"MULTI" and self._multi is not None:
+            raise Wrong("ERR MULTI calls can not be nested")
+        if name == b"MULTI":
+            self._multi = Multi()
+        elif name == b"DISCARD":
+            self._end_multi("DISCARD")
+        elif name == b"UNWATCH":
+            self._watched.clear()
+        elif name == b"QUIT":
+            self.close()
+        elif name == b"RESET":
+            self.server.broker.remove_all(self)
+            self._multi, self._watched, self.resp3, self.name = None, {}, False, b""
+            self.allowed = self.server.password is None
+            return "RESET"
+        elif name == b"PING" and self.subscription_bytes and not self.resp3 and len(words) <= 2:
+            return [b"pong", b"".join(words[1:])]
+        elif name in clients.HANDLERS:
+            return clients.HANDLERS[name](self, words)
+        else:
+            return self.server.about.answer(words)
         return "OK"
 
     def _end_multi(self, name: str) -> tuple[Multi, dict[bytes, int]]:
