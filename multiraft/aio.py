@@ -200,7 +200,7 @@ class Database(AsyncProxy, members.DatabaseMembers):
         idempotency_key: IdempotencyKey | None = None,
     ) -> R:
         """Run `await body(tx, *args)` as a transaction, in the calling task, and again after a conflict."""
-        with self._steps(args, idempotency_key) as steps:
+        with self._steps(body, args, idempotency_key) as steps:
             tx = await self._call(steps.attempt)
             while tx is not None:
                 try:

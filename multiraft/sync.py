@@ -169,7 +169,7 @@ class Database(BlockingProxy, members.DatabaseMembers):
         self, body: Callable[[Transaction, *Ts], R], *args: *Ts, idempotency_key: IdempotencyKey | None = None
     ) -> R:
         """Run `body(tx, *args)` as a transaction, in the calling thread, and again after a conflict."""
-        with self._steps(args, idempotency_key) as steps:
+        with self._steps(body, args, idempotency_key) as steps:
             tx = self._call(steps.attempt)
             while tx is not None:
                 try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
-from functools import partial
+from functools import partial, wraps
 from typing import Any, TypeVarTuple
 
 from multiraft.bridge.proxy import Attribute, Awaited, Iterated, Plain, Proxy
@@ -120,10 +120,13 @@ class DatabaseMembers(Proxy):
         return self._call(Database.call, self._target, *invocation, idempotency_key=key)
 
     @contextmanager
-    def _steps(self, args: Sequence[Any], key: IdempotencyKey | None) -> Iterator[Steps]:
+    def _steps(
+        self, body: Callable[..., Any], args: Sequence[Any], key: IdempotencyKey | None
+    ) -> Iterator[Steps]:
         steps = Steps()
+        named = wraps(body, (), ())  # an idempotency key is bound to the caller's body
         job = self._portal.start(
-            steps.run, lambda body: self._target.transact(body, *args, idempotency_key=key)
+            steps.run, lambda step: self._target.transact(named(partial(step)), *args, idempotency_key=key)
         )
         try:
             yield steps

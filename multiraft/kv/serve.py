@@ -163,7 +163,12 @@ async def open_kv(
     async with (
         open_door(config, None if shares_late else shared_http) as door,
         open_database(
-            peers, (*FUNCTIONS, *public.values()), kind=RUNS, directory=DIRECTORY, report=door.front.tell
+            peers,
+            (*FUNCTIONS, *public.values()),
+            kind=RUNS,
+            directory=DIRECTORY,
+            report=door.front.tell,
+            large_values=False,
         ) as db,
         _serving(db, door, redis, access, public, shared=shared_http is not None) as served,
     ):

@@ -20,12 +20,13 @@ from multiraft.ranges.commands import (
 )
 from multiraft.ranges.execution import effects_of, run_calls, validate
 from multiraft.ranges.feeds.history import History, Retention
-from multiraft.ranges.functions import PUT, AnyFunction
+from multiraft.ranges.functions import PUT, STAGED, AnyFunction
 from multiraft.ranges.idempotency import Token
 from multiraft.ranges.item import Effect, Item
 from multiraft.ranges.limits import BYTES_MAX, RETAINED_SPANS_MAX
 from multiraft.ranges.receipts import Pending
 from multiraft.ranges.transactions.locks import Footprint, Lock, Span, lower, outside
+from multiraft.ranges.transactions.staging import RESULTS, assemble
 from multiraft.ranges.values import dumps, loads
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ def write(
                     keys.put(key, value)
             else:
                 _admit(machine, pending, Footprint({request[0]: True}, [(start, end, True)]), id_)
-                keys.clear()
+                keys.clear(is_first_write=not applied)
                 outcome = dumps([end])
         except Rejected as rejected:
             outcome = rejected.outcome
@@ -109,16 +110,19 @@ def _admit(machine: RangeMachine, pending: Pending, footprint: Footprint, id_: b
 def _commit(machine: RangeMachine, pending: Pending, id_: bytes, request: bytes) -> bytes:
     """Apply a request, together with the intents that its attempt has in this range."""
     keys = machine.keys
-    calls, checks, token = loads(request)
+    calls, checks, token, *rest = loads(request)
+    max_bytes = rest[0] if rest else max(BYTES_MAX, len(request))
     footprint = footprint_of(calls, checks, machine.functions)
     if token is not None:
         token = Token(*token)
         machine.check_keys(Footprint({token.anchor: False}))
         idempotency.check_unused(keys, token)
+        if type(token.results) is int:
+            token = token._replace(results=assemble(pending, id_, RESULTS, token.results))
     _admit(machine, pending, footprint, id_)
-    puts = None if checks or pending.locks is not None else _plain_puts(calls)
+    puts = None if checks or pending.locks is not None or len(request) > max_bytes else _plain_puts(calls)
     if puts is None:
-        results, effects = _run(machine, pending, id_, calls, checks, len(request))
+        results, effects, _ = _run(machine, pending, id_, calls, checks, max_bytes)
     else:  # they cannot fail, and need not load what they replace
         results, effects = dumps([None] * len(calls)), []
         for key, value in puts.items():
@@ -150,19 +154,29 @@ def _run(
     id_: bytes,
     calls: Sequence[Call],
     checks: Sequence[Check],
-    size: int,
-) -> tuple[bytes, list[Effect]]:
+    max_bytes: int,
+) -> tuple[bytes, list[Effect], int]:
+    """Returns the results, the effects, and the bytes that these add to the attempt's earlier intents."""
     keys = machine.keys
     items: dict[bytes, Item] = {}
     if checks:
         validate(keys, checks)
-    if pending.locks is not None and (intents := pending.intents_of(id_)):
-        for key in (call[1] for call in calls):
-            if key in intents and key not in items:
-                items[key] = keys.load(key)
-                items[key]._redo(intents[key])
+    if STAGED in [call[0] for call in calls]:
+        calls = [assemble(pending, id_, *call[2:]) if call[0] == STAGED else call for call in calls]
+        footprint_of(calls, (), machine.functions)  # stops the replica at an unknown function
+    intents = {} if pending.locks is None else pending.intents_of(id_)
+    for call in calls if intents else ():
+        if (key := call[1]) in intents and key not in items:
+            items[key] = keys.load(key)
+            items[key]._redo(intents[key])
     results = run_calls(keys, machine.functions, calls, items)
-    return dumps(results), effects_of(items, max(BYTES_MAX, size))
+    effects, size = effects_of(items)
+    for effect in effects if intents else ():
+        if effect.key in intents:
+            size -= len(intents[effect.key].value or b"")
+    if size > max_bytes:
+        raise Rejected(commands.TOO_LARGE, f"a call or transaction can write at most {BYTES_MAX} bytes")
+    return dumps(results), effects, size
 
 
 def prepare(
@@ -177,9 +191,12 @@ def prepare(
     request: bytes,
     locks: Sequence[Any],
 ) -> list[Any]:
-    """Validate, lock, run the calls and keep their effects as intents. Returns a list of one outcome."""
+    """Validate, lock, run the calls and keep their effects as intents.
+
+    Returns a list of the outcome and, after a success, the bytes that the calls wrote.
+    """
     keys = machine.keys
-    calls, checks, _token = loads(request)
+    calls, checks, chunk = loads(request)
     footprint = with_locks(footprint_of(calls, checks, machine.functions), locks)
     if now and not _advance(machine, now):
         return [[AHEAD, keys.time]]
@@ -191,12 +208,12 @@ def prepare(
                 keys.sweep(key)
             if footprint.spans and not keys.purge(footprint.__contains__):
                 return [[AGAIN, None]]
-        results, effects = _run(machine, pending, id_, calls, checks, len(request))
+        results, effects, size = _run(machine, pending, id_, calls, checks, max(BYTES_MAX, len(request)))
     except Rejected as rejected:
         return [rejected.outcome]
-    pending.add_lock(Lock(id_, anchor, coordinator, age, keys.mark, footprint, effects))
+    pending.add_lock(Lock(id_, anchor, coordinator, age, keys.mark, footprint, effects, chunk or ()))
     machine.machines.unresolved[machine.group] = machine
-    return [results]
+    return [results, size]
 
 
 def settle(machine: RangeMachine, pending: Pending, anchor: bytes, id_: bytes) -> list[Any]:
@@ -308,7 +325,10 @@ def frees_space(command: Sequence[Any], functions: Mapping[str, AnyFunction]) ->
             if len(request) == 2 and request[1] is not None:
                 return False
             continue
-        for name, _, *arguments in loads(request)[0]:
+        calls, _, chunk, *_ = loads(request)
+        if chunk and command[1] == commands.PREPARE:
+            return False
+        for name, _, *arguments in calls:
             function = functions[name]
             if not (function.read_only or function.frees_space or (name == PUT and arguments == [None])):
                 return False

@@ -17,6 +17,9 @@ The requests in a WRITE are independent, and each is atomic. A request is `[key,
 `[key]`, which clears the range; or the CBOR bytes of `[calls, checks, idempotency]`. `streams` numbers the
 requests that must keep their order. `spans` makes the entry a Commit. A `now` of 0 leaves the time alone.
 
+A Commit's request can end with the bytes that its calls may still write. In a PREPARE, the place of the
+idempotency key can hold a chunk of something that fits no entry (transactions/staging.py).
+
 A request's outcome is null for a put, the CBOR bytes of its results, or `[code, detail]` if it was rejected.
 
 A replica stops at a format, kind or function that it does not know, because skipping the entry would make it
@@ -63,7 +66,8 @@ Call = Sequence[Any]
 """A function's name, a key and further arguments."""
 Check = Sequence[Any]
 """A read that must still be valid: `[key, version]`, or `[start, end, mark, number of keys]`. The version of
-a missing key is 0, or `-1 - mark` with the range's mark at the time of the read."""
+a missing key is 0, or `-1 - mark` with the range's mark at the time of the read. `[key, 0, mark]` is a
+watched key that must have been missing ever since `mark`."""
 
 _ERRORS: Final[dict[int, type[MultiraftError]]] = {
     FAILED: errors.FunctionFailed,
@@ -117,7 +121,7 @@ def footprint_of(
     footprint = Footprint()
     points = footprint.points
     for check in checks:
-        if len(check) == 2:
+        if len(check) < 4:
             points[check[0]] = False
         else:
             footprint.spans.append((check[0], check[1], False))

@@ -193,14 +193,14 @@ class Database:
         await trio.lowlevel.checkpoint_if_cancelled()
         token = None
         if idempotency_key is not None:
-            token = self._token(idempotency_key, None, digest_of(args))
+            token = self._token(idempotency_key, None, digest_of(body, args))
         result: R = await self._sender.coordinator.transact(lambda tx: body(tx, *args), token)
         return result
 
     async def watch(self, key: bytes) -> Seen:
         """Return a key's current version, for `batch(watch=...)` and `wait`."""
         check_key(key)
-        return Seen(key, max(await self._read((VERSION, key), False), 0))
+        return Seen.of(key, await self._read((VERSION, key), False))
 
     async def wait(self, seen: Iterable[Seen]) -> None:
         """Return once one of the keys has another version than `watch` found."""

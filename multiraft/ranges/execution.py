@@ -45,6 +45,9 @@ def validate(keys: Keyspace, checks: Sequence[Check], *, lock_free: bool = False
             if valid and lock_free and version < 0:
                 expired = keys.head(key)
                 valid = max(keys.deleted, 0 if expired is None else expired.version) <= -1 - version
+        elif len(check) == 3:
+            key, _, mark = check
+            valid = not (keys.version(key) or keys.version_since(key, mark))
         else:
             key, end, mark, count = check
             valid = not (lock_free and keys.deleted > mark) and _is_unchanged(keys, key, end, mark, count)
@@ -85,7 +88,8 @@ def run_calls(
         if item is None:
             item = items[key] = keys.load(key, now)
         if name == VERSION:
-            results.append(item.version or -1 - keys.mark)
+            version = item.version or (arguments and keys.version_since(key, arguments[0]))
+            results.append(version or -1 - keys.mark)
             continue
         function, writes, expires = functions.get(name), item._writes, item._expires_ms
         if function is None:  # only in a read: for an entry, `footprint_of` has stopped the replica
@@ -137,13 +141,11 @@ def result_bytes(result: object) -> int:
     return sum(map(result_bytes, result)) if isinstance(result, (list, tuple)) else 0
 
 
-def effects_of(items: Mapping[bytes, Item], max_bytes: float = inf) -> list[Effect]:
-    """What has to be written for the items. Raises: Rejected."""
+def effects_of(items: Mapping[bytes, Item]) -> tuple[list[Effect], int]:
+    """What has to be written for the items, and its size in bytes."""
     effects, size = [], 0
     for key, item in items.items():
         if item._writes:
             effects.append(item._effect(key))
             size += item._written_bytes + len(item._value or b"")
-    if size > max_bytes:
-        raise Rejected(TOO_LARGE, f"the request writes {size} bytes; the limit is {max_bytes}")
-    return effects
+    return effects, size

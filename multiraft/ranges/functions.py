@@ -18,6 +18,7 @@ R = TypeVar("R")
 GET: Final = ".get"
 PUT: Final = ".put"
 VERSION: Final = ".version"
+STAGED: Final = ".staged"
 """Names of the built-in functions. Names that start with a dot are reserved."""
 
 
@@ -84,7 +85,7 @@ def _get(item: Item) -> bytes | None:
     return item.value
 
 
-def _version(item: Item) -> int:
+def _version(item: Item, _mark: int = 0) -> int:
     return item.version
 
 
@@ -97,6 +98,7 @@ BUILT_IN: Final[tuple[AnyFunction, ...]] = (
     Function(GET, _get, read_only=True),
     Function(VERSION, _version, read_only=True),
     Function(PUT, _put),
+    Function(STAGED, _put),  # declares a write; the staged call replaces it before it runs
 )
 
 

@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import fields, is_dataclass
+from datetime import UTC, time, timedelta
+from enum import Enum
+from functools import partial
 from hashlib import blake2b
+from inspect import isclass, isroutine, unwrap
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
+import attrs
 import cbor2
 
 from multiraft.ranges.commands import REPLAYED, REUSED, Rejected
@@ -41,7 +48,7 @@ class Token(NamedTuple):
     expires_ms: int
     results: Any = None
     """The results that the committing range does not compute itself: those of prepared calls by position,
-    or a list with the result of a transaction's function."""
+    or a list with the result of a transaction's function. A number is their size if they were staged."""
 
 
 def make_token(
@@ -62,15 +69,36 @@ def make_token(
     return Token(anchor or _hash(raw), raw, _hash(dumps(arguments, canonical=True)), issued, expires)
 
 
-def digest_of(arguments: Sequence[object]) -> bytes:
-    """Hash the arguments of a transaction's body. Those that are not CBOR values all count as equal."""
+def digest_of(body: Callable[..., object], arguments: Sequence[object]) -> bytes:
+    """Hash a transaction's body and arguments, with the same result in every process."""
     digest = blake2b(digest_size=16)
-    for each in arguments:
+    for each in (unwrap(body), *arguments):
         try:
-            digest.update(dumps(each, canonical=True))
-        except TypeError:
+            digest.update(cbor2.dumps(each, canonical=True, timezone=UTC, default=_encode_object))
+        except (cbor2.CBORError, TypeError, ValueError, RecursionError):  # a cycle, for example
             digest.update(dumps(cbor2.undefined))
     return digest.digest()
+
+
+def _encode_object(encoder: cbor2.CBOREncoder, value: Any) -> None:
+    """Encode what `==` would compare. The state of a connection or a lock is not part of a request."""
+    kind = type(value)
+    state: object
+    if isinstance(value, partial):
+        state = [value.func, value.args, value.keywords]
+    elif isroutine(value) or isclass(value):
+        state = getattr(value, "__name__", None)
+    elif isinstance(value, (Enum, PurePath, range, time, timedelta)):
+        state = str(value)
+    elif kind.__eq__ is object.__eq__:
+        state = None
+    elif is_dataclass(kind):
+        state = [getattr(value, each.name, None) for each in fields(kind) if each.compare]
+    elif attrs.has(kind):
+        state = [getattr(value, each.name, None) for each in attrs.fields(kind) if each.eq]
+    else:
+        state = getattr(value, "__dict__", None)
+    encoder.encode(cbor2.undefined if state is None else [kind.__name__, state])
 
 
 def _hash(data: bytes) -> bytes:

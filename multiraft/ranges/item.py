@@ -55,8 +55,7 @@ class Item:
         now_ms: The range's time in milliseconds since 1970. It is the same on every replica.
         version: A number that grows with every write of the key, as of the start of the request. 0 if the
             item was missing.
-        last_version: Only for read-only functions, in requests that write nothing: `version`, or the one that
-            a missing item last had if this replica still remembers it. Otherwise 0.
+        mark: No item of the range has a higher version, and later requests write none below it.
     """
 
     __slots__ = (
@@ -72,7 +71,7 @@ class Item:
         "_writes",
         "_written_bytes",
         "key",
-        "last_version",
+        "mark",
         "now_ms",
         "version",
     )
@@ -80,7 +79,7 @@ class Item:
     def __init__(self, key: bytes, now_ms: int = 0) -> None:
         self.key = key
         self.now_ms = now_ms
-        self.last_version = 0
+        self.mark = 0
         self.version = self._tag = self._expires_ms = self._count = self._writes = self._written_bytes = 0
         self._value: bytes | None = None
         self._stored: StoredFields | None = None

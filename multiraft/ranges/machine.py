@@ -27,7 +27,7 @@ from multiraft.ranges.feeds.history import History, receive_history
 from multiraft.ranges.functions import AnyFunction
 from multiraft.ranges.legacy import apply as legacy
 from multiraft.ranges.receipts import HORIZONS_SLOT, Pending
-from multiraft.ranges.state import received
+from multiraft.ranges.state import deletions, received
 from multiraft.ranges.state.keyspace import NO_PARTS, Keyspace
 from multiraft.ranges.state.parts import NOWHERE, Parts
 from multiraft.ranges.state.rows import (
@@ -151,7 +151,8 @@ class RangeMachine(Divisible):
         if standing.count is not None and parts is not None:
             keys.count, keys.counted = standing.count, True
         if row is not None and database.get(prefix + NUMBER.pack(HORIZONS_SLOT)) is not None:
-            keys.pending = Pending(state, group, database.iterate(prefix, after(prefix)))
+            slots = database.iterate(prefix, prefix + NUMBER.pack(deletions.FIRST_SLOT))
+            keys.pending = Pending(state, group, slots)
             if (side := database.get(side_row(group))) is not None:
                 keys.side = Parts.decode(side)
             if (history := database.get(history_row(group))) is not None:
@@ -401,6 +402,8 @@ class RangeMachine(Divisible):
         side, given_side = self._cut(keys.side, at, right)
         if keys.pending is not None:
             keys.pending.hand_over(at, None if right is None else right._pending())
+            if right is not None:
+                deletions.copy(keys.state, self.group, right.group)
         self._hand_over_history(at, right)
         self._reshape(entry, parts, side)
         if right is None:
@@ -474,6 +477,7 @@ class RangeMachine(Divisible):
             side = join(keys.side, other.side)
         if other.pending is not None:
             other.pending.hand_over(b"", self._pending())
+            deletions.copy(state, right.group, self.group)
         right._hand_over_history(right.span.start, self)
         # Later marks must be above those of both ranges.
         self._ahead = max(self._ahead + entry.index, right.mark) - entry.index

@@ -49,6 +49,7 @@ async def open_database(
     kind: str = KIND,
     directory: str = FOLDER,
     report: Callable[[str], None] | None = None,
+    large_values: bool = True,
 ) -> AsyncIterator[Database]:
     """Open a host of a database. It creates, joins or rejoins its cluster as `open_cluster` does.
 
@@ -61,6 +62,7 @@ async def open_database(
         directory: The name of the RocksDB directory inside `data_dir`. With another name than the default,
             the caller must make sure that `data_dir` is not another application's.
         report: Called with what the start is waiting for.
+        large_values: If False, a value or a call's arguments must fit one log entry (`max_proposal_bytes`).
 
     Raises:
         ConfigError: A function is not declared or its name is taken, or the data directory belongs to another
@@ -85,7 +87,9 @@ async def open_database(
     try:
         async with (
             open_node(config, machines, kind=kind, report=report) as node,
-            running(node, machines, may_be_older=isinstance(config, PeersConfig)) as database,
+            running(
+                node, machines, may_be_older=isinstance(config, PeersConfig), large_values=large_values
+            ) as database,
         ):
             await run_in_thread(unstage, config.host.data_dir)
             node.cluster.host.watch_store(
@@ -112,13 +116,13 @@ def _claim_directory(data_dir: str, path: str) -> None:
 
 @asynccontextmanager
 async def running(
-    node: Node, machines: RangeMachines, *, may_be_older: bool = False
+    node: Node, machines: RangeMachines, *, may_be_older: bool = False, large_values: bool = True
 ) -> AsyncIterator[Database]:
     """The database on a host that is open with these machines."""
     host, router = node.cluster.host, node.cluster.router
     async with trio.open_nursery() as nursery:
         peers = Peers(router, machines, may_be_older=may_be_older)
-        tasks, proposer = Tasks(nursery), Proposer(router)
+        tasks, proposer = Tasks(nursery), Proposer(router, large_values=large_values)
         recovery = Recovery(proposer, tasks)
         queue = LockQueue(machines, recovery, host.config.leader_wait_s)
         replicas = Replicas(router, queue, tasks)

@@ -40,7 +40,8 @@ NOW_AT, ID_AT, DROPS_AT, REQUESTS_AT = 3, 4, 5, 6
 class Proposer:
     """The ids and receipts of one host."""
 
-    def __init__(self, router: Router) -> None:
+    def __init__(self, router: Router, *, large_values: bool = True) -> None:
+        self.large_values = large_values
         self.router = router
         self._host = router.host
         self._number = 0

@@ -172,7 +172,9 @@ class Replicas:
         machine, entry = self.machine(group, key, leading=True), cbor2.loads(data)
         (request,), is_prepare = requests_in(entry), entry[1] == commands.PREPARE
         if type(request) is bytes:
-            footprint = with_locks(_footprint(machine, loads(request)), entry[-1] if is_prepare else ())
+            calls, checks, token, *_ = loads(request)
+            footprint = _footprint(machine, (calls, checks, None if is_prepare else token))
+            footprint = with_locks(footprint, entry[-1] if is_prepare else ())
         elif len(request) == 2:
             footprint = Footprint({key: True})
         else:

@@ -27,13 +27,23 @@ Invocation = Sequence[Any]
 
 @attrs.frozen
 class Seen:
-    """A key's version at some time, from `Database.watch`. The version of a missing key is 0."""
+    """A key's version at some time, from `Database.watch`. The version of a missing key is 0.
+
+    Attributes:
+        mark: For a missing key, `Item.mark` at that time. Without it, a key that came and went is unchanged.
+    """
 
     key: bytes
     version: int
+    mark: int | None = attrs.field(default=None, eq=False)
+
+    @classmethod
+    def of(cls, key: bytes, found: int) -> Seen:
+        """Make one from a read-only function's `item.version or -1 - item.mark`."""
+        return cls(key, 0, -1 - found) if found < 0 else cls(key, found)
 
     def encode(self) -> Check:
-        return self.key, self.version
+        return (self.key, self.version) if self.version or self.mark is None else (self.key, 0, self.mark)
 
 
 @attrs.frozen
@@ -126,7 +136,7 @@ def check_size(size: int, limit: int = BYTES_MAX) -> None:
 
 def check_seen(seen: Sequence[Seen]) -> None:
     for each in seen:
-        if not isinstance(each, Seen) or not isinstance(each.version, int):
+        if not (isinstance(each, Seen) and all(isinstance(number, int) for number in each.encode()[1:])):
             raise TypeError(f"expected a result of watch(), not {each!r:.80}")
         check_key(each.key)
 

@@ -68,7 +68,7 @@ class Waiting:
             with poll.scope:
                 # Only a linearizable read decides. The poll asks without a barrier, so idle ranges stay idle.
                 while max(0, *await self._sender.request([(VERSION, seen.key)], False)) == seen.version:
-                    while not (await self._long_polls.ask(seen.key, WAIT, seen.encode()))[0]:
+                    while not (await self._long_polls.ask(seen.key, WAIT, seen.encode()[:2]))[0]:
                         pass
         except MultiraftError as error:
             poll.error = error

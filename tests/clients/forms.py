@@ -1,7 +1,7 @@
 """A server in the test's process, and an async face for the blocking API."""
 
 from contextlib import asynccontextmanager
-from functools import partial
+from functools import partial, wraps
 
 import anyio
 import attrs
@@ -56,6 +56,7 @@ class InThreads:
         return partial(in_thread, method)
 
     async def transact(self, body, *args, **options):
+        @wraps(body)
         def blocking(tx, *args):
             return anyio.from_thread.run(body, InThreads(tx), *args)
 

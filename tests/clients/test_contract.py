@@ -116,7 +116,25 @@ async def test_watch_and_wait(db):
 
 
 @contract
+async def test_a_watched_key_comes_and_goes(db):
+    async def check(tx):
+        await tx.check([seen])
+
+    seen = await db.watch(b"a")
+    await db.transact(check)
+    await db.put(b"a", b"1")
+    await db.delete(b"a")
+    with pytest.raises(WatchConflict):
+        await db.batch([(add, b"z", 1)], watch=[seen])
+    with pytest.raises(WatchConflict):
+        await db.transact(check)
+
+
+@contract
 async def test_idempotency_keys(db):
+    async def other(tx, *_):
+        tx.delete(b"a")
+
     async def pay(tx, _not_cbor, amounts):
         return [await tx.preview(add, key, amount) for key, amount in amounts.items()]
 
@@ -127,6 +145,8 @@ async def test_idempotency_keys(db):
         await db.call(add, b"a", 2, idempotency_key=UUID(int=1))
     with pytest.raises(IdempotencyError):
         await db.transact(pay, object(), {b"a": 1, b"z": 6}, idempotency_key="pay")
+    with pytest.raises(IdempotencyError):
+        await db.transact(other, object(), {b"a": 1, b"z": 5}, idempotency_key="pay")
     assert await db.get(b"a") == b"2"
 
 

@@ -83,6 +83,31 @@ def test_a_lock_keeps_an_item_from_expiring_but_revives_none(machines, locks):
     assert machine.keys.load(b"b").value is None
 
 
+def test_a_deletion_stays_visible_to_a_watch_after_many_others_and_a_snapshot(machines):
+    def put(id_, keys, value):
+        return write(id_, *((".put", key, value) for key in keys))
+
+    others = [b"%d" % n for n in range(3000)]
+    apply(machines(1), put(b"1", [b"a"], b""), put(b"2", others, b""), put(b"3", [b"a", *others], None))
+    machines(2).restore(machines(1).snapshot())
+    assert apply(machines(2), write(b"4", checks=[[b"a", 0, 0]])) == [[c.CHANGED, b"a"]]
+    assert apply(machines(2), write(b"5", checks=[[b"a", 0, 3]])) == [dumps([])]
+
+
+def test_a_staged_call_survives_a_snapshot_and_runs_only_if_it_is_whole(machines):
+    data = dumps(["add", b"a", 5])
+    first, second = (
+        entry(c.PREPARE, 0, b"1", b"a", "host:1", b"1", dumps([[], [], [0, chunk]]), [b"a"])
+        for chunk in (data[:4], data[4:])
+    )
+    commit = write(b"1", (".staged", b"a", 0, len(data)))
+    apply(machines(1), first)
+    machines(2).restore(machines(1).snapshot())
+    assert apply(machines(2), second, commit) == [dumps([5])]
+    assert apply(machines(1), entry(c.RESOLVE, b"1", False), second, commit) == [[c.BARRED, None]]
+    assert not machines(1).makes_room(first)
+
+
 def test_garbage_is_refused_but_what_others_may_know_stops_the_replica(machines):
     machine = machines(1)
     for garbage in (b"", b"\xff", cbor2.dumps([2]), entry(c.WRITE, 1)):

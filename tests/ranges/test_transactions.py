@@ -1,13 +1,15 @@
 """Batches and transactions over several ranges, on real hosts."""
 
 import random
+from dataclasses import dataclass
+from functools import partial
 
 import pytest
 import trio
 
-from multiraft.ranges import Abort, Conflict, TransactionTooLarge
+from multiraft.ranges import Abort, Conflict, IdempotencyError, TransactionTooLarge, function, open_database
 from multiraft.ranges.transactions.attempt import Attempt
-from tests.ranges.hosts import add, listed, one_host, pending, push, reshape, two_hosts, until
+from tests.ranges.hosts import add, config, listed, one_host, pending, push, reshape, two_hosts, until
 
 pytestmark = pytest.mark.slow
 ACCOUNTS = [b"a", b"d", b"h", b"z"]
@@ -92,6 +94,105 @@ async def test_a_batch_can_be_larger_than_a_proposal(tmp_path):
             [*range(1, 7)] * 2
         )
         assert await db.call(listed, b"a") == await db.call(listed, b"z") == values
+
+
+@pytest.mark.full
+async def test_a_value_or_a_stored_result_can_be_larger_than_a_proposal(tmp_path):
+    first, second = (random.Random(size).randbytes(size) for size in (1 << 20, 2_200_000))
+
+    async def body(tx):
+        tx.put(b"h", second)
+        return await tx.get(b"b")
+
+    async with two_hosts(tmp_path) as (a, b):
+        await b.put(b"b", first, idempotency_key="put")
+        calls = [
+            (push, b"a", b""),
+            (push, b"z", first),
+            (push, b"z", b"1"),
+            (push, b"z", second),
+            (listed, b"z"),
+        ]
+        for db in (b, a):
+            assert await db.batch(calls, idempotency_key="batch") == [1, 1, 2, 3, [first, b"1", second]]
+            assert await db.transact(body, idempotency_key="transact") == first
+            await db.delete(b"b")
+        assert await b.get(b"h") == second
+        await until(lambda: all(each.locks is None for each in pending(a)))
+
+
+@function("grow")
+def grow(item, size, _padding=b""):
+    item.value = (item.value or b"") + bytes(size)
+
+
+@pytest.mark.full
+async def test_the_limit_on_written_bytes_does_not_depend_on_ranges(tmp_path):
+    async with open_database(config(tmp_path, boundaries=[b"g", b"p"]), [grow]) as db:
+        for keys in ((b"a", b"b"), (b"a", b"z"), (b"h", b"z")):
+            with pytest.raises(TransactionTooLarge):
+                await db.batch([(grow, b"0", 1), *((grow, key, 5 << 20) for key in keys)])
+        assert [key async for key, _ in db.scan()] == []
+        await db.batch([(grow, b"a", 2 << 20, bytes(600_000))] * 3)  # several entries, but one value
+        assert len(await db.get(b"a")) == 6 << 20
+
+
+@pytest.mark.full
+async def test_a_watch_notices_a_key_that_came_and_went(tmp_path):
+    async def come_and_go(key):
+        await db.put(key, b"1")
+        await db.delete(key)
+
+    async def checked(tx, seen, meanwhile):
+        await tx.check([seen])
+        await come_and_go(meanwhile)
+        tx.call(add, b"a", 1)
+
+    async def verify():
+        for calls in ([], [(listed, b"a")], [(add, b"y", 1)], [(add, b"a", 1)]):
+            await db.batch(calls, watch=[untouched])
+            with pytest.raises(Conflict, match="has changed"):
+                await db.batch(calls, watch=[changed])
+
+    settings = config(tmp_path, boundaries=[b"g", b"p"])
+    async with open_database(settings, [add, listed]) as db:
+        await come_and_go(b"w")
+        untouched, changed = await db.watch(b"w"), await db.watch(b"x")
+        await db.transact(checked, changed, b"v")
+        with pytest.raises(Conflict, match="has changed"):
+            await db.transact(checked, changed, b"x")
+        await reshape(db.cluster.merge, b"p")
+        await verify()
+        await reshape(db.cluster.split, b"t")
+    async with open_database(settings, [add, listed]) as db:
+        await verify()
+        await db.put(b"w", b"1")
+        await db.clear()
+        with pytest.raises(Conflict, match="has changed"):
+            await db.batch([], watch=[untouched])
+
+
+async def test_an_idempotency_key_is_bound_to_the_body_and_its_arguments(tmp_path):
+    @dataclass
+    class Order:
+        amount: int
+        done: trio.Event
+
+    async def pay(tx, order, key):
+        tx.call(add, key, order.amount)
+        order.done.set()
+
+    async def refund(tx, order, key):
+        tx.call(add, key, -order.amount)
+
+    async with one_host(tmp_path) as db:
+        transact, order = partial(db.transact, idempotency_key="once"), Order(5, trio.Event())
+        for _ in range(2):
+            await transact(partial(pay, key=b"a"), order)
+        for body, key, amount in ((refund, b"a", 5), (pay, b"b", 5), (pay, b"a", 6)):
+            with pytest.raises(IdempotencyError):
+                await transact(partial(body, key=key), Order(amount, order.done))
+        assert [pair async for pair in db.scan()] == [(b"a", b"5")]
 
 
 async def test_a_transaction_sees_its_own_writes(tmp_path):

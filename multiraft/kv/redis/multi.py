@@ -24,7 +24,7 @@ from multiraft.kv.redis.wire import ReplyTooLarge, reply_bytes
 from multiraft.kv.redis.words import Words, Wrong
 from multiraft.kv.redis.workspace import Workspace, transact
 from multiraft.kv.types import keys
-from multiraft.ranges import Database, Refused, Seen, WatchConflict
+from multiraft.ranges import Refused, Seen, WatchConflict
 
 if TYPE_CHECKING:
     from multiraft.kv.redis.server import Server
@@ -59,20 +59,9 @@ class Multi:
         self.word_count += len(words)
 
 
-async def _came_and_went(db: Database, versions: dict[bytes, int]) -> bool:
-    """Whether a watched key that was missing has existed since. The commit only checks that it is missing."""
-    missing = [key for key, version in versions.items() if version <= 0]
-    if not missing or not db.upgraded:
-        return False
-    found = await run_by_range(db, [(keys.watch, key) for key in missing], divisible=True)
-    return any(abs(version) > -versions[key] for key, version in zip(missing, found, strict=True))
-
-
 async def execute(session: Session, commands: Sequence[Words], versions: dict[bytes, int]) -> Reply:
     """`versions` has the results of `keys.watch`."""
-    if await _came_and_went(session.server.db, versions):
-        return NULL_ARRAY
-    watched = [Seen(key, max(version, 0)) for key, version in versions.items()]
+    watched = [Seen.of(key, version) for key, version in versions.items()]
     server, now = session.server, session.server.db.now_ms()
     replies: dict[int, Reply] = {}
     steps: dict[int, AnyPlan | None] = {}

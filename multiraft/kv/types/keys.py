@@ -35,8 +35,8 @@ def version(item: Item) -> int:
 
 @function("key.watch", read_only=True, frees_space=True)
 def watch(item: Item) -> int:
-    """Return the version, or for a missing key its last version, negated."""
-    return item.version or -item.last_version
+    """Return the argument of `Seen.of`."""
+    return item.version or -1 - item.mark
 
 
 @function("expiry", read_only=True, frees_space=True)

@@ -106,7 +106,7 @@ def _run(machine: RangeMachine, operation: Call) -> object:
         if rejected.code == UNKNOWN_FUNCTION:
             raise UnknownCommand(f"function {name!r}") from None
         return Refused(f"ERR {rejected.detail}")
-    for effect in effects_of(items):
+    for effect in effects_of(items)[0]:
         if name == "put" and effect.value is None:
             # An old replica stores a value that has expired already, and relies on the leader to sweep it.
             effect = effect._replace(value=operation[2], expires_ms=operation[3])

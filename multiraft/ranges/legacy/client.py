@@ -97,9 +97,9 @@ class LegacyClient:
 
     def _versions(self, request: Request) -> list[tuple[bytes, int]]:
         checks = [each.encode() for each in request.reads]
-        if any(len(each) != 2 for each in checks):
+        if any(len(each) == 4 for each in checks):
             raise self._peers.not_upgraded("a scan in a transaction")
-        return [(key, max(version, 0)) for key, version in checks]
+        return [(key, max(version, 0)) for key, version, *_ in checks]
 
     async def write(self, batch: Batch[Request]) -> None:
         await self._router.locate(key := batch.requests[0].key)
@@ -222,7 +222,7 @@ def _operation(call: Call) -> Call:
     name, key = call[:2]
     if name == PUT:
         return ("delete", key) if call[2] is None else ("put", key, call[2], 0, False, None, False)
-    return ({GET: "get", VERSION: "version"}.get(name, name), *call[1:])
+    return ("version", key) if name == VERSION else ("get" if name == GET else name, *call[1:])
 
 
 def _result(call: Call, result: Any) -> Any:

@@ -162,7 +162,7 @@ class RemoteDatabase(Database):
         *args: *Ts,
         idempotency_key: IdempotencyKey | None = None,
     ) -> R:
-        digest = b"" if idempotency_key is None else digest_of(args)
+        digest = b"" if idempotency_key is None else digest_of(body, args)
         result: R = await transact(
             self._hosts, self._peers, lambda tx: body(tx, *args), idempotency_key, digest
         )

@@ -104,6 +104,9 @@ class Service:
             case [name, key] if name in (GET, VERSION):
                 check_key(key)
                 return name, key
+            case [name, key, int(mark)] if name == VERSION and 0 <= mark < 1 << 64:
+                check_key(key)
+                return name, key, mark
             case [name, key, None | bytes() as value] if name == PUT:
                 check_key(key)
                 return name, key, value
@@ -231,9 +234,9 @@ class Service:
 
 def _seen(pairs: list[Any]) -> list[Seen]:
     check_key_count(len(pairs))
-    for key, version in pairs:
+    for key, *numbers in pairs:
         check_key(key)
-        if type(version) is not int or not 0 <= version < 1 << 64:
+        if not all(type(each) is int and 0 <= each < 1 << 64 for each in numbers):
             raise TypeError("a version must be an unsigned integer")
     return [Seen(*pair) for pair in pairs]
 

@@ -18,6 +18,7 @@ from multiraft.ranges.commands import SLOW, Rejected
 from multiraft.ranges.feeds.history import History
 from multiraft.ranges.item import Effect, Item, Pair
 from multiraft.ranges.receipts import Pending
+from multiraft.ranges.state import deletions
 from multiraft.ranges.state.parts import NOWHERE, Parts
 from multiraft.ranges.state.rocks import Database
 from multiraft.ranges.state.rows import (
@@ -35,7 +36,6 @@ from multiraft.ranges.state.shared import SharedState
 from multiraft.ranges.transactions.locks import Footprint
 from multiraft.types import GroupId
 
-DELETED_VERSIONS_MAX: Final = 1 << 15
 PURGE_KEYS: Final = 1000
 """Expired items that one entry deletes."""
 CACHED_ROW_BYTES: Final = 160
@@ -185,6 +185,12 @@ class Keyspace:
         head = self.head(key)
         return 0 if head is None or self.has_expired(key, head.expires) else head.version
 
+    def version_since(self, key: bytes, mark: int) -> int:
+        """0 if the key has not been written since `mark`; otherwise a later version that it may have had."""
+        head = self.head(key)
+        version = deletions.last_version(self.rows, self.group, key) if head is None else head.version
+        return version if version > mark else 0
+
     def load(self, key: bytes, now: int = 0) -> Item:
         """Read an item.
 
@@ -194,8 +200,7 @@ class Keyspace:
         """
         item = Item(key, max(self.time, now))
         head = self.head(key)
-        if now:  # only in reads, because replicas remember different deletions
-            item.last_version = head.version if head else self.state.deleted_versions.get(hash(key), 0)
+        item.mark = self.mark
         if head is None:
             return item
         if head.expires and self.has_expired(key, head.expires, now):
@@ -238,10 +243,8 @@ class Keyspace:
         if (head := self.head(key)) is not None:
             self._unlink(key)
             space, state = self.space or self.parts.of(key), self.state
-            state.deleted_versions[hash(key)] = head.version
-            state.deleted_versions.move_to_end(hash(key))
-            if len(state.deleted_versions) > DELETED_VERSIONS_MAX:
-                state.deleted_versions.popitem(last=False)
+            if self.pending is not None:
+                deletions.record(state, self.group, key, head.version)
             row = space.keys + key
             state.writes[row] = state.writes[space.order_row(key)] = None
             state.ordered.discard(row)
@@ -317,9 +320,15 @@ class Keyspace:
             self.delete(key)
         return len(found) < PURGE_KEYS
 
-    def clear(self) -> None:
-        """Delete all items by moving to an empty space. The bootstrap record moves along."""
+    def clear(self, *, is_first_write: bool = False) -> None:
+        """Delete all items by moving to an empty space. The bootstrap record moves along.
+
+        Args:
+            is_first_write: No item has this entry's mark as its version.
+        """
         state, before = self.state, self.parts
+        if self.pending is not None:
+            deletions.record_clear(state, self.group, self.mark - is_first_write)
         state.flush()
         self.deleted, self.count, self.counted = self.mark, 0, True
         if self.history is not None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, Protocol
@@ -113,8 +113,6 @@ class SharedState:
         """Spaces with fields of deleted items."""
         self.abandoned: list[Parts] = []
         """Rows that the call in progress gives up."""
-        self.deleted_versions = OrderedDict[int, int]()
-        """The last versions of recently deleted items, by the hash of the key."""
         self.written, self.unlocked = Signals(), Signals()
         self._staged: Changes = {}
         self._machines: dict[Staged, int] = {}

@@ -16,12 +16,15 @@ from multiraft.errors import OutcomeUnknown, ProposalDropped
 from multiraft.ranges import commands
 from multiraft.ranges.commands import BARRED, BLOCKED, FORMAT, REPLAYED, Call, code_of, error_of, with_locks
 from multiraft.ranges.errors import Conflict, TransactionTooLarge, UpgradeInProgress
+from multiraft.ranges.functions import STAGED
 from multiraft.ranges.idempotency import Token, replayed
+from multiraft.ranges.limits import BYTES_MAX
 from multiraft.ranges.proposer import DROP_BYTES, Proposer
-from multiraft.ranges.requests import Read, SeenSpan, keys_of
+from multiraft.ranges.requests import Read, SeenSpan, check_size, keys_of
 from multiraft.ranges.tasks import Tasks, gather
 from multiraft.ranges.transactions.locks import Span
 from multiraft.ranges.transactions.recovery import Recovery
+from multiraft.ranges.transactions.staging import RESULTS
 from multiraft.ranges.values import dumps, loads
 
 HEADER_BYTES: Final = 128
@@ -78,8 +81,10 @@ class Work:
                 later.locks.append(self.locks.pop())
         return later
 
-    def encode(self, token: Token | None = None) -> bytes:
-        return dumps(([*self.calls.values()], [read.encode() for read in self.reads], token and [*token]))
+    def encode(self, token: Token | None = None, *rest: int) -> bytes:
+        return dumps(
+            ([*self.calls.values()], [read.encode() for read in self.reads], token and [*token], *rest)
+        )
 
     def hull(self) -> Span:
         return with_locks(keys_of([*self.calls.values()], self.reads), self.locks).hull()
@@ -108,6 +113,8 @@ class Attempt:
         """None while the outcome of the Commit is unknown."""
         self._unresolved: Sequence[Span] = ()
         self._deadline = 0.0
+        self._max_bytes = max(BYTES_MAX, self._host.config.max_proposal_bytes)
+        self._written_bytes = 0
 
     def __enter__(self) -> Attempt:
         self._recovery.running.add(self.id)
@@ -159,14 +166,17 @@ class Attempt:
                 work = await self._prepare_all(parts)
                 work.add(own)
                 continue
-            request, spans = own.encode(token), [*self._spans.values()]
+            request, spans = own.encode(token, self._max_bytes - self._written_bytes), [*self._spans.values()]
             size = len(request) + len(dumps(spans)) + self._proposer.drops_max * DROP_BYTES
             if size > self._room(home):
-                if not own:
+                if own:
+                    work = await self._prepare_all({home: own})
+                elif token and type(token.results) is not int and self._proposer.large_values:
+                    token = token._replace(results=await self._stage(self.anchor, RESULTS, token.results))
+                else:
                     raise TransactionTooLarge(
                         "the results that an idempotency key keeps must fit max_proposal_bytes"
                     )
-                work = await self._prepare_all({home: own})
                 continue
             entry = self._proposer.write_entry(
                 home.group, self.anchor, self._host.now_ms(), self.id, [request], spans=spans
@@ -207,10 +217,36 @@ class Attempt:
             if size <= self._room(range_) or len(work) == 1:
                 break
             left.add(work.split_off_half())
+        if size > self._room(range_) and work.calls and self._proposer.large_values:
+            ((at, call),) = work.calls.items()
+            if call[0] != STAGED:
+                left.calls[at] = (STAGED, call[1], at, await self._stage(call[1], at, call))
+                return
+        results = await self._send_prepare(range_, span, request, locks)
+        if results is None:
+            left.add(work)
+        else:
+            self._results.update(zip(work.calls, results, strict=True))
+
+    async def _stage(self, key: bytes, position: int, value: object) -> int:
+        """Send a value to the key's range in chunks (staging.py). Returns its size."""
+        data, sent = dumps(value), 0
+        check_size(len(data) - HEADER_BYTES, self._max_bytes)
+        while sent < len(data):
+            range_ = self._ranges.find(key)
+            size = max(self._room(range_) - 2 * len(key) - len(self._host.address), HEADER_BYTES)
+            request = dumps(((), (), (position, data[sent : sent + size])))
+            if await self._send_prepare(range_, (key, key + b"\0"), request, [key]) is not None:
+                sent += size
+        return len(data)
+
+    async def _send_prepare(self, range_: Range, span: Span, request: bytes, locks: object) -> Any:
+        """Returns the results, or None if the request has to be sent again."""
+        host = self._host
         self._spans[range_] = Work(locks=[span, self._spans.get(range_, span)]).hull()
         head = [FORMAT, commands.PREPARE, span[0], host.now_ms(), self.id]
         try:
-            (outcome,) = await self._proposer.propose(
+            outcome, *rest = await self._proposer.propose(
                 [*head, self.anchor, host.address, self.age, request, locks], self.age
             )
         except (OutcomeUnknown, trio.Cancelled) as error:
@@ -219,12 +255,12 @@ class Attempt:
             if isinstance(error, trio.Cancelled):
                 raise
             raise Restart(str(error)) from None
-        if code_of(outcome) is None:
-            self._results.update(zip(work.calls, loads(outcome), strict=True))
-            self._deadline = 0.0
-        else:
+        if code_of(outcome) is not None:
             self._check_retry(*outcome)
-            left.add(work)
+            return None
+        self._deadline = 0.0
+        self._written_bytes += rest[0]
+        return loads(outcome)
 
     def _check_retry(self, code: int, detail: Any) -> None:
         """Raise unless a rejected entry can be sent again with the same id."""

@@ -149,18 +149,30 @@ class Lock:
     """An intent supersedes the same attempt's intents for that key with a lower mark."""
     footprint: Footprint
     intents: Sequence[Effect]
+    chunk: Sequence[Any] = ()
+    """A position in the request and some of its bytes (staging.py), or nothing."""
     slot: int = 0
 
     def encode(self) -> list[object]:
         points, spans = self.footprint.points, self.footprint.spans
         intents = [[*each] for each in self.intents]
-        return [self.id, self.anchor, self.coordinator, self.age, self.mark, points, spans, intents]
+        return [
+            self.id,
+            self.anchor,
+            self.coordinator,
+            self.age,
+            self.mark,
+            points,
+            spans,
+            intents,
+            *self.chunk,
+        ]
 
     @classmethod
     def decode(cls, row: Sequence[Any], slot: int) -> Lock:
-        id_, anchor, coordinator, age, mark, points, spans, intents = row
+        id_, anchor, coordinator, age, mark, points, spans, intents, *chunk = row
         footprint = Footprint(points, [*map(tuple, spans)])
-        return cls(id_, anchor, coordinator, age, mark, footprint, [*map(Effect._make, intents)], slot)
+        return cls(id_, anchor, coordinator, age, mark, footprint, [*map(Effect._make, intents)], chunk, slot)
 
     def cut(self, keys: KeyRange) -> Lock:
         intents = [each for each in self.intents if each.key in keys]

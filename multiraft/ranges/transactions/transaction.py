@@ -126,7 +126,7 @@ class Transaction(ABC):
     async def check(self, seen: Sequence[Seen]) -> None:
         """Raise `WatchConflict` if a key has changed since `Database.watch`. Counts as a read of the keys."""
         check_seen(seen)
-        versions = await self._run([(VERSION, each.key) for each in seen])
+        versions = await self._run([(VERSION, each.key, *each.encode()[2:]) for each in seen])
         for each, version in zip(seen, versions, strict=True):
             if each.version != max(version, 0):
                 raise WatchConflict(f"key {each.key!r} has changed")
@@ -232,6 +232,9 @@ class HostTransaction(Transaction):
         results, requests = await self._sender.coordinator.read(work, self._age)
         self._read_requests += requests
         self._versions |= {Seen(key, results[at]): None for at, key in enumerate(keys)}
+        for at, call in enumerate(calls, len(keys)):
+            if call[0] == VERSION and len(call) > 2 and results[at] < 0:  # the watch lasts until the commit
+                self._versions[Seen.of(call[1], results[at])] = None
         return [results[at] for at in range(len(keys), len(results))]
 
     def _reads(self) -> list[Read]:
