@@ -82,7 +82,7 @@ def digest_of(body: Callable[..., object], arguments: Sequence[object]) -> bytes
 
 def _encode_object(encoder: cbor2.CBOREncoder, value: Any) -> None:
     """Encode what `==` would compare. The state of a connection or a lock is not part of a request."""
-    kind = type(value)
+    kind: Any = type(value)
     state: object
     if isinstance(value, partial):
         state = [value.func, value.args, value.keywords]

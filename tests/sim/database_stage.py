@@ -117,9 +117,9 @@ class Stage(DatabaseFleet):
         await self.db._sender.proposer.repeatable(commands.EXPIRE, anchor, 0, [cbor2.loads(entry)[ID_AT]], ())
 
 
-def play(scene):
+def play(scene, **changes):
     """Run `await scene(stage)`. Raises: SimulationFailed."""
-    plan = attrs.evolve(draw_store_plan(0), **BUSY | {"hosts": 1, "faults": (), "leader_wait_s": 10.0})
+    plan = attrs.evolve(draw_store_plan(0), **BUSY | {"hosts": 1, "faults": (), "leader_wait_s": 10.0} | changes)
     with pytest.MonkeyPatch.context() as patch:
         stage = Stage(plan, None, patch)
         stage.scene = scene
