@@ -294,9 +294,14 @@ class _Writes:
         try:
             self._finish(await sender.proposer.write(self._entry, (first.alone and first.age) or None))
         except ProposalTooLarge as error:
-            if len(self._batch.requests) > 1 or not sender.legacy.fits(first, error.limit):
+            if len(self._batch.requests) > 1:
                 raise
-            await sender.legacy.write(self._batch)
+            if sender.proposer.large_values and first.calls:
+                await sender._coordinate(first)
+            elif sender.legacy.fits(first, error.limit):
+                await sender.legacy.write(self._batch)
+            else:
+                raise
 
     async def _settle(self, error: OutcomeUnknown) -> None:
         self._finish(await self._sender.proposer.find_out(self._entry, error))

@@ -105,7 +105,9 @@ async def test_a_value_or_a_stored_result_can_be_larger_than_a_proposal(tmp_path
         return await tx.get(b"b")
 
     async with two_hosts(tmp_path) as (a, b):
-        await b.put(b"b", first, idempotency_key="put")
+        await b.put(b"b", first)
+        with pytest.raises(TransactionTooLarge):
+            await a.put(b"b", bytes(9 << 20))
         calls = [
             (push, b"a", b""),
             (push, b"z", first),

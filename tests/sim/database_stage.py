@@ -119,7 +119,9 @@ class Stage(DatabaseFleet):
 
 def play(scene, **changes):
     """Run `await scene(stage)`. Raises: SimulationFailed."""
-    plan = attrs.evolve(draw_store_plan(0), **BUSY | {"hosts": 1, "faults": (), "leader_wait_s": 10.0} | changes)
+    plan = attrs.evolve(
+        draw_store_plan(0), **BUSY | {"hosts": 1, "faults": (), "leader_wait_s": 10.0} | changes
+    )
     with pytest.MonkeyPatch.context() as patch:
         stage = Stage(plan, None, patch)
         stage.scene = scene
