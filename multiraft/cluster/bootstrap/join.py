@@ -33,7 +33,8 @@ from multiraft.logs import get_logger
 from multiraft.types import GroupId, Role
 
 JOIN: Final = "cluster-join"
-TOLD: Final = "it is about to bootstrap a cluster"
+TOLD: Final = "it was told to begin a cluster, and is about to"
+"""Part of the protocol: hosts of every release compare this text, so that only one of them bootstraps."""
 JOIN_S: Final = 5.0
 """How long one address may take to let a host in, before the next is asked."""
 PAUSE_S: Final = 0.25
@@ -72,7 +73,7 @@ class Joining:
             how = "`multiraft cluster init`" if request is None else "--peers"
             return f"this host is not in a cluster itself yet; bootstrap one with {how}"
         request.made.set()
-        return f"the hosts of this cluster have to agree to that, once: {request.waits}"
+        return f"the cluster is creating its directory group: {request.waits}"
 
     async def _let_in(self, body: bytes) -> bytes:
         """A host wants to be in the table."""
