@@ -61,7 +61,7 @@ async def drained(changes: Looks, watch: Watch) -> list[Write]:
     return watch.parts["drained"]
 
 
-EVENTS: dict[str, Event] = {"one is killed": killed, "one is added": added, "one is drained": drained}
+EVENTS: dict[str, Event] = {"host killed": killed, "host added": added, "host drained": drained}
 
 
 async def spread_out(cluster: Cluster, groups: int, hosts: int) -> Looks:

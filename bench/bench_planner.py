@@ -79,11 +79,11 @@ def main() -> None:
     cluster = Cluster(options.hosts, options.groups)
     first = cluster.hosts[1]
     cases: dict[str, Callable[[], Figures]] = {
-        "uneven by chance": partial(cluster.measure, {}),
-        "a host is added": partial(cluster.measure, {options.hosts + 1: HostView(first.zone, "new")}),
-        "a host is gone": partial(cluster.measure, {1: first._replace(state=GONE, ready=False)}),
-        "a host is drained": partial(cluster.measure, {1: first._replace(state=DRAINING)}),
-        "all lack copies": partial(cluster.measure, {}, 5),
+        "random placement": partial(cluster.measure, {}),
+        "host added": partial(cluster.measure, {options.hosts + 1: HostView(first.zone, "new")}),
+        "host dead": partial(cluster.measure, {1: first._replace(state=GONE, ready=False)}),
+        "host drained": partial(cluster.measure, {1: first._replace(state=DRAINING)}),
+        "all under-replicated": partial(cluster.measure, {}, 5),
     }
     size: Row = {"hosts": options.hosts, "groups": options.groups}
     Bench("planner", options).measure([({**size, "case": case}, once) for case, once in cases.items()])

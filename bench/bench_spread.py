@@ -214,20 +214,20 @@ async def run(
         joining = hosts[BEGIN:]
         least = COPIES * groups * len(joining) // len(hosts)
         await part("hosts start", partial(changes.start, joining, LOWERED), 0)
-        await part("they get their share", changes.share, least)
-        await part("nothing happens", partial(trio.sleep, still_s), 0)
+        await part("rebalance", changes.share, least)
+        await part("steady", partial(trio.sleep, still_s), 0)
         victim, share, waits = await next_victim(changes)
-        await part("one is killed", partial(changes.lose, victim, ()), share)
+        await part("host killed", partial(changes.lose, victim, ()), share)
         row, figures = rows.pop()
-        writes = watch.parts["one is killed"]
+        writes = watch.parts["host killed"]
         waited, others = [*filter(waits, writes)], [each for each in writes if not waits(each)]
         rows.append((row, {**figures, **watch.seen(others)}))
-        rows.append(({**row, "part": "what it led, in the first second"}, watch.seen(waited)))
-        await part("one is added", partial(add, changes, spare), COPIES * groups // len(hosts))
-        await part("nothing happens again", partial(trio.sleep, min(still_s, AGAIN_S)), 0)
+        rows.append(({**row, "part": "failover, first second"}, watch.seen(waited)))
+        await part("host added", partial(add, changes, spare), COPIES * groups // len(hosts))
+        await part("steady again", partial(trio.sleep, min(still_s, AGAIN_S)), 0)
         leaving = cluster.up[-2]
         before, began = await described(changes, leaving), trio.current_time()
-        await part("one is drained", partial(changes.drain, leaving), before["copies"])
+        await part("host drained", partial(changes.drain, leaving), before["copies"])
         row, figures = rows.pop()
         rows.append((row, {**figures, "led_for_s": watch.led_until(before["number"]) - began}))
         nursery.cancel_scope.cancel()

@@ -71,7 +71,7 @@ async def run(cluster: Cluster, options: argparse.Namespace) -> list[tuple[Row, 
     await changes.share()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(load, cluster, keys, options.rate, options.sigma, seen)
-        for part in ("the load begins", "it goes on"):
+        for part in ("first period", "second period"):
             before = planned(cluster)
             await trio.sleep(options.seconds)
             figures = {

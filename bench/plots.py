@@ -125,7 +125,7 @@ def throughput(x: str, fixed: str, values: Sequence[int], title: str, label: str
 
 def fixed_name(field: str, value: int) -> str:
     if field == "inflight":
-        return "outstanding"
+        return "in flight"
     return "group" if value == 1 else "groups"
 
 
@@ -150,8 +150,8 @@ def scaling() -> Any:
 
 
 def by_outstanding() -> Any:
-    title = "Throughput by writes outstanding (three hosts, 16 bytes, fdatasync)"
-    return throughput("inflight", "groups", (1, 48), title, "writes outstanding, in all groups together")
+    title = "Throughput by writes in flight (three hosts, 16 bytes, fdatasync)"
+    return throughput("inflight", "groups", (1, 48), title, "writes in flight, in all groups together")
 
 
 def idle() -> Any:
@@ -160,7 +160,7 @@ def idle() -> Any:
     cpu, memory = points(lines, "groups", "cpu_percent"), points(lines, "groups", "rss_mib")
     line(left, cpu, "CPU", OURS, linewidth=1.8)
     line(right, memory, "memory", OURS, linewidth=1.8)
-    left.set(title="CPU of an idle host", xlabel="groups", ylabel="per cent of one core", xscale="log")
+    left.set(title="CPU of an idle host", xlabel="groups", ylabel="% of one core", xscale="log")
     right.set(title="Memory of an idle host", xlabel="groups", ylabel="MiB resident", xscale="log")
     for axes in (left, right):
         measured_ticks(axes.xaxis, (place for place, _ in cpu))
@@ -184,7 +184,7 @@ def latency() -> Any:
         row = each["row"]
         size = "" if row["payload"] == 16 else f", {row['payload']} B"
         labels.append(f"{row['mode']}, {row['groups']:,} x {row['inflight']:,}{size}")
-    axes.set(xscale="log", xlabel="milliseconds", title="Latency, by groups x operations outstanding")
+    axes.set(xscale="log", xlabel="milliseconds", title="Latency, by groups x operations in flight")
     axes.set_yticks(range(len(labels)), labels)
     round_ticks(axes.xaxis, full)
     axes.grid(axis="y", visible=False)
@@ -207,8 +207,8 @@ def rate() -> Any:
             line(axes, found, label, color, linestyle=style, linewidth=1.8)
     if loops is not None:
         right.axhline(loops["cpu_us"]["median"], color=BARE, linewidth=1, label="64 closed loops")
-    left.set(title="Writes at random moments", ylabel="milliseconds", yscale="log")
-    right.set(title="Processor time of a write", ylabel="µs, all hosts together", yscale="log")
+    left.set(title="Write latency, open loop", ylabel="milliseconds", yscale="log")
+    right.set(title="CPU time per write", ylabel="µs, all hosts together", yscale="log")
     for axes in (left, right):
         axes.set(xlabel="writes per second")
         round_ticks(axes.yaxis, full)
@@ -242,8 +242,12 @@ def spread() -> Any:
             for axes in (copies, leading, late):
                 axes.axvline(each["at_s"], color=BARE, linewidth=1, linestyle=":")
             place = (each["at_s"], 1.0)
-            copies.annotate(f" {part}", place, xycoords=("data", "axes fraction"), fontsize=8.5, va="top")
-    copies.legend(fontsize=8.5, loc="lower left", ncols=len(hosts))
+            copies.annotate(
+                part, place, xycoords=("data", "axes fraction"), fontsize=8, va="top", rotation=90
+            )
+    figure.legend(
+        handles=copies.get_lines()[: len(hosts)], fontsize=8.5, loc="outside lower center", ncols=len(hosts)
+    )
     copies.margins(y=0.15)
     return figure
 
@@ -292,7 +296,7 @@ def peers() -> Any:
             axes.bar_label(
                 bars, [short(float(f"{f['median']:.2g}")) for _, f in found], fontsize=8, padding=2
             )
-        axes.set(title=title, ylabel="writes per second", xlabel="operations outstanding")
+        axes.set(title=title, ylabel="writes per second", xlabel="operations in flight")
         axes.set_xticks(range(len(loads)), [f"{each:,}" for each in loads])
         axes.yaxis.set_major_formatter(FuncFormatter(short))
         axes.grid(axis="x", visible=False)

@@ -362,7 +362,7 @@ def peers(lines: Sequence[Line]) -> str:
                 cell(line, "generator_cpu_us"),
             ]
         )
-    head = ["load, outstanding: system", "writes/s", "p50", "p99", "CPU-µs of the servers"]
+    head = ["load, in flight: system", "writes/s", "p50", "p99", "CPU-µs of the servers"]
     return table([*head, "CPU-µs of the load"], rows)
 
 
