@@ -119,7 +119,9 @@ def read_chain(folder: Path) -> list[tuple[Path, Manifest]]:
     """Return a backup and its bases, newest first. Raises: ConfigError."""
     manifest = read_manifest(folder)
     if manifest is None:
-        raise ConfigError("backup", f"{folder / MANIFEST} is missing: this is no complete, consistent backup")
+        raise ConfigError(
+            "backup", f"{folder / MANIFEST} is missing: the backup is absent, incomplete or per-group"
+        )
     chain = {folder.resolve(): manifest}
     while manifest.base is not None:
         base = (folder.resolve() / manifest.base).resolve()

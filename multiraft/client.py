@@ -73,7 +73,7 @@ class Client:
         tls: Files of a certificate for hosts with `http_tls`. Default: cleartext.
         http_token: The hosts' `kv.http_token`. Default: none.
         http_token_file: A file that contains the token, instead of `http_token`. Default: none.
-        patience_s: How long a call goes on trying. Default: 10 s.
+        patience_s: How long a call keeps retrying. Default: 10 s.
         attempt_s: How long one host may take for one request. Default: 5 s.
         retry_writes: Give each `put`, `delete` and `batch` a random idempotency key, and retry it after an
             unknown outcome. The store keeps each key for `idempotency_s`. Default: yes.

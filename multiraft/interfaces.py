@@ -127,7 +127,7 @@ class StateMachine:
         """Return the state as of this call, in chunks.
 
         The state must be captured before this returns: the chunks are read later, in a worker
-        thread, while `apply` goes on. So this cannot be a generator function.
+        thread, while `apply` continues. So this cannot be a generator function.
         """
         raise NotImplementedError(f"{type(self).__name__} has no snapshot method")
 

@@ -250,7 +250,7 @@ class SnapshotFiles:
         for chunk in chunks:
             size += len(chunk)
             if size > free - spared:
-                raise OSError(errno.ENOSPC, "the rest of the disk is not for snapshots")
+                raise OSError(errno.ENOSPC, "the remaining disk space is reserved")
             yield chunk
             if size >= _LOOK_BYTES:
                 free, size = self._free(), 0  # others write meanwhile

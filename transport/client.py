@@ -307,7 +307,7 @@ class ClientSession:
         except NotOurs as error:
             self.end(str(error), retry=False)
         except WireError as error:
-            self.end(f"{self._address} sent what is no event: {error}", retry=False)
+            self.end(f"{self._address} sent an invalid event: {error}", retry=False)
         except NETWORK_ERRORS as error:
             refusal = why_refused(error) if self._accepted is None else None
             if refusal is None:
@@ -315,7 +315,7 @@ class ClientSession:
             else:
                 self.end(f"{self._address}: {refusal}", retry=False)
         except UNDIALABLE as error:
-            self.end(f"{self._address} is no address that can be dialed: {error}", retry=False)
+            self.end(f"{self._address} is not a valid address: {error}", retry=False)
         except Exception as error:
             self.end(self._surprised(error))
 
@@ -403,7 +403,7 @@ class ClientSession:
                     reason = os.strerror(root.errno)
             return f"{where} cannot be reached: {reason}"
         if isinstance(error, httpx.TimeoutException):
-            return f"{where} took nothing for {self._dialer.bounds.stall_timeout_s:g} s"
+            return f"{where} accepted no data for {self._dialer.bounds.stall_timeout_s:g} s"
         if isinstance(error, (httpx.NetworkError, OSError, trio.BrokenResourceError)):
             self._broke = True
             return f"the connection to {where} broke: {_innermost(error)}"

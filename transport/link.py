@@ -288,7 +288,7 @@ class Link:
         self._found = True
         self._version = self._dialer.hello.common_version(hello) or 0
         self.refusal = ""
-        logger.info("lane open", peer=self.address, lane=self.lane.name, host_id=hello.host_id)
+        logger.info("peer connection opened", peer=self.address, lane=self.lane.name, host_id=hello.host_id)
         # The peer is known by the address we dial it at, whatever it advertises.
         self._receiver.peer_up(attrs.evolve(hello, address=self.address), self.lane)
 
@@ -301,7 +301,7 @@ class Link:
             return
         self._reason = ended.reason
         log = logger.info if ended.retry else logger.error
-        log("lane closed", peer=self.address, lane=self.lane.name, reason=ended.reason)
+        log("peer connection closed", peer=self.address, lane=self.lane.name, reason=ended.reason)
         self._receiver.peer_down(self.address, self.lane, ended.reason)
 
     def _pause_s(self, ended: Ended, failures: int) -> float:

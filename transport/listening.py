@@ -54,7 +54,11 @@ async def listen_on(
             if error.errno in NOT_HERE:
                 missing = error
                 logger.info(
-                    "address left out", field=field, name=address, address=sockaddr[0], reason=str(error)
+                    "skipped an unusable listen address",
+                    field=field,
+                    name=address,
+                    address=sockaddr[0],
+                    reason=str(error),
                 )
                 continue
             for each in sockets:

@@ -129,7 +129,9 @@ class SmallSnapshots:
             await run_in_thread(_write, sink, data)
             receiver.snapshot_received(hello, offer, sink)
         except (MultiraftError, OSError, ValueError) as error:
-            logger.info("small snapshot not taken", group=offer.group, peer=hello.address, reason=str(error))
+            logger.info(
+                "incoming snapshot rejected", group=offer.group, peer=hello.address, reason=str(error)
+            )
             return False
         except Exception as error:
             self._server.crash(error)

@@ -231,7 +231,7 @@ class SnapshotReceiver:
             reason = f"another snapshot of group {offer.group} is coming from {older.hello.address}"
             return self._server.refuse(503, reason)
         if older is not None:
-            older.end("the same host began again")
+            older.end("the sender restarted the transfer")
             with trio.move_on_after(self._server.bounds.handshake_timeout_s / 2):
                 await older.closed.wait()
             if not older.closed.is_set():
@@ -279,7 +279,9 @@ class _Incoming:
         try:
             self._sink.abort()
         except (MultiraftError, OSError) as error:
-            logger.warning("unfinished snapshot not put away", group=self._offer.group, reason=str(error))
+            logger.warning(
+                "could not clean up a partial snapshot", group=self._offer.group, reason=str(error)
+            )
 
     async def _write_all(self, session: ServerSession, body: Body) -> bool:
         """True when every byte of the file is here."""
@@ -291,7 +293,7 @@ class _Incoming:
             with trio.move_on_after(stall_s) as scope:
                 chunk = await anext(body, None)
             if scope.cancelled_caught:
-                self._fail(session, f"nothing came for {stall_s:g} s")
+                self._fail(session, f"no data arrived for {stall_s:g} s")
                 return False
             block += chunk or b""
             missing -= len(chunk or b"")
@@ -307,7 +309,7 @@ class _Incoming:
 
     def _fail(self, session: ServerSession, reason: str) -> None:
         group, peer = self._offer.group, session.hello.address
-        logger.warning("snapshot not taken", group=group, peer=peer, reason=reason)
+        logger.warning("incoming snapshot rejected", group=group, peer=peer, reason=reason)
         session.end(reason)
 
 

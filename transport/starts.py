@@ -94,7 +94,7 @@ class KnownStarts:
                     await run_in_thread(self._save, rows)
                     self._saved = {(each.host_id, each.epoch) for each in newest}
                 except StorageFailed as error:  # a full disk is no reason to lose the others as well
-                    logger.warning("the start of another host is not kept", reason=str(error))
+                    logger.warning("could not save a peer's start history", reason=str(error))
             return refusal
 
     def beside(self, hello: Hello, original: str, now: float) -> Refusal | None:

@@ -293,7 +293,7 @@ _ALERTS: Final = {
     "CERTIFICATE_REVOKED": "it is revoked",
     "CERTIFICATE_UNKNOWN": "it is not acceptable",
     "CERTIFICATE_REQUIRED": "none was sent",
-    "ACCESS_DENIED": "it may not get in",
+    "ACCESS_DENIED": "access is denied",
 }
 """RFC 8446 §6.2, by OpenSSL's names; which verdict sends which is OpenSSL's choice."""
 

@@ -276,15 +276,15 @@ def _restore_groups(folder: Path, partial: bool, timeout_s: float, api: Api, as_
         list(files),
         make,
         as_json,
-        nothing=f"was restored: {api.place} has them all, and keeps them as they are",
+        nothing=f"nothing was restored: {api.place} already has these groups. Restore onto an empty host",
     )
 
 
 def _saved_before(folder: Path) -> str:
     """What to say when nothing was missing: the backup may be one of last week."""
     dates = [file.stat().st_mtime for file in folder.glob(f"*{SUFFIX}")]
-    since = f" since {datetime.fromtimestamp(min(dates)):%Y-%m-%d %H:%M}" if dates else ""
-    return f"had to be saved: {folder} has them all{since}. Use a new directory for a new backup"
+    since = f" from {datetime.fromtimestamp(min(dates)):%Y-%m-%d %H:%M}" if dates else ""
+    return f"nothing was saved: {folder} already has a backup{since}. Use a new directory for a new backup"
 
 
 def _check_keys(folder: Path, cure: str) -> None:

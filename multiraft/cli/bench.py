@@ -296,14 +296,14 @@ def _print(result: dict[str, Any], others: float) -> None:
         low, high = spread[name]["low"], spread[name]["high"]
         facts["the median run of"] = f"{len(result['runs'])}, which had {low:,.0f} to {high:,.0f} {unit}"
     if others >= OTHERS_MATTER:
-        facts["others took"] = f"{others:.1f} processors: close what else is running, and measure again"
+        facts["other programs"] = f"{others:.1f} processors: stop them and measure again"
     print_facts(f"multiraft bench --mode {result['mode']}", facts)
 
 
 def _print_others(taken: Iterable[float]) -> None:
     """A warning below a table, if other programs were at work during one of its measurements."""
     if (most := max(taken)) >= OTHERS_MATTER:
-        print(f"Others took up to {most:.1f} processors: close what else is running, and measure again.")
+        print(f"Other programs used up to {most:.1f} processors: stop them and measure again.")
 
 
 def _print_sweep(plans: Sequence[Plan], results: Sequence[dict[str, Any]]) -> None:

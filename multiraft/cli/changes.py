@@ -52,13 +52,13 @@ class Changes:
         second later."""
         for host in joining:
             await self.cluster.start(host)
-        with self._within("the hosts that joined to be known"):
+        with self._within("the new hosts to register"):
             await self.wait(lambda found: len(found["hosts"]) == len(self.cluster.up))
             await self.tell("settings", settings)
 
     async def share(self) -> None:
         """Return when each host has its share."""
-        with self._within("the hosts that joined to have their share"):
+        with self._within("replicas to be rebalanced onto the new hosts"):
             await self.wait(self._is_shared)
 
     async def divide(self, groups: int, size: int) -> None:

@@ -228,7 +228,7 @@ def drained(
     elif left == 0:
         print(f"host {number} is drained: stop it, then run `multiraft cluster remove {number}`")
     else:
-        print(f"host {number} still has {left} of its replicas and votes; the drain continues")
+        print(f"host {number} still has {count(left, 'replica')}; the drain continues")
         _print_waiting(found, number)
     return DONE if left == 0 else FAILED
 
@@ -285,13 +285,13 @@ def _wait(
         while not done(found) and (until is None or time.monotonic() < until):
             row = _row(found, number)
             left = 0 if row is None else row["left"]
-            shown.say(f"host {number}: {left} of its replicas and votes left")
+            shown.say(f"host {number}: {count(left, 'replica')} left")
             if left != last:
                 last, since = left, time.monotonic()
             waiting = _waiting(found, number)
             if waiting and (why := waiting[0]["waits"]) not in said and time.monotonic() - since >= STUCK_S:
                 said.add(why)
-                click.echo(f"host {number} still has {left} of its replicas and votes: {why}", err=True)
+                click.echo(f"host {number} still has {count(left, 'replica')}: {why}", err=True)
             time.sleep(POLL_S)
             found = look()
     return found

@@ -275,7 +275,7 @@ def update_address(before: str, after: str, timeout_s: float, api: Api, as_json:
 # --- many groups ---------------------------------------------------------------------------------
 
 
-def for_all(api: Api, work: Work, as_json: bool, *, nothing: str = "had to be changed") -> int:
+def for_all(api: Api, work: Work, as_json: bool, *, nothing: str = "no group needed a change") -> int:
     """Do `work` for each group of the host that is asked; the exit status. `nothing`: as for `for_each`."""
     ids = [row["id"] for row in api.groups()]
     return for_each(ids, lambda group_id: work(api.group(group_id)), as_json, nothing=nothing)
@@ -283,7 +283,7 @@ def for_all(api: Api, work: Work, as_json: bool, *, nothing: str = "had to be ch
 
 def _nobody_at(address: str) -> str:
     """It was done before, or the address is a wrong one: whoever reads it knows."""
-    return f"has a member at {address}, so there is nothing to do"
+    return f"no group has a member at {address}, so there is nothing to do"
 
 
 def for_each(
@@ -291,7 +291,7 @@ def for_each(
     one: Callable[[int], str | None],
     as_json: bool,
     *,
-    nothing: str = "had to be changed",
+    nothing: str = "no group needed a change",
 ) -> int:
     """Call `one`, as `Work`, for each group, AT_ONCE at a time. Returns the exit status.
 
@@ -343,10 +343,9 @@ def _tell(
     if not ids:
         print("there are no groups on this host")
     elif failed and not done:
-        print(f"nothing was done with {count(len(failed), 'group')} of {len(ids):,}")
+        print(f"failed for {len(failed):,} of {count(len(ids), 'group')}")
     else:
-        what = done[0][1] if done else nothing
-        print(f"{len(done) or 'none'} of {count(len(ids), 'group')} {what}")
+        print(f"{len(done)} of {count(len(ids), 'group')} {done[0][1]}" if done else nothing)
     for group, reason in sorted(failed)[:FAILURES_SHOWN]:
         print(f"  group {group}: {reason}")
     if failed:

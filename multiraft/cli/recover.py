@@ -79,7 +79,7 @@ def force_new(group_id: int | None, every: bool, yes: bool, timeout_s: float, ap
         api.post(f"groups/{group['id']}/force-new", {}, timeout_s)
         return "recovered"
 
-    return for_all(api, force, as_json, nothing="has lost its majority")
+    return for_all(api, force, as_json, nothing="no group has lost its quorum")
 
 
 @command.command("restore")

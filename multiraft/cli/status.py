@@ -34,7 +34,7 @@ def status(api: Api, as_json: bool) -> int:
 
     \b
       multiraft status --host 10.0.0.1:8001
-      multiraft status --host 10.0.0.1:8001 --json || call-somebody
+      multiraft status --host 10.0.0.1:8001 --json || send-alert
     """
     health = api.get("health", "verdict", "hosts", "worst")
     if as_json:
@@ -48,7 +48,7 @@ def status(api: Api, as_json: bool) -> int:
     idle = scheduler["at_rest"]
     if health.get("directory"):
         idle = max(0, idle - sum(row["at_rest"] for row in body["groups"]))
-    carried = f"{data['groups']:,}{' and the directory' if health.get('directory') else ''}"
+    carried = f"{data['groups']:,}{' and the directory group' if health.get('directory') else ''}"
     print_facts(
         f"host {body['address']} of cluster {body['cluster_id']}",
         {
@@ -250,7 +250,7 @@ def groups(api: Api, as_json: bool) -> None:
         print_json({"groups": rows})
     else:
         directory = any(row["id"] == DIRECTORY for row in rows)
-        title = count(len(rows) - directory, "group") + " and the directory" * directory
+        title = count(len(rows) - directory, "group") + " and the directory group" * directory
         rows.sort(
             key=lambda row: (0, unquote(row["keys"]["start"], "latin-1")) if row.get("keys") else (1, "")
         )

@@ -72,7 +72,7 @@ def correction(listed: Mapping[str, MemberId], homes: Mapping[MemberId, str]) ->
 async def tell(group: Group, member: MemberId, address: str) -> None:
     """Put the address of a member right. Raises: As `Group.update_member`; somebody looks again."""
     await group.update_member(member, address=address, expected=stamp(group)[1])
-    log.info("told a group where a host has moved", group=group.id, member=member, address=address)
+    log.info("updated a member's address", group=group.id, member=member, address=address)
 
 
 def awaits_lists(group: Group, table: Table, address: str) -> str | None:
@@ -88,7 +88,7 @@ def awaits_lists(group: Group, table: Table, address: str) -> str | None:
     rows = (each.members for each in table.groups.values())
     if all(each.address != address for each in chain(present(group), *rows)):
         return None
-    return f"host {before.number} was at {address} before, and groups are still to be told where it is now"
+    return f"host {before.number} was at {address} before, and some groups still have that address"
 
 
 def awaits_folder(host: Host, table: Table, id_: int, address: str) -> str | None:

@@ -354,7 +354,7 @@ class Cluster(Joining):
         """Raises: MembershipRejected."""
         if host is None:
             if self.reconciler.own is None:
-                raise MembershipRejected("this host is not in the cluster's table yet")
+                raise MembershipRejected("this host is not in the routing table yet")
             return self.reconciler.own.number
         if isinstance(host, int):
             if isinstance(host, bool) or host not in self.router.table.hosts:

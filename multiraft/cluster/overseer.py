@@ -325,7 +325,8 @@ class Overseer:
             return False
         for number, state in self._presence.look(table, table.settings, now):
             log.warning(
-                "a host was declared dead" if state is HostState.GONE else "a host is back", number=number
+                "a host is gone (declared dead)" if state is HostState.GONE else "a host is back",
+                number=number,
             )
             await propose(self._router, "state", number, state.value)
         # First of all: a host that cannot reach this one does not report, and plans wait for that.

@@ -60,12 +60,12 @@ FULLEST_MAX: Final = 16
 MISSING, STRANDED, ON_LEAVING, CLOSE, SURPLUS = range(5)
 """What may be wrong with where a group is; the worst first."""
 WHY: Final = (
-    "a copy made anew",
-    "a copy that cannot arrive",
-    "copy off a draining host",
-    "copies too close together",
+    "add a missing replica",
+    "cancel a blocked move",
+    "move a replica off a draining host",
+    "spread replicas over failure domains",
 )
-DROPPED: Final = "a copy that cannot stay, and is not needed"
+DROPPED: Final = "remove an unneeded replica"
 
 
 class Plan(NamedTuple):
@@ -239,7 +239,7 @@ class _Planner:
             ready = [h for h in others if self.hosts[h].ready] or others
             if ready:
                 target = min(ready, key=lambda h: self.leaders[h] / self.hosts[h].capacity)
-                self.hand_over(group, target, f"leader off a {why} host")
+                self.hand_over(group, target, f"move a leader off a {why} host")
 
     def reaches_all(self, host: int, row: GroupView) -> bool:
         """Whether the host can talk with those of all copies, as far as they are up."""
@@ -294,7 +294,7 @@ class _Planner:
                         if gain > best:
                             best, target = gain, other
                 if target:
-                    self.hand_over(group, target, "balance of leaders")
+                    self.hand_over(group, target, "rebalance leaders")
 
     def some(self, among: float) -> list[GroupId]:
         """So many that about `LOOKS_MAX` of them are of a kind of which one group in `among` is."""
@@ -393,7 +393,7 @@ class _Planner:
                 break
             row = self.groups[group]
             if len(row.hosts) > self.wanted and row.leader:  # it needs no other host
-                self.thin_out(group, "more copies than wanted" if part == SURPLUS else DROPPED)
+                self.thin_out(group, "remove a surplus replica" if part == SURPLUS else DROPPED)
                 continue
             if not targets or len(refused) >= LOOKS_MAX:
                 continue
@@ -501,7 +501,7 @@ class _Planner:
                     and len(place.hosts) == len(row.hosts)
                     and crowding(self.hosts, place.hosts) <= crowding(self.hosts, row.hosts)
                 ):
-                    self.move(group, place.hosts, "small neighbours brought together")
+                    self.move(group, place.hosts, "colocate ranges for a merge")
 
     def balance_copies(self) -> None:
         """Between pairs of hosts that differ by more than a move costs, the most different first."""
@@ -528,7 +528,7 @@ class _Planner:
             if found is None:
                 failed.add((source, target))
                 continue
-            self.move(*found, "balance of copies")
+            self.move(*found, "rebalance replicas")
             if not self.open_to(target):
                 targets = {h for h in targets if self.open_to(h)}
 

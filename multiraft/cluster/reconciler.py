@@ -230,7 +230,7 @@ class Reconciler:
             since, told = self._waited.setdefault(group_id, (begins_at, ""))
             if waits != told and trio.current_time() - since > USUAL_S:
                 self._waited[group_id] = since, waits
-                log.info("a move waits", group=group_id, reason=waits)
+                log.info("replica move postponed", group=group_id, reason=waits)
             self.waits[group_id] = waits
             self._due[group_id] = 0.0 if group_id in self._timetable else trio.current_time() + AGAIN_S
 

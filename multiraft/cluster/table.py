@@ -428,7 +428,7 @@ class Table:
         if len(set(target)) < len(target):
             raise Refusal("a host is named twice")
         if not target:
-            raise Refusal("a group has to be on one host at least")
+            raise Refusal("a group needs at least one host")
         for number in target:
             self._known(number)
         self._put(attrs.evolve(row, target=tuple(target)))

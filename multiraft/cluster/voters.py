@@ -56,7 +56,7 @@ async def keep_voters(router: Router, ask: Ask) -> None:
             except HostClosed:
                 return
             except MultiraftError as error:
-                log.info("the directory's voters stay as they are", reason=str(error))
+                log.info("could not change the directory group's voters", reason=str(error))
 
 
 def next_change(

@@ -20,7 +20,7 @@ METHODS = (*CALLED, "query", "snapshot")
 
 LAZY = (
     "snapshot has a `yield` in it, so that nothing is captured when it is called: it would run "
-    "later, while apply goes on. Return a list of bytes, or chunks made from a copy of the state"
+    "later, while apply continues. Return a list of bytes, or chunks made from a copy of the state"
 )
 
 
@@ -133,7 +133,7 @@ def _guarded(chunks: Iterable[object]) -> Iterator[bytes]:
         raise
     except Exception as error:
         raise PromiseBroken(
-            f"reading what snapshot returned raised {error!r}. It is read while apply goes on: make its "
+            f"reading what snapshot returned raised {error!r}. It is read while apply continues: make its "
             "chunks from a copy of the state, taken before snapshot returns"
         ) from error
 

@@ -96,7 +96,7 @@ def forgotten(group: GroupId, member: MemberId, proof: str) -> MemberForgotten:
 @lru_cache(SHARED_MAX)
 def _meta(data: bytes) -> GroupMeta:
     try:
-        fields = unpack(data, "what is noted of a group")
+        fields = unpack(data, "a group's metadata")
         member_id, generation, limits, removed, former, hosts, forgotten, *more = fields
         origin, spared = filled(more, 0, 0)
         return GroupMeta(

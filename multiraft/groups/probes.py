@@ -22,7 +22,7 @@ AT_ONCE: Final = 8
 """Calls that are measured at a time. With a single one, a call that waits for a quorum would hide how the
 others fare."""
 
-GAVE_UP: Final = TimeoutError("nobody waits for the outcome any more")
+GAVE_UP: Final = TimeoutError("the caller stopped waiting for the outcome")
 
 
 class Probe:

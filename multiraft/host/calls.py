@@ -542,4 +542,4 @@ def _checked_name(name: str) -> str:
 
 
 def _nobody(name: str) -> str:
-    return f"nobody answers calls of {name!r}"
+    return f"no handler is registered for {name!r}"

@@ -136,7 +136,7 @@ class _Ending:
         if isinstance(error, StorageFull):
             self._deleting = False  # the next tick tries again
         elif error is not None:
-            failure = f"noting that group {self.right.id} has left failed: {error!r}"
+            failure = f"recording that group {self.right.id} has left failed: {error!r}"
             self._unions.scheduler.fail(StorageFailed(failure))
         else:
             self._unions.registry.delete(self.right, self)

@@ -433,7 +433,7 @@ class _Life:
         self._apply()
         found = list(chunks)
         if not all(isinstance(chunk, bytes) for chunk in found):
-            raise AssertionError("snapshot yields something else than bytes")
+            raise AssertionError("snapshot yields something other than bytes")
         self._snapshot = count, found
 
     def _install(self) -> None:
@@ -459,7 +459,7 @@ class _Life:
     def _restart(self) -> None:
         """The process ends, and another one opens what there is."""
         if not self._expected.durable:
-            self._story.append("crash, and start anew from the log")
+            self._story.append("crash, and restart from the log")
             self._machine, self._count = self._make(), 0
             if self._snapshot is not None and self._random.random() < 0.5:
                 self._install()

@@ -127,10 +127,13 @@ async def both_logs(dialing: HostConfig, dialed: HostConfig) -> tuple[list[str],
             # Only one of them knows the group, so only that one dials.
             group = await hosts[0].create_group(7, members=members_on(hosts))
             await until(
-                lambda: len(reasons(lines, "lane closed")) == 2 and reasons(lines, "connection refused")
+                lambda: (
+                    len(reasons(lines, "peer connection closed")) == 2
+                    and reasons(lines, "connection refused")
+                )
             )
             assert group.leader is None
-    closed = reasons(lines, "lane closed")
+    closed = reasons(lines, "peer connection closed")
     return [each.removeprefix(f"{hosts[1].address}: ") for each in closed], reasons(
         lines, "connection refused"
     )
@@ -183,7 +186,10 @@ async def test_a_host_that_is_mended_is_found_again(tmp_path: Path, ours: trustm
             async with open_all(bad) as [other]:
                 await other.create_group(7, members=members)
                 await until(
-                    lambda: sum("it has expired" in each for each in reasons(lines, "lane closed")) == 4
+                    lambda: (
+                        sum("it has expired" in each for each in reasons(lines, "peer connection closed"))
+                        == 4
+                    )
                 )
             assert [line["reason"] for line in lines if "own certificate" in line["event"]] == [
                 "it has expired, or its authority's has"

@@ -47,7 +47,7 @@ async def test_a_database_is_backed_up_over_its_admin_api(tmp_path, capsys):
         assert await cli("backup", full, *at) == 0
         assert "2 of 2 groups saved: consistent" in capsys.readouterr().out
         assert await cli("backup", full, *at) == 0
-        assert "has them all" in capsys.readouterr().out
+        assert "already has a backup" in capsys.readouterr().out
         assert await cli("backup", full, "--base", full, *at) == 2
         assert await cli("backup", more, "--base", tmp_path / "nowhere", *at) == 2
         assert await cli("backup", more, "--base", full, *at) == 0

@@ -47,7 +47,7 @@ async def test_ranges_are_listed_by_key(tmp_path, capsys):
         host = db.cluster.host
         await db.cluster.configure(paused=True)
         await db.put(b"z", bytes(5000))
-        assert "2 and the directory; 2 led here" in await run("status")
+        assert "2 and the directory group; 2 led here" in await run("status")
         assert (await run("host", "list")).splitlines()[1].split()[-2:] == ["2", "2"]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(write)  # top lists only active groups

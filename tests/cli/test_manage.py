@@ -99,7 +99,7 @@ async def test_a_wrong_address_is_no_success(capsys: pytest.CaptureFixture[str],
         a, b, c = (each.host for each in hosts)
         assert f"has a member at {c.http_address}" in await fails(capsys, a, "host", "drain", c.http_address)
         out = await good(capsys, a, "host", "leave", c.http_address)
-        assert out == f"none of 1 group has a member at {c.http_address}, so there is nothing to do\n"
+        assert out == f"no group has a member at {c.http_address}, so there is nothing to do\n"
         result = await run(capsys, a, "host", "replace", c.address, "--with", b.http_address)
         assert result.status == 1
         assert f"{b.address} already has a replica, so the group would lose one" in result.out
@@ -356,10 +356,10 @@ async def test_all_groups_are_backed_up_and_restored(
         assert await good(capsys, b, "backup", folder) == "2 of 2 groups saved\n"
         assert sorted(path.name for path in folder.iterdir()) == ["5.snap", "6.snap", "groups.json"]
         again = await good(capsys, b, "backup", folder)
-        assert re.search(r"has them all since 2\d{3}-\d\d-\d\d .* a new directory for a new backup$", again)
+        assert re.search(r"has a backup from 2\d{3}-\d\d-\d\d .* a new directory for a new backup$", again)
         assert await good(capsys, c, "restore", folder) == "2 of 2 groups restored\n"
         assert [await c.group(group).query("ann") for group in (5, 6)] == [5, 6]
-        assert "has them all" in await good(capsys, c, "restore", folder)
+        assert "already has these groups" in await good(capsys, c, "restore", folder)
         for group in (5, 6):
             await c.remove_group(group)
         assert (folder / "groups.json").read_text() == '{"format": 1, "groups": [5, 6], "all_keys": false}'
@@ -375,7 +375,7 @@ async def test_all_groups_are_backed_up_and_restored(
             (tmp_path / "blocked" / f"{group}.part").mkdir(parents=True)
         result = await run(capsys, b, "backup", tmp_path / "blocked")
         assert (result.status, result.error) == (1, "")
-        assert result.out.startswith("nothing was done with 2 groups of 2\n  group 5: "), result.out
+        assert result.out.startswith("failed for 2 of 2 groups\n  group 5: "), result.out
         assert "no backup" in await fails(capsys, c, "restore", tmp_path, status=2)
         (tmp_path / "file").touch()
         assert "Not a directory" in await fails(capsys, b, "backup", tmp_path / "file" / "x", status=2)

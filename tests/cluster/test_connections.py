@@ -103,9 +103,9 @@ async def test_three_under_mutual_tls_and_three_that_do_not_belong(tmp_path: Pat
                 "it speaks TLS, and this host does not; set tls on both, or on neither",
             ),
         ):
-            await wait_reason(first, "lane closed", ours_says)
+            await wait_reason(first, "peer connection closed", ours_says)
             await wait_reason(first, "connection refused", ours_says)
-            await wait_reason(other, "lane closed", f"{first.address}: {other_says}")
+            await wait_reason(other, "peer connection closed", f"{first.address}: {other_says}")
             await wait_reason(other, "connection refused", other_says)
         assert reasons(expired, "this host's own certificate is invalid")
         await until(lambda: written(good[2]))
@@ -166,7 +166,7 @@ async def test_addresses_with_and_without_a_scheme_and_a_stranger_at_one(
             await host.post("groups", id=10, members=listed)
         named = f"{stranger} answers, but is not a multiraft host of cluster"
         for host in hosts[:2]:
-            await wait_reason(host, "lane closed", named)
+            await wait_reason(host, "peer connection closed", named)
         await wait_leader(hosts[:2], 10)
         assert await command("status", "--host", hosts[0].http) in (0, 3)  # the stranger is missed
         assert "is not a multiraft host" in capsys.readouterr().out

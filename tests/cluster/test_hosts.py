@@ -65,7 +65,7 @@ async def test_a_dead_host_is_named_and_replaced(capsys: pytest.CaptureFixture[s
             with trio.fail_after(60):
                 while (await command(capsys, *replaced))[0] != 0:  # noqa: ASYNC110 - it starts
                     await trio.sleep(0.2)
-            nobody = f"none of 2 groups has a member at {dead.address}, so there is nothing to do\n"
+            nobody = f"no group has a member at {dead.address}, so there is nothing to do\n"
             assert await command(capsys, *replaced) == (0, nobody)
             await until_status(capsys, first, 0)
             carrying = await shares(capsys, first)

@@ -174,7 +174,7 @@ def test_what_is_no_report_is_not_compared(tmp_path: Path, text: str) -> None:
     other = tmp_path / "other.html"
     other.write_text(text, encoding="utf-8")
     options = ("--report", tmp_path / "new.html", "--compare", other)
-    assert_one_clear_line(multiraft("bench", *options), str(other), "no report", status=1)
+    assert_one_clear_line(multiraft("bench", *options), str(other), "not a report", status=1)
 
 
 def test_a_report_of_a_later_version_is_named(tmp_path: Path) -> None:

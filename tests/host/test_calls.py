@@ -82,9 +82,9 @@ async def test_what_was_not_delivered_is_told_apart(tmp_path: Path) -> None:
         open_host(config(tmp_path / "c", cluster_id="other"), journals) as c,
     ):
         with trio.fail_after(20):
-            with pytest.raises(HostUnreachable, match="nobody answers calls of 'nothing'"):
+            with pytest.raises(HostUnreachable, match="no handler is registered for 'nothing'"):
                 await a.call(b.address, "nothing", b"")
-            with pytest.raises(HostUnreachable, match="nobody answers calls of 'nothing'"):
+            with pytest.raises(HostUnreachable, match="no handler is registered for 'nothing'"):
                 await a.call(a.address, "nothing", b"")
             with pytest.raises(HostUnreachable, match="cannot be reached"):
                 await a.call(f"127.0.0.1:{free_ports(1)[0]}", "upper", b"")

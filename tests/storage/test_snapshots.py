@@ -293,12 +293,12 @@ def test_snapshots_leave_room_for_the_log() -> None:
             least = min(least, files.room(DATA)[0])
             yield bytes(1 << 18)
 
-    with pytest.raises(OSError, match="not for snapshots"):
+    with pytest.raises(OSError, match="disk space is reserved"):
         store.write(7, 1, point(1), [bytes(1 << 18)] * 40)
     assert files.list(FOLDER) == []
     store.write(7, 1, point(1), chunks())
     assert files.room(DATA)[0] > 4 << 20
-    with pytest.raises(OSError, match="not for snapshots"):
+    with pytest.raises(OSError, match="disk space is reserved"):
         store.write(7, 1, point(2), chunks())
     assert least >= 2 << 20, "of less than twice as much they get half"
 

@@ -355,7 +355,7 @@ async def test_a_stalled_stream_is_given_up() -> None:
         while one.send(two.address, BULK, [append(1, [b"x" * 500_000])]):
             await trio.lowlevel.checkpoint()
         await a.until(lambda r: len(r.downs) == 1)
-        assert "took nothing for 0.05 s" in a.downs[0][2]
+        assert "accepted no data for 0.05 s" in a.downs[0][2]
         b.room.set()
 
 

@@ -255,7 +255,7 @@ async def test_a_peer_that_never_opens_its_window_is_given_up() -> None:
             await trio.lowlevel.checkpoint()
         assert 100_000 - 20_000 < sent * 10_000 < 100_000 + http2.DEFAULT_WINDOW_BYTES + 20_000
         await a.until(lambda r: len(r.downs) == 1)
-        assert a.downs[0][2] == f"{address} took nothing for 0.2 s"
+        assert a.downs[0][2] == f"{address} accepted no data for 0.2 s"
 
 
 async def test_a_network_that_loses_all_large_packets_is_named() -> None:

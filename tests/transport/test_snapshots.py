@@ -359,7 +359,7 @@ async def test_the_same_host_may_begin_again() -> None:
         while store.sinks[first.offer.digest].aborted == 0:
             await trio.testing.wait_all_tasks_blocked(0.001)
         first.gate.set()
-        assert "began again" in str(await first.done())
+        assert "restarted the transfer" in str(await first.done())
         assert await second.done() is None
         assert bytes(store.sinks[first.offer.digest].data) == first.data
 
@@ -374,7 +374,7 @@ async def test_a_sender_that_stalls_is_given_up() -> None:
             while not store.sinks or not store.sinks[source.offer.digest].aborted:
                 await trio.testing.wait_all_tasks_blocked(0.001)
         source.gate.set()
-        assert "nothing came for 0.05 s" in str(await source.done())
+        assert "no data arrived for 0.05 s" in str(await source.done())
 
 
 async def test_closing_fails_what_is_under_way() -> None:

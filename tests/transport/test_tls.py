@@ -85,7 +85,7 @@ async def both_logs(dialing: Tls | None, dialed: Tls | None) -> tuple[str, str]:
                 while not any(line["event"] == "connection refused" for line in lines):  # noqa: ASYNC110 - a log
                     await trio.sleep(0.005)
             assert a.ups == []
-    closed = [line for line in lines if line["event"] == "lane closed"]
+    closed = [line for line in lines if line["event"] == "peer connection closed"]
     refused = [line for line in lines if line["event"] == "connection refused"]
     assert {line["lane"] for line in closed} == {"BULK", "LIVENESS"}
     assert len(closed) == 2

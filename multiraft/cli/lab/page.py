@@ -94,7 +94,7 @@ def _others(document: Document) -> str:
     if not taken:
         return ""
     return (
-        '<p class="warning"><strong>Others were at work on this machine.</strong> They took up to'
+        '<p class="warning"><strong>Other programs were running.</strong> They took up to'
         f" {taken:.1f} of its {cores} processors during a run. Undisturbed, it does better than this"
         " report says.</p>"
     )
@@ -332,7 +332,7 @@ def _about(document: Document) -> str:
         facts["Measured for"] = f"{result['seconds']:.3g} s, {count(len(points[0]['runs']), 'run')}"
         taken = [run["others"] for point in points for run in point["runs"]]
         least = f"{min(taken):.1f} to " if len(taken) > 1 else ""
-        facts["Others took"] = f"{least}{max(taken):.1f} processors"
+        facts["Other programs"] = f"{least}{max(taken):.1f} processors"
         settings = ", ".join(f"{name} = {value}" for name, value in points[0]["settings"].items())
         facts["Settings"] = escape(settings) or "defaults"
     rows = "".join(f"<div><dt>{name}</dt><dd>{value}</dd></div>" for name, value in facts.items())

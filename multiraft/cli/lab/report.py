@@ -89,14 +89,14 @@ def read_report(path: str) -> dict[str, Any]:
     except OSError as error:
         raise NoReport(f"cannot read {path}: {error.strerror}") from None
     except ValueError:
-        raise NoReport(f"{path} is no report of multiraft bench") from None
+        raise NoReport(f"{path} is not a report of multiraft bench") from None
     found = FIGURES.search(text)
     try:
         document: Any = json.loads(found[1]) if found else None
     except ValueError:
         document = None
     if not isinstance(document, dict) or not isinstance(document.get("format"), int):
-        raise NoReport(f"{path} is no report of multiraft bench")
+        raise NoReport(f"{path} is not a report of multiraft bench")
     if document["format"] > FORMAT:
         raise NoReport(f"{path} was written by a later version ({document.get('version')})")
     return {**document, "name": Path(path).stem}

@@ -37,7 +37,9 @@ async def create_cluster(host: Host, config: ClusterConfig) -> None:
     else:
         groups = await restore_groups(host, config.restore)
     await host.create_group(DIRECTORY)
-    log.warning("made a new cluster", data_dir=host.config.data_dir, groups=groups, restored=config.restore)
+    log.warning(
+        "bootstrapped a new cluster", data_dir=host.config.data_dir, groups=groups, restored=config.restore
+    )
 
 
 async def restore_groups(host: Host, folder: str) -> int:
@@ -77,7 +79,7 @@ def _check_keys(ranges: dict[GroupId, KeyRange | None], folder: str) -> None:
     reached: bytes | None = b""
     for group_id, keys in sorted(ranges.items(), key=lambda each: each[1].start if each[1] else b""):
         if keys is None:
-            raise ConfigError("restore", f"{folder}: group {group_id} is none of a cluster")
+            raise ConfigError("restore", f"{folder}: group {group_id} does not belong to a cluster")
         if reached is None or keys.start < reached:
             raise ConfigError("restore", f"{folder} has keys from {keys.start!r} on in two groups")
         if keys.start > reached:

@@ -54,7 +54,7 @@ class DirectoryFounding:
     ) -> None:
         self._cluster, self._host, self._site = cluster, cluster.host, site
         self._state, self._request = state, request
-        request.waits = "they are being asked"
+        request.waits = "waiting for the other hosts"
         self._host.answer(CALL, self._asked)
 
     async def run(self) -> None:
@@ -107,7 +107,7 @@ class DirectoryFounding:
     async def _told_by_others(self) -> bytes | None:
         """The first group does not tell this host: it is not here, or has no leader."""
         if not self._host.groups:
-            self._request.waits = "this one has no groups yet"
+            self._request.waits = "this host has no groups yet"
         hosts = {each.address for group in self._host.groups.values() for each in present(group)}
         for _, founders in (await self._ask(hosts, wanted=self._request.made.is_set())).values():
             if founders is not None:
@@ -166,7 +166,7 @@ class DirectoryFounding:
                 except HostClosed:
                     raise
                 except MultiraftError as error:
-                    log.info("the directory does not know all hosts yet", reason=str(error))
+                    log.info("the directory group does not list all hosts yet", reason=str(error))
             await trio.sleep(LOOK_S)
 
     async def _have(self, founders: bytes) -> None:
@@ -175,7 +175,7 @@ class DirectoryFounding:
         if any(id_ == self._host.id for _, _, id_ in rows):
             members: Sequence[Member] = [Member(member, address) for member, address, _ in rows]
             await self._host.create_groups({DIRECTORY: members}, generation=generation)
-            log.info("the cluster has a directory now")
+            log.info("created the directory group")
             return
         if any(group.meta.forgotten for group in self._host.groups.values()):
             # Its volume may not be mounted. To join would remove the host that is on it.
@@ -219,7 +219,7 @@ async def say_address(host: Host) -> None:
             try:
                 await group.update_member(group.member_id, address=host.address)
             except MultiraftError as error:
-                log.warning("a group still lists this host where it was", group=group.id, reason=str(error))
+                log.warning("a group still has this host's old address", group=group.id, reason=str(error))
 
     async with trio.open_nursery() as nursery:
         for _ in range(min(len(moved), TOLD_AT_ONCE)):

@@ -94,7 +94,7 @@ class Peers:
         if first is not None:
             return "the cluster has not confirmed the range boundaries yet; that needs a quorum"
         if self._creates:
-            return f"waiting to bootstrap: {self._waits or 'the other hosts are being asked'}"
+            return f"waiting to bootstrap: {self._waits or 'contacting the other hosts'}"
         if DIRECTORY in self._host.groups:
             return "the routing table has not arrived yet"
         return f"group {FIRST_GROUP} is not on this host, which has to join it first (multiraft join)"

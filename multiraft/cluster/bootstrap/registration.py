@@ -97,7 +97,7 @@ async def register(router: Router, reconciler: Reconciler, site: Site, join: Seq
         except HostClosed:
             return
         except MultiraftError as error:
-            log.info("the directory does not take this host's address yet", reason=str(error))
+            log.info("this host's address is not registered yet", reason=str(error))
             for address in join:
                 with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
                     await host.call(address, MOVED, cbor2.dumps(row))

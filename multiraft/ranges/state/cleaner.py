@@ -101,7 +101,7 @@ class Cleaner:
             except StorageFailed as error:
                 if not self._closing:
                     # Nothing is lost by that, and a broken disk stops the host where it matters.
-                    log.warning("deleted data could not be cleared away", reason=str(error))
+                    log.warning("could not reclaim the space of deleted data", reason=str(error))
 
     def _delete(self, space: Space) -> None:
         database = self._database

@@ -412,7 +412,7 @@ class Database:
         try:
             self.flush()
         except StorageFailed as error:
-            log.warning("the store was closed without its newest rows, which the log has", reason=str(error))
+            log.warning("the store closed with unflushed rows; the log will restore them", reason=str(error))
         with contextlib.suppress(Exception):  # RocksDB tries to write them once more, and says the same
             self._db.close()
 
