@@ -50,9 +50,9 @@ class SlowJournal(Journal):
         return super().apply(entries)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def exporter() -> InMemorySpanExporter:
-    """A process has one provider, once."""
+    """A process can set its provider only once, and a worker may return to this module later."""
     found = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(found))
