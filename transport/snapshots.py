@@ -54,6 +54,8 @@ class SnapshotSender:
         self._turns = {False: trio.Semaphore(most), True: trio.Semaphore(SMALL_TIMES * most)}
         """Of large and of small files."""
         self._scopes: dict[trio.CancelScope, str] = {}
+        self._queued: dict[tuple[str, int], trio.CancelScope] = {}
+        """By address and group, the transfer that has not started. Each election offers a snapshot again."""
         self._pauses: dict[tuple[str, int], tuple[float, float]] = {}
         """By address and group, after a transfer that failed: how long the next one waits, and until when."""
         self._closing = False
@@ -62,6 +64,9 @@ class SnapshotSender:
         """See `Transport.send_snapshot`."""
         scope = trio.CancelScope()
         self._scopes[scope] = address
+        if (older := self._queued.get((address, offer.group))) is not None:
+            older.cancel()
+        self._queued[address, offer.group] = scope
         self._nursery.start_soon(self._run, scope, address, offer, chunks, done)
 
     def release(self, address: str) -> None:
@@ -86,6 +91,7 @@ class SnapshotSender:
                 if pause_s:
                     await trio.sleep_until(until)
                 async with self._turns[_is_small(offer)]:
+                    self._dequeue(scope, address, offer)
                     if await self._small.send(address, offer, chunks):
                         error = None
                     else:
@@ -93,10 +99,16 @@ class SnapshotSender:
                 if error is not None:
                     self._pause(address, offer, pause_s)
             if scope.cancelled_caught and not self._closing:
-                error = SnapshotNotSent(address, "the link was released", retry=False)
+                reason = "the link was released, or a newer transfer replaced this one"
+                error = SnapshotNotSent(address, reason, retry=False)
         finally:
+            self._dequeue(scope, address, offer)
             del self._scopes[scope]
             done(error)
+
+    def _dequeue(self, scope: trio.CancelScope, address: str, offer: SnapshotOffer) -> None:
+        if self._queued.get((address, offer.group)) is scope:
+            del self._queued[address, offer.group]
 
     def _pause(self, address: str, offer: SnapshotOffer, before_s: float) -> None:
         """Raft offers it again at once, and a host without room would refuse it many times a second."""

@@ -26,7 +26,12 @@ logger = logging.getLogger(__name__)
 
 STATE_MIB = int(os.environ.get("MULTIRAFT_STATE_MIB", "256"))
 GROWTH_MIB_MAX = 64
-SETTINGS: dict[str, Any] = {"snapshot_keep_entries": 0}
+SETTINGS: dict[str, Any] = {
+    "snapshot_keep_entries": 0,
+    "election_ticks": 100,
+    "leader_wait_s": 60 + STATE_MIB,
+}
+"""An election restarts a transfer, and these tests count transfers."""
 GROUP = 7
 BEGINNINGS = b"".join(block(number)[: 2 * PIECE_BYTES] for number in range(16 * MIB // BLOCK_BYTES))
 """Of the blocks of a state of 16 MiB: enough to know any piece of them."""
@@ -89,7 +94,7 @@ async def test_a_large_state_goes_to_another_host_in_bounded_memory(tmp_path: Pa
             before = {host: start_peak(host.pid) for host in hosts}
             leader, size = await grown(hosts, late, STATE_MIB)
             assert size >= STATE_MIB * MIB
-            await late.start(**SETTINGS, leader_wait_s=STATE_MIB)
+            await late.start(**SETTINGS)
             before[late] = start_peak(late.pid)
             assert await joins(hosts, late) == [STATE_MIB * MIB // BLOCK_BYTES, 1]
             growth = {host.address: peak_mib(host.pid) - before[host] for host in (leader, late)}

@@ -305,6 +305,18 @@ async def test_transfers_beyond_the_cap_wait_their_turn(size: int, at_once: int)
         assert {got.group for got in store.snapshots} == set(range(at_once + 3))
 
 
+async def test_only_the_newest_queued_transfer_of_a_group_is_sent() -> None:
+    store, sources = Store(), [Source(some_bytes(1 << 19)) for _ in range(5)]
+    async with serve(hello(1), Recorder()) as one, serve(hello(2), store) as two:
+        for source in sources:
+            source.send(one, two.address)
+        assert await sources.pop().done() is None
+        for source in sources:
+            assert "newer transfer" in str(await source.done())
+            assert not source.offsets
+        assert len(store.snapshots) == 1
+
+
 async def test_snapshots_beyond_the_inbound_cap_are_told_to_come_later() -> None:
     store = Store()
     first, second = Source(some_bytes(1 << 19), 1), Source(some_bytes(1 << 20), 2)
