@@ -42,11 +42,12 @@ from multiraft.cluster.reconciler import Reconciler, propose
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.splitter import Splitter
-from multiraft.cluster.standing import leads
+from multiraft.cluster.standing import leads, present
 from multiraft.cluster.status import ClusterStatus, Judged, status_of
 from multiraft.cluster.table import GroupRow, HostState, Table
 from multiraft.cluster.uniter import Uniter
 from multiraft.cluster.views import Views, host_views, small_neighbours
+from multiraft.cluster.voters import lacks_voters
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
@@ -341,7 +342,21 @@ class Overseer:
         ]
         if table.settings.paused or not self._presence.complete(awaited, table.settings, now):
             return False
+        # The directory gets its voters before the ranges do. Otherwise the cluster would look fully
+        # replicated while the loss of its first host would stop all joins and moves for good.
+        if self._awaits_voters(group, self._presence, now):
+            return False
         return await self._plan(nursery, self._presence, table, table.settings)
+
+    def _awaits_voters(self, group: Group, presence: Presence, now: float) -> bool:
+        """Whether the directory has a single voter, and enough healthy hosts to get more."""
+        members = present(group)
+        healthy = {
+            host.address
+            for number, host in self._router.table.hosts.items()
+            if host.state is HostState.UP and presence.not_ready(number, now) is None
+        }
+        return lacks_voters(members) and lacks_voters([each for each in members if each.address in healthy])
 
     def _heir(self, group: Group, presence: Presence, now: float) -> MemberId | None:
         """Who is to lead the directory, where some hosts cannot reach this one; None: nobody else.

@@ -9,7 +9,7 @@ import trio
 
 from multiraft.cluster.layout import HostView, crowding
 from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.moves import Step, directory_step
+from multiraft.cluster.moves import Step, directory_step, voters_for
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.standing import Stand, committed, leads, present, stamp
 from multiraft.cluster.table import HostState, Table
@@ -20,6 +20,8 @@ from multiraft.types import Member, MemberId, Role
 
 VOTERS_S: Final = 5.0
 """Between two looks, each of which asks every host."""
+FIRST_VOTERS_S: Final = 0.5
+"""The same while the directory depends on one host, although there are enough for three voters."""
 SILENT_S: Final = 30.0
 """A voter that has not answered for so long gives its vote to another."""
 
@@ -29,11 +31,24 @@ Ask = Callable[[Group, tuple[Member, ...]], Awaitable[Mapping[MemberId, Stand]]]
 log = get_logger("multiraft.cluster")
 
 
+def lacks_voters(members: Sequence[Member]) -> bool:
+    """Whether only one of these members votes, although more could."""
+    return sum(each.role is Role.VOTER for each in members) == 1 < voters_for(len(members))
+
+
+async def _wait(router: Router) -> None:
+    for _ in range(round(VOTERS_S / FIRST_VOTERS_S)):
+        await trio.sleep(FIRST_VOTERS_S)
+        group = router.host.groups.get(DIRECTORY)
+        if group is not None and lacks_voters(present(group)):
+            return
+
+
 async def keep_voters(router: Router, ask: Ask) -> None:
     """Make one change after the other while the directory is led here, as long as the host is open."""
     heard: dict[MemberId, float] = {}
     while True:
-        await trio.sleep(VOTERS_S)
+        await _wait(router)
         group = router.host.groups.get(DIRECTORY)
         if group is None or not leads(group):
             heard.clear()
