@@ -8,6 +8,7 @@ import os
 import stat
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 
 from multiraft import system
 from multiraft.errors import NO_ROOM, DataDirInUse, StorageFailed, StorageFull
@@ -208,7 +209,7 @@ class OsFiles:
             _held.add(path)
             _locked[given] = _place(os.fstat(fd))
 
-        held = True
+        held, owner = True, os.getpid()
 
         def unlock() -> None:
             nonlocal held
@@ -217,6 +218,9 @@ class OsFiles:
                     held = False
                     _held.discard(path)
                     _locked.pop(given, None)
+                    if os.getpid() == owner:  # closing is not enough while a forked child has the descriptor
+                        with suppress(OSError):
+                            fcntl.flock(fd, fcntl.LOCK_UN)
                     os.close(fd)
 
         return unlock

@@ -10,7 +10,7 @@ import os
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 from typing import Any, Final
 
 import trio
@@ -71,7 +71,11 @@ class Job:
             try:
                 if self.listening:
                     value = await self.function(*self.args, **self.options)
-            except Exception as error:
+            except (trio.Cancelled, GeneratorExit):
+                raise
+            except BaseException as error:  # such as SystemExit or pytest's failure from `run_in_trio`
+                if isinstance(error, BaseExceptionGroup) and error.subgroup(trio.Cancelled):
+                    raise
                 self.error = error
         self.resolve(value)
 
@@ -135,8 +139,9 @@ class Portal:
             raise RuntimeError("this call would deadlock: it was made in the host's own thread")
         job = Job(self, self._release, threading.Lock(), function, args, options)
         job.waker.acquire()
-        self.queue(job)
-        self.wake()
+        self.queue(job)  # before the check, so that `_release` finds it if the relay ends in between
+        if not self._unreleased:
+            self.wake()
         return job
 
     def block(self, job: Job, timeout_s: float = -1) -> Any:
@@ -159,7 +164,10 @@ class Portal:
         return job.value
 
     def _release(self, jobs: list[Job]) -> None:
-        """Wake blocked threads one after another. Woken together, they would all contend for the GIL."""
+        """Wake blocked threads one after another. Woken together, they would all contend for the GIL.
+
+        The last one wakes the trio thread, so that the next calls of the others form one batch.
+        """
         self._unreleased.extend(jobs)
         with suppress(IndexError):
             while self._unreleased:
@@ -168,6 +176,8 @@ class Portal:
                 job.waker.release()
                 if relays:
                     return
+        if self._inbox:
+            self.wake()
 
     def evaluate(self, function: Callable[[], Any]) -> Any:
         """Run a plain function in the trio thread, and block until it returns."""
@@ -266,8 +276,9 @@ class Portal:
 
 
 def _close_all() -> None:
-    for portal in [*_open]:
-        portal.close()
+    with ExitStack() as stack:  # also if one of them has failed
+        for portal in [*_open]:
+            stack.callback(portal.close)
 
 
 def _disown_all() -> None:

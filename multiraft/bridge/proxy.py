@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Set
 from functools import partial, update_wrapper
+from inspect import signature
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 import trio
@@ -73,6 +74,11 @@ class Awaited(_Member, Generic[P, R]):
     def __init__(self, method: Callable[Concatenate[Any, P], Any], returns: Callable[..., R]) -> None: ...
     def __init__(self, method: Any, returns: Any = None) -> None:
         self.__doc__, self._exports = method.__doc__, returns is not None
+        self._iterables = [
+            (position, each.name)
+            for position, each in enumerate(signature(method).parameters.values(), -1)
+            if str(each.annotation).startswith("Iterable[")
+        ]
 
     @overload
     def __get__(self, proxy: aio.AsyncProxy, owner: type) -> Callable[P, Coroutine[Any, Any, R]]: ...
@@ -85,9 +91,20 @@ class Awaited(_Member, Generic[P, R]):
         async def exported(*args: Any, **options: Any) -> Any:
             return proxy._export(await method(*args, **options))
 
+        call = partial(proxy._call, getattr(type(proxy._target), self._name), proxy._target)
         if self._exports:
-            return partial(proxy._call, exported)
-        return partial(proxy._call, getattr(type(proxy._target), self._name), proxy._target)
+            call = partial(proxy._call, exported)
+        return partial(self._with_lists, call) if self._iterables else call
+
+    def _with_lists(self, call: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+        """Consume iterables in the caller's thread: a generator may block, or use the database."""
+        listed = [*args]
+        for position, name in self._iterables:
+            if name in options:
+                options[name] = [*options[name]]
+            elif position < len(args):
+                listed[position] = [*args[position]]
+        return call(*listed, **options)
 
 
 class Plain(_Member, Generic[P, R]):

@@ -60,7 +60,7 @@ class _Session:
         self.is_committing = False
         self._connection, self._retry, self._has_key = connection, retry, key is not None
         self._name, self._lock = os.urandom(16), trio.Lock()
-        self._has_begun = self._has_ended = False
+        self._has_sent = self._has_begun = self._has_ended = False
         self._failure: Failed | None = None
 
     async def send(self, method: str, near: bytes | None, *arguments: object) -> Any:
@@ -73,6 +73,7 @@ class _Session:
             # A token begins the transaction. It must not be sent after any read has been answered: a host
             # that has restarted would begin again, and commit without validating that read.
             request = [method, self._name, None if self._has_begun else self.token, *arguments]
+            self._has_sent = True  # the host may open the transaction even if no reply is read
             try:
                 reply = await self._connection.send(request, self._retry.attempt_s)
             except Failed as failure:
@@ -89,7 +90,7 @@ class _Session:
             while not self._has_ended:  # the host limits the attempts
                 await self._attempt(_ClientTransaction(catalog, self), body)
         finally:
-            if self._has_begun and not self._has_ended and self._failure is None:
+            if self._has_sent and not self._has_ended and self._failure is None:
                 with trio.CancelScope(shield=True), suppress(Failed, MultiraftError):
                     await self._connection.send(["tx-cancel", self._name], CANCEL_S)
         return self.result
