@@ -224,3 +224,20 @@ def test_blocking_code_refuses_an_async_body(tmp_path):
 
     with sync.open_database(config(tmp_path)) as db, pytest.raises(TypeError, match="async"):
         db.transact(body)
+
+
+def test_generators_run_in_the_callers_thread(tmp_path):
+    with sync.open_database(config(tmp_path), [add]) as db:
+        db.put(b"a", b"1")
+        calls, seen = ((add, key, 1) for key, _ in db.scan()), map(db.watch, [b"a"])
+        assert db.batch(calls, watch=seen) == [2]
+
+
+def test_no_exception_of_a_callers_trio_function_stops_the_host(tmp_path):
+    async def leave(_db):
+        raise SystemExit
+
+    with sync.open_database(config(tmp_path)) as db:
+        with pytest.raises(SystemExit):
+            db.run_in_trio(leave)
+        assert db.count() == 0

@@ -13,7 +13,7 @@ import trio
 from multiraft import ConfigError, HostClosed, HostUnreachable, OutcomeUnknown, ProposalDropped
 from multiraft.cli.ports import free_ports
 from multiraft.ranges import Abort, TransactionTooLarge, connect
-from multiraft.ranges.remote import sessions, wire
+from multiraft.ranges.remote import sessions, transaction, wire
 from tests.clients.forms import server
 from tests.ranges.hosts import add, until
 
@@ -136,6 +136,20 @@ async def test_a_transaction_that_its_host_has_dropped_starts_again(tmp_path, mo
     async with server(tmp_path) as (address, local, service), connect([address]) as db:
         await db.transact(body)
         assert await db.get(b"z") == b"new"
+
+
+async def test_a_transaction_cancelled_in_its_first_read_is_closed_on_the_host(tmp_path, monkeypatch):
+    async def cancel_the_client(*_):
+        scope.cancel()
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(sessions, "IDLE_S", 3600)
+    monkeypatch.setattr(transaction, "CANCEL_S", 60)
+    async with server(tmp_path) as (address, _, service), connect([address], attempt_s=60) as db:
+        monkeypatch.setattr(service, "_step", cancel_the_client)
+        with trio.CancelScope() as scope:
+            await db.transact(increment)
+        await until(lambda: not service.sessions.open)
 
 
 async def test_open_transactions_are_bounded(tmp_path, monkeypatch):

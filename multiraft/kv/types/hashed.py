@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Final
 from zlib import crc32
 
-from multiraft.kv.types import sampling
+from multiraft.kv.types import reading, sampling
 from multiraft.ranges import Item, Refused
 
 CURSOR_END: Final = 1 << 32
 _WINDOW: Final = 128
+_SCAN_BYTES: Final = 4 << 20
 Pair = tuple[bytes, bytes]
 
 
@@ -23,13 +24,14 @@ def scan(item: Item, cursor: int, count: int, prefix: bytes = b"") -> tuple[int,
         return 0, []
     head, start, limit = len(prefix) + 4, prefix + cursor.to_bytes(4), count + 1
     while True:
-        rows = item.fields.scan(start, limit=limit)
-        pairs = [(name[head:], value) for name, value in rows]
-        for at in range(count, len(rows)):
+        pairs, size, checksum = list[Pair](), 0, b""
+        for name, value in reading.rows(item.fields, start, None, limit):
             # A cursor cannot point between names with the same checksum.
-            if rows[at][0][:head] != rows[at - 1][0][:head]:
-                return crc32(pairs[at][0]), pairs[:at]
-        if len(rows) < limit:
+            if (len(pairs) >= count or size >= _SCAN_BYTES) and name[:head] != checksum:
+                return crc32(name[head:]), pairs
+            pairs.append((name[head:], value))
+            size, checksum = size + len(name) + len(value), name[:head]
+        if len(pairs) < limit:
             return 0, pairs
         limit *= 2
 

@@ -5,10 +5,11 @@ Reads stay between head and tail, so they never step over the rows of popped ele
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
+from multiraft.kv.types.reading import collect, rows
 from multiraft.kv.types.tags import LIST, typed
 from multiraft.ranges import Item, Refused
 
@@ -28,15 +29,13 @@ def _head(item: Item) -> int:
     return int.from_bytes(item.value) if item.value else _FIRST_HEAD
 
 
-def _read(item: Item, start: int, stop: int) -> list[bytes]:
+def _read(item: Item, start: int, stop: int) -> Iterable[bytes]:
     if start == stop:
         return []
     first, count = _head(item) + start, stop - start
     if count == 1:
         return [item.fields.get(first.to_bytes(8)) or b""]
-    return [
-        value for _, value in item.fields.scan(first.to_bytes(8), (first + count).to_bytes(8), limit=count)
-    ]
+    return (value for _, value in rows(item.fields, first.to_bytes(8), (first + count).to_bytes(8), count))
 
 
 def _splice(item: Item, start: int, stop: int, elements: Sequence[bytes] = ()) -> None:
@@ -47,11 +46,11 @@ def _splice(item: Item, start: int, stop: int, elements: Sequence[bytes] = ()) -
         item.delete()
         return
     if start < size - stop:
-        first, moved = head + shrink, [*_read(item, 0, start), *elements]
+        first, moved = head + shrink, [*collect(_read(item, 0, start)), *elements]
         freed = range(head, first)
         item.value = first.to_bytes(8)
     else:
-        first, moved = head + start, [*elements, *_read(item, stop, size)]
+        first, moved = head + start, [*elements, *collect(_read(item, stop, size))]
         freed = range(head + size - shrink, head + size)
     for position in freed:
         fields.delete(position.to_bytes(8))
@@ -65,7 +64,7 @@ def _matches(item: Item, element: bytes, backwards: bool = False, within: int = 
     size = 4
     while page := indexes[:size]:
         start = min(page[0], page[-1])
-        found = _read(item, start, start + len(page))
+        found = [*_read(item, start, start + len(page))]
         yield from [at for at in page if found[at - start] == element]
         indexes, size = indexes[size:], min(size * 4, _PAGE_MAX)
 
@@ -92,7 +91,7 @@ def pop(item: Item, left: bool, count: int) -> list[bytes] | None:
     if not (size := len(item.fields)):
         return None
     start, stop = (0, min(count, size)) if left else (max(size - count, 0), size)
-    if elements := _read(item, start, stop):
+    if elements := collect(_read(item, start, stop), popping=True):
         _splice(item, start, stop)
     return elements if left else elements[::-1]
 
@@ -118,7 +117,7 @@ def get(item: Item, index: int) -> bytes | None:
 
 @typed(LIST, "list.range", read_only=True)
 def get_range(item: Item, first: int, last: int) -> list[bytes]:
-    return _read(item, *span(first, last, len(item.fields)))
+    return collect(_read(item, *span(first, last, len(item.fields))))
 
 
 @typed(LIST, "list.replace")
@@ -156,7 +155,7 @@ def remove(item: Item, count: int, element: bytes) -> int:
     found = [*islice(_matches(item, element, count < 0), min(abs(count), len(item.fields)) or None)]
     if found:
         start, stop = min(found), max(found) + 1
-        _splice(item, start, stop, [each for each in _read(item, start, stop) if each != element])
+        _splice(item, start, stop, collect(each for each in _read(item, start, stop) if each != element))
     return len(found)
 
 

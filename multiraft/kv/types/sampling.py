@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cache
 from random import Random
 from typing import Final
@@ -28,17 +28,20 @@ def sample(read: Callable[[int], Pair], size: int, count: int, seed: int) -> lis
     """Read up to `count` distinct positions below `size`, or exactly `-count` that may repeat."""
     if not size:
         return []
-    below = chooser(seed)
     if count < 0:
         if -count > _REPEATS_MAX:
             return _TOO_MANY
-        read = cache(read)
+        read, below = cache(read), chooser(seed)
         found = [read(below(size)) for _ in range(-count)]
         return _TOO_MANY if sum(len(a) + len(b) for a, b in found) > _REPEATS_BYTES_MAX else found
-    found = []
+    return [*map(read, distinct(size, count, seed))]
+
+
+def distinct(size: int, count: int, seed: int) -> Iterator[int]:
+    """Yield up to `count` distinct positions below `size`."""
+    below = chooser(seed)
     swapped: dict[int, int] = {}  # a Fisher-Yates shuffle that stores only the positions it moved
     for last in reversed(range(max(size - count, 0), size)):
         at = below(last + 1)
-        found.append(read(swapped.get(at, at)))
+        yield swapped.get(at, at)
         swapped[at] = swapped.get(last, last)
-    return found

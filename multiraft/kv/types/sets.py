@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from multiraft.kv.types import sampling
+from multiraft.kv.types.reading import collect, rows
 from multiraft.kv.types.tags import SET, typed
 from multiraft.ranges import Fields, Item, Refused
 
@@ -23,8 +24,9 @@ def _at(fields: Fields, number: int) -> bytes:
     return fields.get(_slot(number)) or b""
 
 
-def _read(fields: Fields, start: int, stop: int) -> list[bytes]:
-    return [member for _, member in fields.scan(_slot(start), _slot(stop), limit=stop - start)]
+def _read(fields: Fields, start: int, stop: int, *, popping: bool = False) -> list[bytes]:
+    found = rows(fields, _slot(start), _slot(stop), stop - start)
+    return collect((member for _, member in found), popping=popping)
 
 
 def _remove(item: Item, member: bytes) -> bool:
@@ -66,13 +68,12 @@ def remove(item: Item, *members: bytes) -> int:
 def pop(item: Item, count: int, seed: int) -> list[bytes]:
     size = len(item.fields) // 2
     if count >= size:
-        if popped := _read(item.fields, 0, size):
+        if popped := _read(item.fields, 0, size, popping=True):
             item.delete()
         return popped
-    popped, below = [], sampling.chooser(seed)
-    for remaining in range(size, size - count, -1):
-        popped.append(_at(item.fields, below(remaining)))
-        _remove(item, popped[-1])
+    popped = collect((_at(item.fields, at) for at in sampling.distinct(size, count, seed)), popping=True)
+    for member in popped:
+        _remove(item, member)
     return popped
 
 

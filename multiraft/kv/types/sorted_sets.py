@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from multiraft.kv.types import hashed
 from multiraft.kv.types.lists import span
+from multiraft.kv.types.reading import collect
 from multiraft.kv.types.score_index import END, ScoreIndex
 from multiraft.kv.types.tags import SORTED_SET, typed
 from multiraft.ranges import Item, Refused
@@ -59,7 +60,7 @@ def _select(
         if start <= size - stop:
             return islice(index.scan(reverse=reverse, expected=stop), start, stop)
         from_other_end = index.scan(reverse=not reverse, expected=size - start)
-        return reversed([*islice(from_other_end, size - stop, size - start)])
+        return reversed(collect(islice(from_other_end, size - stop, size - start)))
     if not 0 <= offset < size:
         return iter(())
     stop = size if count < 0 else min(offset + count, size)
@@ -130,7 +131,7 @@ def remove_range(item: Item, by: int, low: Any, high: Any) -> int:
 
 @typed(SORTED_SET, "zset.pop", frees_space=True)
 def pop(item: Item, lowest: bool, count: int) -> list[Scored]:
-    entries = [*islice(ScoreIndex(item).scan(reverse=not lowest, expected=count), count)]
+    entries = collect(islice(ScoreIndex(item).scan(reverse=not lowest, expected=count), count), popping=True)
     _remove(item, entries)
     return _scored(entries)
 
@@ -148,7 +149,7 @@ def scores(item: Item, *members: bytes) -> list[float | None]:
 
 @typed(SORTED_SET, "zset.range", read_only=True)
 def get_range(item: Item, *selection: Any) -> list[Scored]:
-    return _scored(_select(item, *selection))
+    return _scored(collect(_select(item, *selection)))
 
 
 @typed(SORTED_SET, "zset.count", read_only=True)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Concatenate, Final, ParamSpec, TypeVar
 
+from multiraft.kv.types.reading import TOO_LARGE, TooLarge
 from multiraft.ranges import Function, Item, Refused, function
 
 P = ParamSpec("P")
@@ -27,7 +28,10 @@ def typed(
         def checked(item: Item, /, *args: P.args, **kwargs: P.kwargs) -> R | Refused:
             if item.tag != tag and item.value is not None:
                 return WRONG_TYPE
-            return run(item, *args, **kwargs)
+            try:
+                return run(item, *args, **kwargs)
+            except TooLarge:
+                return TOO_LARGE
 
         return function(name, read_only=read_only, frees_space=frees_space or read_only, max_fields=None)(
             checked

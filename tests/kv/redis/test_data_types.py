@@ -7,7 +7,7 @@ from zlib import crc32
 
 import pytest
 
-from multiraft.kv.types import hashes, lists, sets, sorted_sets
+from multiraft.kv.types import hashes, lists, reading, sets, sorted_sets
 from multiraft.kv.types.sorted_sets import RANK, SCORE, score_bound
 from multiraft.ranges import Item, Refused
 from tests.kv.redis.in_memory import InMemory
@@ -200,3 +200,57 @@ async def test_a_command_that_changes_nothing_does_not_disturb_watchers(command)
     before = sum(item._writes for item in redis.items.values())
     assert not isinstance(await redis(*command.split()), Refused)
     assert sum(item._writes for item in redis.items.values()) == before
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "LPOP list 25",
+        "BLMPOP 0 1 list RIGHT COUNT 25",
+        "SPOP set 25",
+        "SPOP set 30",
+        "ZPOPMAX zset 25",
+        "LRANGE list 0 -1",
+        "SMEMBERS set",
+        "ZRANGE zset 0 -1",
+        "ZRANGESTORE list zset 1 -1",
+        "SORT set ALPHA STORE list",
+        "SORT one ALPHA GET # GET #",
+        "SUNIONSTORE list set",
+        "ZDIFF 1 zset",
+        "SUNION one other",
+    ],
+)
+async def test_a_command_whose_reply_cannot_fit_changes_nothing(command, monkeypatch):
+    monkeypatch.setattr(reading, "BYTES_MAX", 20_000)
+    redis = InMemory()
+    for number in range(30):
+        for words in ("RPUSH list", "SADD set", "ZADD zset 1", "SADD one" if number % 2 else "SADD other"):
+            await redis(*words.split(), b"%01000d" % number)
+    assert await redis(*command.split()) == reading.TOO_LARGE
+    assert await redis("LLEN", "list") == await redis("SCARD", "set") == await redis("ZCARD", "zset") == 30
+    assert len(await redis("LPOP", "list", 10)) == 10
+
+
+def test_a_list_is_not_read_far_beyond_the_size_of_a_reply():
+    rows = Rows()
+    rows(lists.push, False, True, *[bytes(1 << 20)] * 1000)
+    assert rows(lists.get_range, 0, -1) == rows(lists.pop, True, 64) == reading.TOO_LARGE
+    assert rows.read < 200
+
+
+def test_a_hash_of_large_values_is_scanned_in_small_steps():
+    item, value, cursor, names = Item(b"key"), bytes(1 << 20), None, []
+    for number in range(100):
+        hashes.set_fields(item, b"%d" % number, value)
+    while cursor != 0:
+        cursor, pairs = hashes.scan_fields(item, cursor or 0, 100)
+        assert len(pairs) <= 4
+        names += [int(name) for name, _ in pairs]
+    assert sorted(names) == [*range(100)]
+
+
+async def test_sort_bounds_the_values_that_get_multiplies():
+    redis = InMemory()
+    await redis("RPUSH", "list", *range(1001))
+    assert "at most 1000000" in (await redis("SORT", "list", *["GET", "#"] * 1000)).reason

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Sequence
+from itertools import islice
 from math import isnan
 from typing import Final
 
@@ -16,9 +17,10 @@ from multiraft.kv.redis.commands import elements, storing
 from multiraft.kv.redis.commands.plan import Command, Procedure, Transaction
 from multiraft.kv.redis.commands.reply import Pairs, Reply
 from multiraft.kv.redis.words import SYNTAX, Words, Wrong, at_least, choice, double, keywords, number
-from multiraft.kv.types import keys, sets, sorted_sets
+from multiraft.kv.types import keys, reading, sets, sorted_sets
 from multiraft.kv.types.sorted_sets import RANK
 from multiraft.kv.types.tags import SET, SORTED_SET, WRONG_TYPE
+from multiraft.ranges import Refused
 
 Scores = dict[bytes, float]
 Aggregate = Callable[[float, float], float]
@@ -33,14 +35,16 @@ _AGGREGATES: Final[dict[bytes, Aggregate]] = {b"SUM": lambda a, b: _or_zero(a + 
 
 async def _read(
     tx: Transaction, key: bytes, tag: int | None, size: int, among: Scores | None = None
-) -> Scores:
+) -> Scores | Refused:
     """Read an input; only its members `among` those given, if that is cheaper."""
     if not size:
         return {}
     if among is None or size < 4 * len(among):
         if tag == SET:
-            return dict.fromkeys(await tx.preview(sets.get_all, key), 1.0)
-        return dict(await tx.preview(sorted_sets.get_range, key, RANK, 0, -1))
+            found = await tx.preview(sets.get_all, key)
+            return found if isinstance(found, Refused) else dict.fromkeys(found, 1.0)
+        found = await tx.preview(sorted_sets.get_range, key, RANK, 0, -1)
+        return found if isinstance(found, Refused) else dict(found)
     scores: Scores = {}
     for chunk in storing.chunks(among, len):
         found = await tx.preview(sets.contains if tag == SET else sorted_sets.scores, key, *chunk)
@@ -84,11 +88,18 @@ class _Query:
         if self.operation != "DIFF":
             order.sort(key=lambda at: described[at][1])  # as in Redis, so that sums round the same way
         total: Scores = {}
+        room = reading.BYTES_MAX
         for at in order:
             operation = "UNION" if at == order[0] else self.operation
             tag, size = described[at]
             found = await _read(tx, self.sources[at], tag, size, None if operation == "UNION" else total)
+            if isinstance(found, Refused):
+                return found
+            known = len(total)
             total = self._combine(operation, total, found, self.weights[at] if self.weights else 1.0)
+            room -= sum(map(len, islice(reversed(total), max(len(total) - known, 0))))
+            if room < 0:
+                return reading.TOO_LARGE
         return self._finish(tx, total)
 
     def _combine(self, operation: str, total: Scores, found: Scores, weight: float) -> Scores:

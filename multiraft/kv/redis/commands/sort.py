@@ -12,12 +12,13 @@ from multiraft.kv.redis.commands import elements, storing
 from multiraft.kv.redis.commands.plan import Call, Command, Procedure, Transaction
 from multiraft.kv.redis.commands.reply import Reply
 from multiraft.kv.redis.words import Words, Wrong, double, keywords, number
-from multiraft.kv.types import hashes, keys, lists, sets, sorted_sets, strings
+from multiraft.kv.types import hashes, keys, lists, reading, sets, sorted_sets, strings
 from multiraft.kv.types.sorted_sets import RANK
 from multiraft.kv.types.tags import LIST, SET, SORTED_SET, WRONG_TYPE
 from multiraft.ranges import KEY_BYTES_MAX, Refused
 
 _OPTIONS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1}
+_GETS_MAX: Final = 1_000_000
 _NOT_NUMERIC: Final = "ERR One or more scores can't be converted into double"
 
 
@@ -51,20 +52,30 @@ class _Sort:
     async def run(self, tx: Transaction) -> Reply:
         tag, _ = await tx.preview(keys.describe, self.key)
         if tag == SET:
-            values = sorted(await tx.preview(sets.get_all, self.key))
+            values = await tx.preview(sets.get_all, self.key)
         elif tag == SORTED_SET:
-            values = elements.names(await tx.preview(sorted_sets.get_range, self.key, RANK, 0, -1))
+            values = await tx.preview(sorted_sets.get_range, self.key, RANK, 0, -1)
         elif tag in (LIST, None):
             values = await tx.preview(lists.get_range, self.key, 0, -1)
         else:
             return WRONG_TYPE
+        if isinstance(values, Refused):
+            return values
+        if tag in (SET, SORTED_SET):
+            values = sorted(values) if tag == SET else elements.names(values)
         try:
             values = (await self._ordered(tx, values))[max(self.offset, 0) :]
         except Wrong as wrong:
             return Refused(str(wrong))
         if self.count >= 0:
             values = values[: self.count]
-        columns = [await _look_up(tx, pattern, values) for pattern in self.patterns or [b"#"]]
+        if len(values) * len(self.patterns) > _GETS_MAX:
+            return Refused(f"ERR SORT with GET returns at most {_GETS_MAX} values; use LIMIT")
+        columns, size = [], 0
+        for pattern in self.patterns or [b"#"]:
+            columns.append(await _look_up(tx, pattern, values))
+            if (size := size + sum(len(each or b"") for each in columns[-1])) > reading.BYTES_MAX:
+                return reading.TOO_LARGE
         found = [each for row in zip(*columns, strict=True) for each in row]
         if not self.target:
             return found
