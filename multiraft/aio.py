@@ -214,10 +214,12 @@ class Database(AsyncProxy, members.DatabaseMembers):
 AsyncProxy._classes = {Buffer: Stream, public.Group: Group, public.Host: Host, cluster.Cluster: Cluster}
 
 
-async def _close(portal: Portal, exited: asyncio.Event) -> None:
+async def _close(portal: Portal) -> None:
     """Defer cancellation until the thread has released the ports and the data directory."""
     portal.stop()
-    cancelled = None
+    # This need not be the loop that opened it.
+    exited, batches, cancelled = asyncio.Event(), _Batches(asyncio.get_running_loop()), None
+    portal.exited.add_done_callback(lambda _: batches.soon(exited.set))
     with anyio.CancelScope(shield=True):  # anyio would cancel again at every iteration
         while not exited.is_set():
             try:
@@ -236,15 +238,14 @@ def _bridged(
     @wraps(opener, assigned=("__name__", "__qualname__", "__doc__"))
     async def bridged(*args: P.args, **options: P.kwargs) -> AsyncIterator[Opened]:
         try:
-            loop = asyncio.get_running_loop()
+            asyncio.get_running_loop()
         except RuntimeError:
             raise RuntimeError("multiraft.aio needs asyncio; under trio, use the API without .aio") from None
-        exited = asyncio.Event()
-        portal = Portal(opener(*args, **options), partial(_Batches(loop).soon, exited.set))
+        portal = Portal(opener(*args, **options))
         try:
             yield kind(portal, await AsyncProxy(portal, None)._call(portal.target))
         finally:
-            await _close(portal, exited)
+            await _close(portal)
 
     return bridged
 

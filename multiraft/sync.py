@@ -9,6 +9,7 @@ Any number of threads can share a database, host or cluster.
 from __future__ import annotations
 
 import inspect
+import math
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Set
@@ -55,6 +56,8 @@ _deadline: ContextVar[float | None] = ContextVar("multiraft_deadline", default=N
 @contextmanager
 def timeout(seconds: float) -> Iterator[None]:
     """Cancel calls of this module in the block after `seconds` in total. They raise `TimeoutError`."""
+    if math.isnan(seconds):
+        raise ValueError("a timeout must be a number of seconds, not NaN")
     deadline, outer = time.monotonic() + min(seconds, threading.TIMEOUT_MAX / 2), _deadline.get()
     token = _deadline.set(deadline if outer is None else min(deadline, outer))
     try:
@@ -176,9 +179,11 @@ class Database(BlockingProxy, members.DatabaseMembers):
                     result, error = body(Transaction(self._portal, tx), *args), None
                 except Exception as raised:
                     result, error = None, raised
-                if inspect.iscoroutine(result):
+                if inspect.iscoroutine(result) or (
+                    inspect.isgenerator(result) and inspect.isgeneratorfunction(body)
+                ):
                     result.close()
-                    raise TypeError("with multiraft.sync, a transaction's body must not be async")
+                    raise TypeError("with multiraft.sync, a transaction's body must not be async or yield")
                 tx = self._call(steps.report, result, error)
         return cast("R", steps.result)
 
@@ -192,7 +197,7 @@ def _bridged(
     @contextmanager
     @wraps(opener, assigned=("__name__", "__qualname__", "__doc__"))
     def bridged(*args: P.args, **options: P.kwargs) -> Iterator[Opened]:
-        portal = Portal(opener(*args, **options), None)
+        portal = Portal(opener(*args, **options))
         try:
             yield kind(portal, BlockingProxy(portal, None)._call(portal.target))
         finally:

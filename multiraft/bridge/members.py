@@ -97,6 +97,7 @@ class ClusterMembers(Proxy):
 
 
 class DatabaseMembers(Proxy):
+    upgraded = Attribute[bool]()
     get = Awaited(Database.get)
     put = Awaited(Database.put)
     delete = Awaited(Database.delete)

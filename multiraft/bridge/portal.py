@@ -10,6 +10,7 @@ import os
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 from typing import Any, Final
 
@@ -85,12 +86,14 @@ class Portal:
 
     Attributes:
         failure: The exception that ended the context manager.
+        exited: Done once the thread has nothing left to do.
     """
 
-    def __init__(self, context: AbstractAsyncContextManager[Any], on_exit: Callable[[], None] | None) -> None:
+    def __init__(self, context: AbstractAsyncContextManager[Any]) -> None:
         self.failure: BaseException | None = None
         self.is_closed = False
-        self._context, self._on_exit = context, on_exit
+        self.exited: Future[None] = Future()
+        self._context = context
         self._target: Any = None
         self._inbox: deque[Job] = deque()
         self._unreleased: deque[Job] = deque()
@@ -216,8 +219,7 @@ class Portal:
             job.fail(outcome_unknown(self._closed_error(), "closed while the call was in progress"))
         self._deliver()
         _open.discard(self)
-        if self._on_exit is not None:
-            self._on_exit()
+        self.exited.set_result(None)
 
     async def _main(self) -> None:
         # Jobs run outside the context manager, so that closing drains them as it does trio callers.
@@ -283,7 +285,9 @@ def _close_all() -> None:
 
 def _disown_all() -> None:
     while _open:
-        _open.pop()._is_forked = True
+        portal = _open.pop()
+        portal._is_forked, portal.exited = True, Future()
+        portal.exited.set_result(None)
 
 
 atexit.register(_close_all)

@@ -1,6 +1,8 @@
 """Opening, closing, cancellation and errors across the trio thread."""
 
 import asyncio
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -241,3 +243,58 @@ def test_no_exception_of_a_callers_trio_function_stops_the_host(tmp_path):
         with pytest.raises(SystemExit):
             db.run_in_trio(leave)
         assert db.count() == 0
+
+
+def test_misuse_of_the_blocking_api_is_refused_before_any_write(tmp_path):
+    def generator(tx):
+        yield tx.put(b"a", b"1")
+
+    with sync.open_database(config(tmp_path)) as db:
+        with pytest.raises(TypeError, match="yield"):
+            db.transact(generator)
+        with pytest.raises(ValueError, match="NaN"), sync.timeout(float("nan")):
+            db.put(b"a", b"1")
+        assert (db.count(), db.upgraded) == (0, True)
+
+
+def test_another_event_loop_can_close(tmp_path):
+    opening, loop = aio.open_database(config(tmp_path)), asyncio.new_event_loop()
+    db = loop.run_until_complete(opening.__aenter__())
+    loop.close()
+    asyncio.run(opening.__aexit__(None, None, None))
+    with pytest.raises(HostClosed):
+        asyncio.run(db.count())
+
+
+FORKS = """
+import os, signal
+from multiraft import HostConfig, sync
+from multiraft.cluster import ClusterConfig
+from multiraft.storage.files import OsFiles
+
+def use(name):
+    with sync.open_database(ClusterConfig(host=HostConfig(data_dir=name, listen="127.0.0.1:0"))) as db:
+        db.put(b"a", b"1")
+
+use("parent")
+unlock, (reader, writer) = OsFiles().lock("lock"), os.pipe()
+if os.fork() == 0:
+    try:
+        signal.alarm(100)
+        os.close(writer)
+        os.read(reader, 1)
+        use("child")
+    except Exception as error:
+        print(error, flush=True)
+    finally:
+        os._exit(0)
+unlock()
+OsFiles().lock("lock")()
+os.close(writer)
+os.wait()
+use("child")
+"""
+
+
+def test_a_forked_child_neither_keeps_a_lock_nor_hangs_in_rocksdb(tmp_path):
+    assert "was forked" in subprocess.check_output([sys.executable, "-c", FORKS], cwd=tmp_path, text=True)

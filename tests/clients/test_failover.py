@@ -12,7 +12,7 @@ import trio
 
 from multiraft import ConfigError, HostClosed, HostUnreachable, OutcomeUnknown, ProposalDropped
 from multiraft.cli.ports import free_ports
-from multiraft.ranges import Abort, TransactionTooLarge, connect
+from multiraft.ranges import Abort, AccessDenied, TransactionTooLarge, connect
 from multiraft.ranges.remote import sessions, transaction, wire
 from tests.clients.forms import server
 from tests.ranges.hosts import add, until
@@ -210,9 +210,24 @@ async def test_malformed_requests_get_errors(tmp_path):
 
 
 @pytest.mark.parametrize(
-    "wrong", [{"addresses": "a:1"}, {"addresses": []}, {"timeout_s": 0}, {"tls": True}, {"token": "a\n"}]
+    "wrong",
+    [
+        {"addresses": "a:1"},
+        {"addresses": []},
+        {"addresses": iter(())},
+        {"timeout_s": 0},
+        {"tls": True},
+        {"token": "a\n"},
+    ],
 )
 async def test_bad_arguments_are_named(wrong):
     with pytest.raises(ConfigError) as raised:
         await connect(**{"addresses": [f"127.0.0.1:{free_ports(1)[0]}"], **wrong}).__aenter__()
     assert [raised.value.field] == [*wrong]
+
+
+async def test_a_backup_points_to_the_command(tmp_path):
+    async with server(tmp_path / "host") as (address, _, _), connect([address]) as db:
+        with pytest.raises(AccessDenied, match="multiraft backup"):
+            await db.backup(tmp_path / "backup")
+    assert not (tmp_path / "backup").exists()

@@ -6,7 +6,7 @@ import math
 import os
 import ssl
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple
 
@@ -16,6 +16,7 @@ from multiraft.config import TlsConfig, check_token_format, normalize_address, r
 from multiraft.errors import ConfigError
 from multiraft.ranges.commands import Call
 from multiraft.ranges.database import Database
+from multiraft.ranges.errors import AccessDenied
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.functions import Function, by_name
 from multiraft.ranges.idempotency import IdempotencyKey, digest_of
@@ -61,7 +62,7 @@ async def connect(
         HostUnreachable: No host was ready within `timeout_s`.
     """
     require_trio("connect")
-    if isinstance(addresses, (str, bytes)) or not addresses:
+    if isinstance(addresses, (str, bytes)) or not isinstance(addresses, Collection) or not addresses:
         raise ConfigError("addresses", f"expected a list of host:port addresses, not {addresses!r}")
     if tls is None and any(str(each).startswith("https://") for each in addresses):
         raise ConfigError("tls", "is required for https:// addresses")
@@ -117,7 +118,7 @@ class RemoteDatabase(Database):
             # Inherited methods that need a host fail on a private attribute.
             what = "local host" if name.startswith("_") else repr(name)
             raise AttributeError(
-                f"a connected database has no {what}; cluster, statistics(), backup() and pipeline() "
+                f"a connected database has no {what}; cluster, upgraded, statistics() and pipeline() "
                 "need open_database()"
             )
 
@@ -210,6 +211,11 @@ class RemoteDatabase(Database):
         if after is not None:
             check_bytes(after, "a cursor")
         return _Feed(self._hosts, start, end, after, bool(follow))
+
+    async def backup(self, *_: Any, **__: Any) -> None:
+        raise AccessDenied(
+            "a backup needs admin access, which connect() lacks; use `multiraft backup --host`"
+        )
 
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000

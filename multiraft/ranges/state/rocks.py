@@ -37,6 +37,7 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import cache
 from itertools import islice, starmap
 from operator import itemgetter
 from typing import Final
@@ -121,6 +122,17 @@ REMEDY: Final = (
     "docs/recovery.md"
 )
 
+_first_pid = cache(os.getpid)
+
+
+def _check_process() -> None:
+    """RocksDB starts its threads once. A forked child lacks them, and its first flush would never return."""
+    if _first_pid() != os.getpid():
+        raise RuntimeError(
+            "cannot open a database: this process was forked after its parent had opened one. "
+            "Fork first, use multiprocessing's 'spawn' start method, or use connect()"
+        )
+
 
 class Database:
     """The rows of a host. Any thread may call any method, but for `close`.
@@ -138,6 +150,7 @@ class Database:
     """
 
     def __init__(self, path: str, *, cache_bytes: int, table_bytes: int = TABLE_BYTES) -> None:
+        _check_process()
         self.path = path
         self._unlogged = WriteOptions()
         # rocksdict's stubs have this one property as a method.
