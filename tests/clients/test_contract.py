@@ -9,7 +9,7 @@ import anyio
 import pytest
 from anyio.from_thread import start_blocking_portal
 
-from multiraft import ProposalTooLarge, aio, ranges, sync
+from multiraft import aio, ranges, sync
 from multiraft.ranges import (
     Abort,
     FunctionFailed,
@@ -94,7 +94,7 @@ async def test_errors_keep_their_types(db):
         (ValueError, db.get, b""),
         (ValueError, db.query, add, b"a", 1),
         (ValueError, db.wait, []),
-        (ProposalTooLarge, db.put, b"a", bytes(2 << 20)),
+        (TransactionTooLarge, db.put, b"a", bytes(9 << 20)),
         (TransactionTooLarge, db.batch, [(push, b"a", bytes(1 << 19))] * 24),
     ]:
         with pytest.raises(kind):
