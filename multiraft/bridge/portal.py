@@ -142,9 +142,8 @@ class Portal:
             raise RuntimeError("this call would deadlock: it was made in the host's own thread")
         job = Job(self, self._release, threading.Lock(), function, args, options)
         job.waker.acquire()
-        self.queue(job)  # before the check, so that `_release` finds it if the relay ends in between
-        if not self._unreleased:
-            self.wake()
+        self.queue(job)
+        self.wake()
         return job
 
     def block(self, job: Job, timeout_s: float = -1) -> Any:
@@ -167,10 +166,7 @@ class Portal:
         return job.value
 
     def _release(self, jobs: list[Job]) -> None:
-        """Wake blocked threads one after another. Woken together, they would all contend for the GIL.
-
-        The last one wakes the trio thread, so that the next calls of the others form one batch.
-        """
+        """Wake blocked threads one after another. Woken together, they would all contend for the GIL."""
         self._unreleased.extend(jobs)
         with suppress(IndexError):
             while self._unreleased:
@@ -179,8 +175,6 @@ class Portal:
                 job.waker.release()
                 if relays:
                     return
-        if self._inbox:
-            self.wake()
 
     def evaluate(self, function: Callable[[], Any]) -> Any:
         """Run a plain function in the trio thread, and block until it returns."""
