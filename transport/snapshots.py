@@ -19,6 +19,7 @@ from multiraft.messages import Hello
 from multiraft.threads import run_in_thread
 from multiraft.transport import handshake
 from multiraft.transport.app import Answer, Body, Disconnected
+from multiraft.transport.asgi import LaneBody
 from multiraft.transport.client import ClientSession, Dialer
 from multiraft.transport.frames import WireError
 from multiraft.transport.handshake import Accepted, SnapshotNotSent
@@ -27,7 +28,7 @@ from multiraft.transport.small_snapshots import SmallSnapshots, transfer_key
 
 logger = get_logger(__name__)
 
-BLOCK_BYTES = 256 << 10
+BLOCK_BYTES = 1 << 20
 """Passed back and forth between the host's thread and one worker."""
 SMALL_BYTES = 256 << 10
 """The transfer of a smaller file is mostly waiting for the other side, and for turns of busy processors."""
@@ -262,11 +263,13 @@ class _Incoming:
         self._offer = offer
         self._sink = sink
         self._complete = False
+        self._block = bytearray()
 
     async def take(self, session: ServerSession, body: Body) -> None:
         """The stream's handler: write, verify, say so."""
+        direct = LaneBody(body, self._add)  # h2 would format every frame for a log
         try:
-            if await self._write_all(session, body):
+            if await self._write_all(session, direct):
                 await run_in_thread(self._sink.finish)
                 self._complete = True
         except Disconnected:
@@ -276,6 +279,8 @@ class _Incoming:
         except Exception as error:
             self._server.crash(error)
             self._fail(session, f"{self._server.hello.address} failed")
+        finally:
+            direct.close()
         if self._complete:
             try:
                 self._server.receiver.snapshot_received(session.hello, self._offer, self._sink)
@@ -295,11 +300,15 @@ class _Incoming:
                 "could not clean up a partial snapshot", group=self._offer.group, reason=str(error)
             )
 
-    async def _write_all(self, session: ServerSession, body: Body) -> bool:
+    def _add(self, data: bytes) -> bool:
+        self._block += data
+        return bool(data)
+
+    async def _write_all(self, session: ServerSession, body: LaneBody) -> bool:
         """True when every byte of the file is here."""
         missing = self._offer.file_bytes - self._sink.offset
         stall_s = self._server.bounds.stall_timeout_s
-        block = bytearray()
+        block = self._block
         chunk: bytes | None = b""
         while chunk is not None:
             with trio.move_on_after(stall_s) as scope:
@@ -308,12 +317,12 @@ class _Incoming:
                 self._fail(session, f"no data arrived for {stall_s:g} s")
                 return False
             block += chunk or b""
-            missing -= len(chunk or b"")
-            if missing < 0:
+            if len(block) > missing:
                 self._fail(session, f"more than the {self._offer.file_bytes} bytes that were offered")
                 return False
             if len(block) >= BLOCK_BYTES or (chunk is None and block):
                 await run_in_thread(self._sink.write, bytes(block))
+                missing -= len(block)
                 block.clear()
         if missing:
             self._fail(session, f"{missing} of {self._offer.file_bytes} bytes are missing")
