@@ -11,12 +11,11 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from itertools import chain, groupby
-from operator import itemgetter
 from typing import Final
-from zlib import crc32
 
+from multiraft.ranges.state.bulk import index_rows
 from multiraft.ranges.state.rocks import Database
-from multiraft.ranges.state.rows import EXPIRES, SUM_BYTES, Block, Record, Space
+from multiraft.ranges.state.rows import Block, Space
 from multiraft.ranges.state.stream import rows_of
 
 WRITTEN_BYTES: Final = 1 << 20
@@ -67,18 +66,10 @@ class Receiver:
         for rows, values in blocks:
             if are_items:
                 skip = rows[0] == b"k"  # the bootstrap record
-                self._index(space, [row[1:] for row in rows[skip:]], values[skip:])
+                # The sender would have to pick the index rows from those of other ranges.
+                self._database.write(dict.fromkeys(index_rows(space, rows[skip:], values[skip:]), b""))
+                self.items += len(rows) - skip
             yield [*map(space.start.__add__, rows)], values
-
-    def _index(self, space: Space, keys: list[bytes], values: list[bytes]) -> None:
-        """Rebuild the tables "h" and "x". The sender would have to pick them from those of other ranges."""
-        order = space.order
-        index = [order + crc32(key).to_bytes(SUM_BYTES) + key for key in keys]
-        if max(map(itemgetter(0), values), default=0) & EXPIRES:
-            expiring = (each for each in zip(keys, values, strict=True) if each[1][0] & EXPIRES)
-            index += [space.moment_row(Record.decode(value).expires, key) for key, value in expiring]
-        self._database.write(dict.fromkeys(index, b""))
-        self.items += len(keys)
 
 
 def _size(block: Block) -> int:

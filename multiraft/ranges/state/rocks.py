@@ -60,7 +60,8 @@ from rocksdict import (
 from multiraft import system
 from multiraft.errors import StorageFailed, StorageFull
 from multiraft.logs import get_logger
-from multiraft.ranges.state.rows import NUMBER, Block, Row
+from multiraft.ranges.state.bulk import read_block
+from multiraft.ranges.state.rows import Block, Row
 
 log = get_logger("multiraft.kv")
 
@@ -80,8 +81,6 @@ FILE_BYTES: Final = 64 << 20
 SST_BLOCK_BYTES: Final = 16 << 10
 LEVEL_FACTOR: Final = 4
 """With RocksDB's defaults, 4 KiB and 10, compactions cost more than everything else in a large load."""
-BLOCK_BYTES: Final = 256 << 10
-BLOCK_ROWS: Final = 1024
 COUNTED_ROWS: Final = 64
 """Rows that are stepped over before the GIL can change hands. Each may have megabytes."""
 LEVEL_0_FILES: Final = 12
@@ -309,15 +308,8 @@ class Database:
 
     def _blocks(self, found: RdictIter, start: bytes, _end: bytes) -> Iterator[Block]:
         found.seek(start)
-        steps = zip(iter(found.key, None), iter(found.value, None), iter(found.next, True), strict=False)
         while found.valid():
-            rows, values, room, at = [], [], BLOCK_BYTES, NUMBER.size
-            for row, value, _ in islice(steps, BLOCK_ROWS):
-                rows.append(row[at:])
-                values.append(value)
-                if (room := room - len(row) - len(value)) <= 0:
-                    break
-            yield rows, values
+            yield read_block(found)
         with self._read_errors():
             found.status()
 

@@ -27,7 +27,7 @@ import cbor2
 
 from multiraft import cbor
 from multiraft.errors import LaterVersion, SnapshotInvalid
-from multiraft.ranges.state.rocks import BLOCK_BYTES, BLOCK_ROWS
+from multiraft.ranges.state.bulk import BLOCK_BYTES, BLOCK_ROWS
 from multiraft.ranges.state.rows import NUMBER, STANDING, Block, Row
 from multiraft.types import Index
 

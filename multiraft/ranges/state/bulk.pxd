@@ -1,0 +1,7 @@
+import cython
+
+@cython.locals(rows=list, values=list, row=bytes, data=bytes, room=Py_ssize_t, at=Py_ssize_t)
+cpdef read_block(iterator)
+
+@cython.locals(index=list, row=bytes, key=bytes, data=bytes, at=Py_ssize_t)
+cpdef index_rows(space, list rows, list values)

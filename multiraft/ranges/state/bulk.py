@@ -1,0 +1,39 @@
+"""The loops over the rows of one snapshot block. They are here to be compiled."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+from zlib import crc32
+
+from multiraft.ranges.state.rows import EXPIRES, NUMBER, SUM_BYTES, Block, Record, Space
+
+BLOCK_BYTES: Final = 256 << 10
+BLOCK_ROWS: Final = 1024
+
+
+def read_block(iterator: Any) -> Block:
+    """Read the next block from a RocksDB iterator that is on a row."""
+    key, value, advance = iterator.key, iterator.value, iterator.next
+    rows, values = [], []
+    room, at = BLOCK_BYTES, NUMBER.size
+    for _ in range(BLOCK_ROWS):
+        row = key()
+        if row is None or room <= 0:
+            break
+        data = value()
+        rows.append(row[at:])
+        values.append(data)
+        room -= len(row) + len(data)
+        advance()
+    return rows, values
+
+
+def index_rows(space: Space, rows: list[bytes], values: list[bytes]) -> list[bytes]:
+    """The rows of the tables "h" and "x" for a block of items."""
+    index, order = [], space.order
+    for at, row in enumerate(rows):
+        key, data = row[1:], values[at]
+        index.append(order + crc32(key).to_bytes(SUM_BYTES) + key)
+        if data[0] & EXPIRES:
+            index.append(space.moment_row(Record.decode(data).expires, key))
+    return index
