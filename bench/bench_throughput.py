@@ -3,7 +3,7 @@
     python bench/bench_throughput.py [--only 48x1024] [--seconds 5] [--runs 3] [--record]
 
 Each row is `multiraft bench --json`: three processes, real sockets, real fdatasync.
-With ten thousand groups a run takes minutes, most of it to start.
+bench_scaling.py and bench_peers.py have the other numbers of groups and of writes in flight.
 """
 
 from __future__ import annotations
@@ -17,16 +17,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import Bench, Figures, RunFailed, arguments, bench_command
 
 ROWS: tuple[tuple[str, int, int, int], ...] = (
-    ("write", 1, 1, 16),
-    ("write", 1, 64, 16),
-    ("write", 1, 1024, 16),
-    ("write", 48, 64, 16),
-    ("write", 48, 1024, 16),
     ("write", 48, 8192, 16),
     ("write", 48, 1024, 256),
-    ("write", 1000, 1024, 16),
     ("write", 1000, 8192, 16),
-    ("write", 10000, 8192, 16),
     ("read", 48, 1024, 16),
     ("lease-read", 48, 1024, 16),
 )

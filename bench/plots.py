@@ -105,35 +105,6 @@ def points(lines: Iterable[Line], x: str, figure: str, **row: object) -> list[Po
     return sorted(found, key=lambda point: point[0])
 
 
-def throughput(x: str, fixed: str, values: Sequence[int], title: str, label: str) -> Any:
-    """Writes per second over `x`, with a curve for each of `values`."""
-    lines = newest("throughput")
-    figure, axes = plt.subplots(figsize=(7.2, 4.2), layout="constrained")
-    drawn: list[Point] = []
-    for value, color in zip(values, (OURS, THIRD, FOURTH), strict=False):
-        row = {"mode": "write", "payload": 16, fixed: value}
-        ours = points(lines, x, "per_second", **row)
-        name = f"{value:,} {fixed_name(fixed, value)}"
-        line(axes, ours, f"multiraft, {name}", color, linewidth=1.8)
-        drawn += ours
-    axes.set(xscale="log", yscale="log", xlabel=label, ylabel="writes per second", title=title)
-    measured_ticks(axes.xaxis, (place for place, _ in drawn))
-    round_ticks(axes.yaxis, short)
-    axes.legend(fontsize=8.5, loc="best")
-    return figure
-
-
-def fixed_name(field: str, value: int) -> str:
-    if field == "inflight":
-        return "in flight"
-    return "group" if value == 1 else "groups"
-
-
-def by_groups() -> Any:
-    title = "Throughput by groups (three hosts, 16 bytes, fdatasync)"
-    return throughput("groups", "inflight", (1024, 8192), title, "groups")
-
-
 def scaling() -> Any:
     lines = [each for each in newest("scaling") if each["row"]["load"] == "engine"]
     figure, axes = plt.subplots(figsize=(7.2, 4.2), layout="constrained")
@@ -147,11 +118,6 @@ def scaling() -> Any:
     axes.yaxis.set_major_formatter(FuncFormatter(short))
     axes.legend()
     return figure
-
-
-def by_outstanding() -> Any:
-    title = "Throughput by writes in flight (three hosts, 16 bytes, fdatasync)"
-    return throughput("inflight", "groups", (1, 48), title, "writes in flight, in all groups together")
 
 
 def idle() -> Any:
@@ -331,8 +297,6 @@ def ranges() -> Any:
 
 
 DRAWN: dict[str, tuple[str, Callable[[], Any]]] = {
-    "throughput-by-groups": ("throughput", by_groups),
-    "throughput-by-outstanding": ("throughput", by_outstanding),
     "latency": ("throughput", latency),
     "rate": ("rate", rate),
     "idle": ("idle", idle),
