@@ -6,7 +6,7 @@ engine  `multiraft bench` with 1 to 10,000 groups. It alternates with the pure P
         --baseline, with the multiraft that another interpreter has installed.
 etcd    redis-benchmark against the store, alternating with etcd's gRPC client against etcd. Both use 100,000
         keys and 16-byte values, and send to one server: for etcd its leader, for the store the first host.
-        The store's ranges divide these keys evenly.
+        The store's ranges divide these keys evenly. Before the reads, both systems get every key.
 """
 
 from __future__ import annotations
@@ -40,6 +40,8 @@ async def load_store(ranges: int, command: str, clients: int, seconds: float) ->
     with scratch_folder("store") as folder:
         async with store.open_store(folder, ranges, redis_port.key_names(), redis=True) as servers:
             first = Servers(servers.addresses[:1], servers.processes)
+            if command == "get":
+                await redis_port.fill(first)
             await redis_port.load(first, "set", 64, 1, 1)
             return await redis_port.load(first, command, clients, 1, seconds)
 
@@ -47,6 +49,8 @@ async def load_store(ranges: int, command: str, clients: int, seconds: float) ->
 async def load_etcd(command: str, clients: int, seconds: float) -> Figures:
     with scratch_folder("etcd") as folder:
         async with etcd.open_etcd(folder) as servers:
+            if command == "get":
+                etcd.fill(servers)
             etcd.load(servers, "set", 64, 1)
             return etcd.load(servers, command, clients, seconds)
 

@@ -67,6 +67,12 @@ def generator() -> str:
     return binary
 
 
+def fill(servers: Servers) -> None:
+    """Write every key that `load` uses. Raises: Missing, RunFailed."""
+    options = f"-endpoint {servers.addresses[0]} -command fill -keys {KEYS}"
+    run_json(["timeout", str(4 * PATIENCE_S), generator(), *options.split()])
+
+
 def load(servers: Servers, command: str, clients: int, seconds: float) -> Figures:
     """Send `command` (set or get) to the leader. Raises: Missing, RunFailed."""
     for address in servers.addresses:

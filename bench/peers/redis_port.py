@@ -28,6 +28,19 @@ def key_names() -> list[str]:
     return [f"key:{number:012d}" for number in range(0, KEYS, 7)]
 
 
+async def fill(servers: Servers) -> None:
+    """Write every key that `load` uses. Raises: Missing, RunFailed."""
+    binary = shutil.which("redis-cli")
+    if binary is None:
+        raise Missing(f"redis-cli is not installed ({HOW_TO_INSTALL})")
+    host, _, port = servers.addresses[0].rpartition(":")
+    sets = b"".join(b"SET key:%012d 0123456789abcdef\r\n" % number for number in range(KEYS))
+    words = [binary, "-h", host, "-p", port, "--pipe"]
+    done = await trio.run_process(words, stdin=sets, capture_stdout=True, check=False)
+    if b"errors: 0, replies: %d" % KEYS not in done.stdout:
+        raise RunFailed(f"redis-cli said: {done.stdout[-300:].decode(errors='replace')}")
+
+
 async def load(servers: Servers, command: str, clients: int, pipeline: int, seconds: float) -> Figures:
     """Raises: Missing, RunFailed."""
     binary = shutil.which("redis-benchmark")
