@@ -266,9 +266,13 @@ class Port:
             words = client.next() if client.held is None else client.held
             if words is None:
                 break
+            sets = session.open_sets
             if words:
                 client.held = None if session.take(words) else words
-            if client.held is not None or not client.more or perf_counter() > end:
+            if client.held is not None or not client.more:
+                break
+            # Plain SETs are cheap, and a break among them would cost each range another entry.
+            if session.open_sets <= sets and perf_counter() > end:
                 break
         client.count_requests()
         if len(session.replies) > session.open:  # else none is ready
