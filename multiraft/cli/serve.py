@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import threading
@@ -194,6 +195,7 @@ async def _serve(
     from multiraft.cluster.bootstrap.dismissal import Dismissed  # not for who only asks for help
     from multiraft.kv.serve import serve_kv
 
+    gc.freeze()  # modules are most of the heap and never garbage, so full collections need not visit them
     try:
         await serve_kv(
             wanted.host,
