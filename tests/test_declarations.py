@@ -49,7 +49,11 @@ def class_problems(node, declared):
     decorators = [ast.unparse(each) for each in node.decorator_list]
     if any(not each.startswith("dataclass") or "slots" in each for each in decorators):
         yield "a compiled class takes no decorator except a dataclass without slots"
-    assigned = {each.target.id for each in node.body if decorators and isinstance(each, ast.AnnAssign)}
+    assigned = {
+        each.target.id
+        for each in node.body
+        if isinstance(each, ast.AnnAssign) and (decorators or not each.value)
+    }
     for each in ast.walk(node):
         match each:
             case ast.Attribute(value=ast.Name(id="self"), ctx=ast.Store()):

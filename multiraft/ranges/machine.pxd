@@ -1,1 +1,12 @@
-cpdef _decode(data)
+import cython
+
+from multiraft.ranges.state.keyspace cimport Keyspace
+from multiraft.ranges.state.shared cimport SharedState
+
+@cython.locals(keys=Keyspace, state=SharedState)
+cpdef list _apply_all(machine, entries)
+cpdef _apply(machine, Keyspace keys, entry)
+@cython.locals(row=bytes)
+cpdef _note_keys(machine, SharedState state)
+cpdef _applied(machine, Keyspace keys, index)
+cpdef list _decode(data)

@@ -204,69 +204,15 @@ class RangeMachine(Divisible):
             keys.pending.raise_horizons()
         return keys.pending
 
-    def _applied(self, index: int) -> None:
-        keys = self.keys
-        count = keys.count if keys.counted else None
-        keys.state.writes[self._standing_row] = pack_standing(
-            index, keys.time, keys.mixed, self._ahead, count
-        )
-        self.seen = index
-
     def set_count(self, count: int) -> None:
         self.keys.count, self.keys.counted = count, True
-        self._applied(self.seen)
+        _applied(self, self.keys, self.seen)
         self.keys.state.stage(self)
 
     # --- applying ---------------------------------------------------------------------------------
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
-        assert entries[0].index > self.seen, "the log is applied once, in order"
-        keys, state = self.keys, self.keys.state
-        before = self.seen, keys.time, keys.mixed, keys.side, keys.history, keys.parts
-        count, counted = keys.count, keys.counted
-        try:
-            if keys.space is NOWHERE:
-                keys.allocate()
-            results = [self._apply(entry) for entry in entries]
-            self._note_keys(state)
-            self._applied(entries[-1].index)
-            state.stage(self)
-        except BaseException:
-            self.seen, keys.time, keys.mixed, keys.side, keys.history, parts = before
-            keys.count, keys.counted = count, counted
-            keys.lie_in(parts)
-            state.roll_back()
-            raise
-        if keys.mixed:
-            self.machines.expiring[self.group] = self
-        return results
-
-    def _apply(self, entry: Entry) -> object:
-        self.keys.begin(entry.index + self._ahead)
-        command = _decode(entry.data)
-        if command is None:
-            return legacy.apply(self, entry)
-        kind = KINDS.get(command[1])
-        if kind is None:
-            raise UnknownCommand(f"kind {command[1]} of format {FORMAT}")
-        if command[2] not in self.span:
-            return NOT_MINE
-        try:
-            return kind(self, self._pending(), *command[2:])
-        except MALFORMED as error:
-            return Refused(f"malformed command: {error!r}")
-
-    def _note_keys(self, state: SharedState) -> None:
-        """Sample one written key for load-based splits, and wake the readers that wait for keys."""
-        sampled = False
-        for row in state.writes:
-            if row[NUMBER.size : KEY_AT] == b"k":
-                if not sampled:
-                    sampled = True
-                    self.written.append(row[KEY_AT:])
-                if not state.written:
-                    return
-                state.written.notify(row[KEY_AT:])
+        return _apply_all(self, entries)
 
     def makes_room(self, data: bytes) -> bool:
         try:
@@ -445,7 +391,7 @@ class RangeMachine(Divisible):
         if side is not NO_PARTS:
             keys.side = side.having(self._key_range)
             state.writes[side_row(self.group)] = keys.side.encode()
-        self._applied(entry.index)
+        _applied(self, self.keys, entry.index)
         keys.mark = keys.deleted = self.mark
         keys.next_moment = keys.next_token_expiry = 0
         self.aging = None
@@ -490,6 +436,70 @@ class RangeMachine(Divisible):
         self.machines.expiring.pop(right.group, None)
         self._reshape(entry, parts, side)
         state.stage(self)
+
+
+# These are functions because Cython cannot type the methods of a class with a Python base class.
+
+
+def _apply_all(machine: RangeMachine, entries: Sequence[Entry]) -> list[object]:
+    assert entries[0].index > machine.seen, "the log is applied once, in order"
+    keys, state = machine.keys, machine.keys.state
+    before = machine.seen, keys.time, keys.mixed, keys.side, keys.history, keys.parts
+    count, counted = keys.count, keys.counted
+    try:
+        if keys.space is NOWHERE:
+            keys.allocate()
+        results = [_apply(machine, keys, entry) for entry in entries]
+        _note_keys(machine, state)
+        _applied(machine, keys, entries[-1].index)
+        state.stage(machine)
+    except BaseException:
+        machine.seen, keys.time, keys.mixed, keys.side, keys.history, parts = before
+        keys.count, keys.counted = count, counted
+        keys.lie_in(parts)
+        state.roll_back()
+        raise
+    if keys.mixed:
+        machine.machines.expiring[machine.group] = machine
+    return results
+
+
+def _apply(machine: RangeMachine, keys: Keyspace, entry: Entry) -> object:
+    keys.begin(entry.index + machine._ahead)
+    command = _decode(entry.data)
+    if command is None:
+        return legacy.apply(machine, entry)
+    kind = KINDS.get(command[1])
+    if kind is None:
+        raise UnknownCommand(f"kind {command[1]} of format {FORMAT}")
+    key, span = command[2], machine.span
+    if key < span.start or (span.end is not None and key >= span.end):
+        return NOT_MINE
+    try:
+        return kind(machine, keys.pending or machine._pending(), *command[2:])
+    except MALFORMED as error:
+        return Refused(f"malformed command: {error!r}")
+
+
+def _note_keys(machine: RangeMachine, state: SharedState) -> None:
+    """Sample one written key for load-based splits, and wake the readers that wait for keys."""
+    sampled = False
+    for row in state.writes:
+        if row[NUMBER.size : KEY_AT] == b"k":
+            if not sampled:
+                sampled = True
+                machine.written.append(row[KEY_AT:])
+            if not state.written:
+                return
+            state.written.notify(row[KEY_AT:])
+
+
+def _applied(machine: RangeMachine, keys: Keyspace, index: int) -> None:
+    count = keys.count if keys.counted else None
+    keys.state.writes[machine._standing_row] = pack_standing(
+        index, keys.time, keys.mixed, machine._ahead, count
+    )
+    machine.seen = index
 
 
 def _decode(data: bytes) -> list[Any] | None:

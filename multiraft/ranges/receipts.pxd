@@ -1,4 +1,9 @@
+import cython
+
 from multiraft.ranges.state.shared cimport SharedState
+
+cdef class Receipt:
+    cdef public object slot, anchor, mark, spans
 
 cdef class Pending:
     cdef public SharedState _state
@@ -10,4 +15,5 @@ cdef class Pending:
     cpdef _erase(self, slot)
     cpdef admits(self, id_)
     cpdef add_receipt(self, id_, anchor, mark, spans, outcomes)
+    @cython.locals(receipt=Receipt)
     cpdef drop(self, id_)

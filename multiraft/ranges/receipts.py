@@ -9,7 +9,8 @@ hands each record to the range that has its key.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
 
 from multiraft import native
 from multiraft.ranges.item import Effect
@@ -25,7 +26,8 @@ HORIZONS, RECEIPT, LOCK = range(3)
 HORIZONS_SLOT: Final = 0
 
 
-class Receipt(NamedTuple):
+@dataclass
+class Receipt:
     """The outcomes are in the row only. They are None in a tombstone."""
 
     slot: int

@@ -8,8 +8,7 @@ from typing import Any, Final
 
 import attrs
 
-from multiraft.cluster.routing import batching
-from multiraft.cluster.routing.batching import Waiter
+from multiraft.cluster.routing.batching import Routed, Waiter
 from multiraft.ranges.commands import Call, Check
 from multiraft.ranges.errors import TransactionTooLarge, UnknownFunction
 from multiraft.ranges.functions import PUT, AnyFunction, Function
@@ -68,7 +67,7 @@ class SeenSpan:
 Read = Seen | SeenSpan
 
 
-class Request(batching.Request):
+class Request(Routed):
     """Calls that run atomically if the reads are still valid. Its result is the list of their results.
 
     Attributes:
@@ -105,7 +104,7 @@ class Request(batching.Request):
                 self.size = len(self.body) + OVERHEAD_BYTES
             return
         footprint = keys_of(calls, reads)
-        scanned = (key for read in reads if isinstance(read, SeenSpan) for key in read.found)
+        scanned = [key for read in reads if isinstance(read, SeenSpan) for key in read.found]
         check_key_count(len({*footprint.points, *scanned}))
         if token is not None:
             footprint.points[token.anchor] = False

@@ -70,7 +70,7 @@ class Sender:
         self.tasks = replicas.tasks
         self.small_bytes = self.host.config.max_proposal_bytes // 4
         """Requests up to this size can share an entry with others, and with drops."""
-        self.batcher = Batcher[Request](self.router.ranges, self, self.small_bytes)
+        self.batcher = Batcher(self.router.ranges, self, self.small_bytes)
         self.counts = Counts(replicas)
         self.coordinator = Coordinator(self, recovery)
         self.legacy = LegacyClient(self)
@@ -125,7 +125,7 @@ class Sender:
         else:
             self._flusher.wake()
 
-    def send(self, batch: Batch[Request]) -> None:
+    def send(self, batch: Batch) -> None:
         first = batch.requests[0]
         if self.tasks.closed:
             self.fail(batch, HostClosed("the database is closed"))
@@ -142,7 +142,7 @@ class Sender:
         else:
             _Reads(self, batch).start()
 
-    async def _send_gated(self, batch: Batch[Request]) -> None:
+    async def _send_gated(self, batch: Batch) -> None:
         """`send` just after the start, and during a rolling upgrade."""
         first, offset = batch.requests[0], self._clock_offset_ms()
         upgraded = await self.peers.is_upgraded()
@@ -166,7 +166,7 @@ class Sender:
             raise SpansRanges
         self.batcher.finish(request, await self.coordinator.run(request))
 
-    def in_task(self, batch: Batch[Request], job: Callable[[], Awaitable[None]]) -> None:
+    def in_task(self, batch: Batch, job: Callable[[], Awaitable[None]]) -> None:
         """Run a job that either ends every request of the batch, or raises before it has ended any."""
 
         def closed() -> None:
@@ -189,7 +189,7 @@ class Sender:
 
     # --- outcomes ---------------------------------------------------------------------------------
 
-    def fail(self, batch: Batch[Request], error: Exception) -> None:
+    def fail(self, batch: Batch, error: Exception) -> None:
         is_unknown = isinstance(error, OutcomeUnknown)
         if len(batch.requests) > 1 and isinstance(error, (ProposalTooLarge, StorageFull)) and not is_unknown:
             for request in batch.requests:  # some of them may be small enough, or deletions
@@ -202,15 +202,16 @@ class Sender:
                 request, fresh(error), behind if is_unknown or isinstance(error, NoLeader) else None
             )
 
-    def finish(self, batch: Batch[Request], outcomes: Sequence[Any]) -> None:
-        finish = self.batcher.finish
-        for request, outcome in zip(batch.requests, outcomes, strict=True):
+    def finish(self, batch: Batch, outcomes: Sequence[Any]) -> None:
+        assert len(outcomes) == len(batch.requests)
+        for at, request in enumerate(batch.requests):
+            outcome = outcomes[at]
             if outcome is None:
-                finish(request, PUT_RESULTS)
+                self.batcher.finish(request, PUT_RESULTS)
             elif not batch.write and request.stream is not None and request.stream.returned:
                 self.batcher.retry(request)  # it must not see an earlier state than the read before it
             elif type(outcome) is bytes:
-                finish(request, loads(outcome))
+                self.batcher.finish(request, loads(outcome))
             else:
                 self.rejected(request, *outcome)
 
@@ -240,17 +241,20 @@ class _Writes:
 
     __slots__ = ("_batch", "_entry", "_sender")
 
-    def __init__(self, sender: Sender, batch: Batch[Request]) -> None:
+    def __init__(self, sender: Sender, batch: Batch) -> None:
         self._sender, self._batch = sender, batch
         requests, now, streams = batch.requests, sender.host.now_ms(), None
-        bodies = [request.body for request in requests]
+        bodies, timed = [], False
+        for request in requests:
+            bodies.append(request.body)
+            timed |= type(request.body) is bytes  # plain puts do not depend on the time
         if batch.ordered:
             numbers: dict[object, int] = {}
             streams = [numbers.setdefault(each.stream or each, len(numbers)) for each in requests]
         self._entry = sender.proposer.write_entry(
             batch.range.group,
             requests[0].key,
-            now if bytes in map(type, bodies) else 0,  # plain puts do not depend on the time
+            now if timed else 0,
             sender.proposer.new_id(now),
             bodies,
             streams,
@@ -318,7 +322,7 @@ class _Reads:
 
     __slots__ = ("_batch", "_group", "_sender")
 
-    def __init__(self, sender: Sender, batch: Batch[Request]) -> None:
+    def __init__(self, sender: Sender, batch: Batch) -> None:
         self._sender, self._batch = sender, batch
         self._group: Group | None = sender.router.local(batch.range, may_write=False)
 

@@ -10,14 +10,14 @@ from random import Random
 import pytest
 
 from multiraft.cluster.routing import batching
-from multiraft.cluster.routing.batching import Batcher, Order, Request
+from multiraft.cluster.routing.batching import Batcher, Order, Routed
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.errors import ProposalDropped
 
 LETTERS = [bytes([letter]) for letter in b"abcdefgh"]
 
 
-class Write(Request):
+class Write(Routed):
     def __init__(self, keys, value):
         self.keys, self.value, self.outcomes = keys, value, []
         self.key, self.size, self.write, self.alone, self.stream = min(keys), 1, True, False, None

@@ -1,14 +1,53 @@
 import cython
+from libc.stdint cimport int64_t
+
+from multiraft.cluster.routing.range_map cimport RangeMap
+
+cdef class Routed:
+    cdef public Stream stream
+    cdef public bint write, alone
+    cdef public int64_t size
+    cdef public object key, span, waiter
+
+@cython.final
+cdef class Batch:
+    cdef public bint write, ordered
+    cdef public int64_t room
+    cdef public list requests
+    cdef public object range
 
 @cython.final
 cdef class Order:
     cdef public dict streams
-    cdef public object held, active, epoch
+    cdef public int64_t active
+    cdef public object held, epoch
 
 @cython.final
 cdef class Stream:
+    cdef public Batch batch
     cdef public Order order
+    cdef public int64_t returned, in_flight
     cdef public list queue
-    cdef public object range, returned, in_flight, batch
+    cdef public object range
 
-cpdef _joins(request, batch)
+@cython.final
+cdef class Batcher:
+    cdef public RangeMap _ranges
+    cdef public int64_t pending_bytes
+    cdef public list unsent
+    cdef public tuple _open
+    cdef public object _sender, _batch_bytes
+
+    cpdef submit(self, Routed request, Order order=*)
+    @cython.locals(batch=Batch)
+    cpdef flush(self)
+    @cython.locals(stream=Stream)
+    cpdef bint _start(self, Routed request, Order order)
+    cpdef bint _send_in(self, Stream stream, Routed request, range_)
+    @cython.locals(batches=dict, batch=Batch)
+    cpdef Batch _add(self, Routed request, range_)
+    cpdef finish(self, Routed request, value)
+    cpdef _ended(self, Routed request)
+    cpdef _advance(self, Stream stream)
+
+cpdef bint _joins(Routed request, Batch batch)

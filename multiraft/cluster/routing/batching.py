@@ -13,7 +13,7 @@ pipeline's requests for a range:
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.errors import ProposalDropped
@@ -37,7 +37,7 @@ class Waiter(Protocol):
     def fail(self, error: Exception, /) -> None: ...
 
 
-class Request:
+class Routed:
     """What the batcher knows of a request.
 
     Attributes:
@@ -56,10 +56,7 @@ class Request:
     stream: Stream | None
 
 
-R = TypeVar("R", bound=Request)
-
-
-class Batch(Generic[R]):
+class Batch:
     """Writes, or reads, for one range. `ordered`: some stream has more than one request in it."""
 
     __slots__ = ("ordered", "range", "requests", "room", "write")
@@ -68,15 +65,15 @@ class Batch(Generic[R]):
         self.range = range_
         self.write = write
         self.room = room
-        self.requests: list[R] = []
+        self.requests: list[Any] = []
         self.ordered = False
 
 
-class Sender(Protocol[R]):
+class Sender(Protocol):
     def schedule_flush(self) -> None:
         """Call `Batcher.flush` soon."""
 
-    def send(self, batch: Batch[R]) -> None:
+    def send(self, batch: Batch) -> None:
         """Call `finish`, `fail` or `retry` of the batcher for each request, in order, now or later."""
 
 
@@ -102,22 +99,22 @@ class Stream:
         self.returned = 0
         """How many requests of the batch in flight are back at the front of the queue."""
         self.in_flight = 0
-        self.batch: Batch[Any] | None = None
+        self.batch: Batch | None = None
 
 
-class Batcher(Generic[R]):
+class Batcher:
     """The requests of one host."""
 
-    def __init__(self, ranges: RangeMap, sender: Sender[R], batch_bytes: int = BATCH_BYTES) -> None:
+    def __init__(self, ranges: RangeMap, sender: Sender, batch_bytes: int = BATCH_BYTES) -> None:
         self._ranges = ranges
         self._sender = sender
         self._batch_bytes = min(batch_bytes, BATCH_BYTES)
-        self._open: tuple[dict[Range, Batch[R]], dict[Range, Batch[R]]] = ({}, {})
+        self._open: tuple[dict[Range, Batch], dict[Range, Batch]] = ({}, {})
         """Reads and writes."""
-        self.unsent: list[Batch[R]] = []
+        self.unsent: list[Batch] = []
         self.pending_bytes = 0
 
-    def submit(self, request: R, order: Order | None = None) -> None:
+    def submit(self, request: Routed, order: Order | None = None) -> None:
         if self.pending_bytes > PENDING_BYTES_MAX:
             request.waiter.fail(ProposalDropped("too many requests are in progress on this host"))
             return
@@ -134,7 +131,7 @@ class Batcher(Generic[R]):
         for batch in batches:
             self._sender.send(batch)
 
-    def _start(self, request: R, order: Order) -> bool:
+    def _start(self, request: Routed, order: Order) -> bool:
         """Put a request into its stream, unless rule 3 holds it back."""
         ranges = self._ranges
         epoch, range_ = ranges.epoch, ranges.find(request.key)
@@ -155,7 +152,7 @@ class Batcher(Generic[R]):
             stream.queue.append(request)
         return True
 
-    def _send_in(self, stream: Stream, request: R, range_: Range) -> bool:
+    def _send_in(self, stream: Stream, request: Routed, range_: Range) -> bool:
         """Add the stream's next request to a batch, unless rule 1 holds it back."""
         batch = stream.batch
         if batch is None:
@@ -167,7 +164,7 @@ class Batcher(Generic[R]):
         stream.in_flight += 1
         return True
 
-    def _add(self, request: R, range_: Range) -> Batch[R]:
+    def _add(self, request: Routed, range_: Range) -> Batch:
         batches = self._open[request.write]
         batch = batches.get(range_)
         if batch is None or not _joins(request, batch):
@@ -184,11 +181,11 @@ class Batcher(Generic[R]):
 
     # --- outcomes ---------------------------------------------------------------------------------
 
-    def finish(self, request: R, value: object) -> None:
+    def finish(self, request: Routed, value: object) -> None:
         request.waiter.resolve(value)
         self._ended(request)
 
-    def fail(self, request: R, error: Exception, behind: Exception | None = None) -> None:
+    def fail(self, request: Routed, error: Exception, behind: Exception | None = None) -> None:
         """With `behind`, the unsent requests of its stream fail with that, and do not each wait in turn."""
         request.waiter.fail(error)
         stream = request.stream
@@ -199,7 +196,7 @@ class Batcher(Generic[R]):
                 self.fail(each, behind)
         self._ended(request)
 
-    def retry(self, request: R) -> None:
+    def retry(self, request: Routed) -> None:
         """The request was certainly not applied."""
         stream = request.stream
         if stream is None:
@@ -211,7 +208,7 @@ class Batcher(Generic[R]):
         if not stream.in_flight:
             self._advance(stream)
 
-    def _ended(self, request: R) -> None:
+    def _ended(self, request: Routed) -> None:
         self.pending_bytes -= request.size + REQUEST_BYTES
         stream = request.stream
         if stream is None:
@@ -229,11 +226,11 @@ class Batcher(Generic[R]):
     def _advance(self, stream: Stream) -> None:
         """Send the stream's next batch."""
         stream.batch, stream.returned = None, 0
-        queue, find = stream.queue, self._ranges.find
-        if find(stream.range.start) != stream.range and self._regroup(stream):
+        queue, ranges = stream.queue, self._ranges
+        if ranges.find(stream.range.start) != stream.range and self._regroup(stream):
             return
         sent = 0
-        while sent < len(queue) and self._send_in(stream, queue[sent], find(queue[sent].key)):
+        while sent < len(queue) and self._send_in(stream, queue[sent], ranges.find(queue[sent].key)):
             sent += 1
         del queue[:sent]
 
@@ -251,7 +248,7 @@ class Batcher(Generic[R]):
         return True
 
 
-def _joins(request: R, batch: Batch[R]) -> bool:
+def _joins(request: Routed, batch: Batch) -> bool:
     """Add a request to a batch if it fits."""
     if request.alone or request.size > batch.room or len(batch.requests) >= BATCH_REQUESTS:
         return False

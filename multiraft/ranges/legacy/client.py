@@ -101,7 +101,7 @@ class LegacyClient:
             raise self._peers.not_upgraded("a scan in a transaction")
         return [(key, max(version, 0)) for key, version, *_ in checks]
 
-    async def write(self, batch: Batch[Request]) -> None:
+    async def write(self, batch: Batch) -> None:
         await self._router.locate(key := batch.requests[0].key)
         range_, entries, refused = self._router.ranges.find(key), list[bytes](), dict[Request, Any]()
         for request in batch.requests:
@@ -155,7 +155,7 @@ class LegacyClient:
 
     # --- reads ------------------------------------------------------------------------------------
 
-    async def read(self, batch: Batch[Request]) -> None:
+    async def read(self, batch: Batch) -> None:
         await self._router.locate(key := batch.requests[0].key)
         range_, plans = self._router.ranges.find(key), [*map(_read_plan, batch.requests)]
         self._router.local(range_, may_write=False)  # corrects the map for the next batch
