@@ -129,18 +129,23 @@ class Proposer:
 
     async def find_out(self, entry: list[Any], unknown: OutcomeUnknown) -> list[Any]:
         """The outcomes of a WRITE that ended with `unknown`, which is raised if Settle cannot tell."""
-        with trio.move_on_after(self._host.config.leader_wait_s):
-            while True:
-                try:
-                    verdict, outcomes = await self.settle(entry[2], entry[ID_AT])
-                except HostClosed:
-                    break
-                except MultiraftError:
-                    await trio.sleep(RETRY_S)
-                    continue
-                if verdict == commands.FORGOTTEN:
-                    break
-                return outcomes or [[BARRED, None]] * len(entry[REQUESTS_AT])
+        for _ in range(2):
+            was_stranded = self.router.is_stranded(entry[2])
+            with trio.move_on_after(self._host.config.leader_wait_s):
+                while True:
+                    try:
+                        verdict, outcomes = await self.settle(entry[2], entry[ID_AT])
+                    except HostClosed:
+                        raise unknown from None
+                    except MultiraftError:
+                        await trio.sleep(RETRY_S)
+                        continue
+                    if verdict == commands.FORGOTTEN:
+                        raise unknown
+                    return outcomes or [[BARRED, None]] * len(entry[REQUESTS_AT])
+            # Ask the other replicas only if the time was spent waiting in a local one that lost its leader.
+            if was_stranded or not self.router.is_stranded(entry[2]):
+                break
         raise unknown
 
     async def settle(self, anchor: bytes, id_: bytes) -> tuple[int, list[Any] | None]:

@@ -77,7 +77,7 @@ FAULTS = {each.__name__: each for each in (*MINORITY, halves, killall, chaos)}
 
 
 def cut_off(fault, victim, others):
-    """The hosts that may report an unknown outcome. A broken link affects both of its ends alike."""
+    """The hosts that may report an unknown outcome."""
     if fault is link:
-        return [victim, others[0]]
+        return []
     return [victim] if fault in MINORITY else [victim, *others]

@@ -16,7 +16,7 @@ import trio
 
 from multiraft.cluster.machines import NOT_MINE
 from multiraft.cluster.routing.range_map import UNKNOWN, Range
-from multiraft.cluster.routing.routes import BARRIER, CALL, WAYS_MAX, Routes
+from multiraft.cluster.routing.routes import BARRIER, CALL, WAYS_MAX, Routes, is_stranded
 from multiraft.cluster.routing.wire import (
     Elsewhere,
     decode,
@@ -44,6 +44,7 @@ from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.types import GroupId, KeyRange, Role
 
+RELAY: Final = "relay"
 WHERE: Final = "cluster-where"
 WHERE_S: Final = 1.0
 """How long another host may take to say which group has a key; twice as long after each that did not."""
@@ -67,6 +68,11 @@ class Router(Routes):
     def __init__(self, host: Host, key_ranges: Callable[[Group], KeyRange | None]) -> None:
         super().__init__(host, key_ranges)
         self._expected: Mapping[GroupId, KeyRange] = {}
+        self.indirect: set[str] = set()
+        """Verbs that go to another replica while this host cannot reach the leader."""
+        self.relayed: set[str] = set()
+        """Those of them that may need the leader's host, so that the other replica has to pass them on."""
+        self.verbs[RELAY] = self._relay
         self._patience_s = WHERE_S
         host.keys_taken, host.replaced = self._keys_taken, self._replaced
         host.answer(WHERE, self._where)
@@ -165,7 +171,9 @@ class Router(Routes):
                 if row is None:
                     break
                 try:
-                    value = await self._try(asked := self._latest(row), key, verb, arguments, again, stale)
+                    asked = self._latest(row)
+                    relay = verb in self.relayed and (pause > PAUSE_S_MIN or self._has_silent_host(asked))
+                    value = await self._try(asked, key, verb, arguments, again, stale, relay)
                 except _InVain as error:
                     if key is None and not again and error.row is not None and error.row.id != row.id:
                         raise GroupMerged(row.id, error.row.id) from None
@@ -229,8 +237,32 @@ class Router(Routes):
                         row = self.find(key)
         return cbor2.dumps(None if row is None else row.encoded())
 
+    def _has_silent_host(self, row: GroupRow) -> bool:
+        return any(self.host.is_silent(each.address) for each in row.members)
+
+    def is_stranded(self, key: bytes) -> bool:
+        """Whether `indirect` verbs bypass this host's replica of the key."""
+        group = self.host.groups.get(self.ranges.find(key).group)
+        return group is not None and is_stranded(group)
+
+    async def _relay(self, group: Group, request: Any) -> object:
+        """Serve another host's request or pass it to the leader. It is not relayed a second time."""
+        key, verb, arguments, again = request
+        keys = self.key_ranges(group) or KeyRange()
+        if verb in self.relayed and key in keys:
+            with suppress(_InVain):
+                return await self._try(self.row_of(group, keys), key, verb, arguments, again, False, False)
+        return NOT_MINE
+
     async def _try(
-        self, row: GroupRow, key: bytes | None, verb: str, arguments: object, again: bool, stale: bool
+        self,
+        row: GroupRow,
+        key: bytes | None,
+        verb: str,
+        arguments: object,
+        again: bool,
+        stale: bool,
+        relay: bool,
     ) -> Any:
         """Here, where it is led, and at its other members. Raises: _InVain."""
         group = self.host.groups.get(row.id)
@@ -238,7 +270,11 @@ class Router(Routes):
             group.check_running()  # members are managed by hand: report a failed or removed one
         failed = {self.host.address: failure_of(None if group is None else group.failed)}
         full: dict[str, str | None] = {}
-        if group is not None and self.serves(group, stale=stale, may_write=verb not in self.reading):
+        if (
+            group is not None
+            and self.serves(group, stale=stale, may_write=verb not in self.reading)
+            and (stale or verb not in self.indirect or not is_stranded(group))
+        ):
             try:
                 value = await self.verbs[verb](group, arguments)
             except GroupMerged:
@@ -250,6 +286,8 @@ class Router(Routes):
             else:
                 if value is not NOT_MINE:
                     return plain(value)
+        if relay:
+            verb, arguments = RELAY, [key, verb, arguments, again]
         body = cbor2.dumps([row.id, key, verb, arguments])
         asked: list[str] = []
         for address in self._addresses(row):

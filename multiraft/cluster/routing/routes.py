@@ -45,6 +45,19 @@ needs no task."""
 NOTHING: Final = Table()
 
 
+def is_stranded(group: Group) -> bool:
+    """Whether the other replicas probably have a leader that this host cannot reach.
+
+    This one has had none for longer than an election takes, and hears most of the voters but not all.
+    """
+    host, since = group.host, group.no_leader_since
+    timeout_s = host.config.election_ticks * host.config.tick_interval_s
+    if since is None or host.clock.now() < since + min(2 * timeout_s, host.config.leader_wait_s):
+        return False
+    heard = [group.hears(each.id) for each in present(group) if each.role is Role.VOTER]
+    return len(heard) / 2 < sum(heard) < len(heard)
+
+
 class Routes:
     """The part of `Router` that every request passes through."""
 
@@ -112,6 +125,8 @@ class Routes:
         """The replica on this host, if it serves the range now. Corrects `ranges` by what it knows."""
         group = self._groups.get(range_.group)
         if group is None or not self.serves(group, stale=False, may_write=may_write):
+            return None
+        if group.no_leader_since is not None and is_stranded(group):
             return None
         keys = self.key_ranges(group)
         if keys is not None and (keys.start != range_.start or keys.end != range_.end):
