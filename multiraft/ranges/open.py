@@ -20,8 +20,8 @@ from multiraft.ranges.housekeeping import Housekeeping
 from multiraft.ranges.legacy import server as legacy
 from multiraft.ranges.machine import RangeMachines
 from multiraft.ranges.peers import Peers
-from multiraft.ranges.proposer import PROPOSE, QUEUE, Proposer
-from multiraft.ranges.replica import READ, READ_ONE, Replicas
+from multiraft.ranges.proposer import QUEUE, Proposer
+from multiraft.ranges.replica import READ_ONE, Replicas
 from multiraft.ranges.scans import SCAN, serve_page
 from multiraft.ranges.sender import Sender
 from multiraft.ranges.state.rocks import TABLE_BYTES
@@ -128,7 +128,6 @@ async def running(
         replicas = Replicas(router, queue, tasks)
         replicas.register(SCAN, partial(serve_page, replicas))
         router.relayed |= {QUEUE, READ_ONE, SCAN}
-        router.indirect |= {PROPOSE, READ, *router.relayed}
         sender = Sender(proposer, replicas, peers, recovery)
         if may_be_older:
             legacy.register(sender)

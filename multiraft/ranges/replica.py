@@ -10,6 +10,7 @@ import cbor2
 
 from multiraft.cluster.machines import NOT_MINE
 from multiraft.cluster.routing.router import Router
+from multiraft.cluster.routing.routes import is_stranded
 from multiraft.errors import GroupMerged, NoLeader, OutcomeUnknown, SnapshotUnavailable
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
@@ -148,6 +149,8 @@ class Replicas:
         machine = machine_of(group)
         if key not in machine.span:
             raise NotHere
+        if leading and is_stranded(group):
+            raise NotHere
         leader = group.leader if leading else None
         if leader is not None and leader.id != group.member_id and not self.host.is_silent(leader.address):
             raise NotHere
@@ -162,7 +165,7 @@ class Replicas:
     def _propose(self, group: Group, arguments: Any) -> Later:
         key, entry, _ = arguments
         span = group.machine.key_range
-        if span is not None and key not in span:
+        if (span is not None and key not in span) or is_stranded(group):
             return Later.of(NOT_MINE)
         later = Later()
         reachable(group).start_proposal(entry, later)
@@ -208,6 +211,8 @@ class Replicas:
     # --- reads ------------------------------------------------------------------------------------
 
     def _read(self, group: Group, arguments: Any) -> Later:
+        if is_stranded(group):
+            return Later.of(NOT_MINE)
         reads = _Reads(self, group, *arguments)
         reachable(group).start_barrier(reads)
         return reads.answer
@@ -248,6 +253,8 @@ class Replicas:
         """
         if stale:
             return await read(self.machine(group, key), 0)
+        if is_stranded(group):
+            raise NotHere
         machine = partial(self.machine, group, key, leading=age not in (b"", YOUNGEST))
         await reachable(group).read_barrier()
         now = self.host.now_ms()

@@ -51,6 +51,9 @@ async def cut_link(stage, has_replica, settles_at_once):
         assert await db.get(KEYS[1]) == b"%d" % (count + 2)
         assert await db.transact(total) == 2 * count + 2
         await trio.sleep(5)
+    for host in stage.hosts:  # a host without a replica may ask the one that is cut off first
+        host.node.router.answered(group, client.address, client.address)
+        assert await host.server.call(add, KEYS[1], 0) == 5
     assert leads(leader.scheduler.groups[group])
 
 

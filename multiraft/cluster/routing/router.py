@@ -68,10 +68,8 @@ class Router(Routes):
     def __init__(self, host: Host, key_ranges: Callable[[Group], KeyRange | None]) -> None:
         super().__init__(host, key_ranges)
         self._expected: Mapping[GroupId, KeyRange] = {}
-        self.indirect: set[str] = set()
-        """Verbs that go to another replica while this host cannot reach the leader."""
         self.relayed: set[str] = set()
-        """Those of them that may need the leader's host, so that the other replica has to pass them on."""
+        """Verbs that may need the leader's host. Another replica passes them on if that is out of reach."""
         self.verbs[RELAY] = self._relay
         self._patience_s = WHERE_S
         host.keys_taken, host.replaced = self._keys_taken, self._replaced
@@ -241,7 +239,7 @@ class Router(Routes):
         return any(self.host.is_silent(each.address) for each in row.members)
 
     def is_stranded(self, key: bytes) -> bool:
-        """Whether `indirect` verbs bypass this host's replica of the key."""
+        """Whether this host has a replica of the key that probably cannot reach its leader."""
         group = self.host.groups.get(self.ranges.find(key).group)
         return group is not None and is_stranded(group)
 
@@ -249,7 +247,7 @@ class Router(Routes):
         """Serve another host's request or pass it to the leader. It is not relayed a second time."""
         key, verb, arguments, again = request
         keys = self.key_ranges(group) or KeyRange()
-        if verb in self.relayed and key in keys:
+        if verb in self.relayed and key in keys and not is_stranded(group):
             with suppress(_InVain):
                 return await self._try(self.row_of(group, keys), key, verb, arguments, again, False, False)
         return NOT_MINE
@@ -270,11 +268,7 @@ class Router(Routes):
             group.check_running()  # members are managed by hand: report a failed or removed one
         failed = {self.host.address: failure_of(None if group is None else group.failed)}
         full: dict[str, str | None] = {}
-        if (
-            group is not None
-            and self.serves(group, stale=stale, may_write=verb not in self.reading)
-            and (stale or verb not in self.indirect or not is_stranded(group))
-        ):
+        if group is not None and self.serves(group, stale=stale, may_write=verb not in self.reading):
             try:
                 value = await self.verbs[verb](group, arguments)
             except GroupMerged:

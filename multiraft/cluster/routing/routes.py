@@ -51,8 +51,10 @@ def is_stranded(group: Group) -> bool:
     This one has had none for longer than an election takes, and hears most of the voters but not all.
     """
     host, since = group.host, group.no_leader_since
+    if since is None:
+        return False
     timeout_s = host.config.election_ticks * host.config.tick_interval_s
-    if since is None or host.clock.now() < since + min(2 * timeout_s, host.config.leader_wait_s):
+    if host.clock.now() < since + min(2 * timeout_s, host.config.leader_wait_s):
         return False
     heard = [group.hears(each.id) for each in present(group) if each.role is Role.VOTER]
     return len(heard) / 2 < sum(heard) < len(heard)
@@ -126,7 +128,7 @@ class Routes:
         group = self._groups.get(range_.group)
         if group is None or not self.serves(group, stale=False, may_write=may_write):
             return None
-        if group.no_leader_since is not None and is_stranded(group):
+        if is_stranded(group):
             return None
         keys = self.key_ranges(group)
         if keys is not None and (keys.start != range_.start or keys.end != range_.end):
