@@ -10,9 +10,9 @@ import random
 from collections.abc import Sequence
 from typing import Any, Final
 
-import cbor2
 import trio
 
+from multiraft import native
 from multiraft.cluster.routing.range_map import Range
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
@@ -109,7 +109,7 @@ class Proposer:
         """
         key = entry[2]
         while True:
-            arguments = [key, cbor2.dumps(entry), age]
+            arguments = [key, native.dumps(entry), age]
             verb = PROPOSE if age is None else QUEUE
             outcomes: list[Any] = await self.router.at_key(key, verb, arguments, again=False)
             if not outcomes or code_of(outcomes[0]) != AHEAD:
@@ -167,7 +167,7 @@ class Proposer:
     async def repeatable(self, kind: int, key: bytes, *operands: object) -> Any:
         """Propose an entry that may be applied more than once."""
         key = key or FIRST_KEY
-        arguments = [key, cbor2.dumps((FORMAT, kind, key, *operands)), None]
+        arguments = [key, native.dumps((FORMAT, kind, key, *operands)), None]
         deadline = trio.current_time() + self._host.config.leader_wait_s
         while True:
             try:

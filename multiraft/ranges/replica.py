@@ -172,7 +172,7 @@ class Replicas:
         return later
 
     async def _propose_in_turn(self, group: Group, key: bytes, data: bytes, age: bytes) -> object:
-        machine, entry = self.machine(group, key, leading=True), cbor2.loads(data)
+        machine, entry = self.machine(group, key, leading=True), loads(data)
         (request,), is_prepare = requests_in(entry), entry[1] == commands.PREPARE
         if type(request) is bytes:
             calls, checks, token, *_ = loads(request)

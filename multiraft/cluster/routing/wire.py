@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import cbor2
 
+from multiraft import native
 from multiraft.cluster.table import GroupRow
 from multiraft.errors import (
     GroupFailed,
@@ -73,7 +74,7 @@ def plain(value: object) -> Any:
     if value is None or type(value) in (bytes, int, bool) or (type(value) is str and value.isascii()):
         return value
     try:
-        return cbor2.loads(cbor2.dumps(value))
+        return native.loads(native.dumps(value))
     except (cbor2.CBOREncodeError, UnicodeEncodeError) as error:
         raise TypeError(_stays(error)) from None
 
@@ -85,7 +86,7 @@ def _stays(error: Exception) -> str:
 def encode_value(value: object, leader: str | None) -> bytes:
     """`leader`: where the group was led, so that the next question goes there."""
     try:
-        return cbor2.dumps([VALUE, value, leader])
+        return native.dumps([VALUE, value, leader])
     except UnicodeEncodeError as error:
         raise cbor2.CBOREncodeError(str(error)) from None
 

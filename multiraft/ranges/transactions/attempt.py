@@ -52,7 +52,7 @@ class Work:
         self.locks += other.locks
 
     def by_range(self, ranges: RangeMap) -> dict[Range, Work]:
-        parts = defaultdict[Range, Work](Work)
+        parts: dict[Range, Work] = defaultdict(Work)
         for at, call in sorted(self.calls.items()):
             parts[ranges.find(call[1])].calls[at] = call
         for read in self.reads:
@@ -214,10 +214,10 @@ class Attempt:
             request, span = work.encode(), work.hull()
             locks = [[each] if self.shared else each for each in work.locks]
             size = len(request) + len(span[0]) + len(host.address) + len(dumps(locks))
-            if size <= self._room(range_) or len(work) == 1:
+            if (fits := size <= self._room(range_)) or len(work) == 1:
                 break
             left.add(work.split_off_half())
-        if size > self._room(range_) and work.calls and self._proposer.large_values:
+        if not fits and work.calls and self._proposer.large_values:
             ((at, call),) = work.calls.items()
             if call[0] != STAGED:
                 left.calls[at] = (STAGED, call[1], at, await self._stage(call[1], at, call))
@@ -243,7 +243,8 @@ class Attempt:
     async def _send_prepare(self, range_: Range, span: Span, request: bytes, locks: object) -> Any:
         """Returns the results, or None if the request has to be sent again."""
         host = self._host
-        self._spans[range_] = Work(locks=[span, self._spans.get(range_, span)]).hull()
+        earlier = self._spans.get(range_)
+        self._spans[range_] = span if earlier is None else Work(locks=[span, earlier]).hull()
         head = [FORMAT, commands.PREPARE, span[0], host.now_ms(), self.id]
         try:
             outcome, *rest = await self._proposer.propose(

@@ -49,6 +49,8 @@ class Footprint:
 
     def hull(self) -> Span:
         """The smallest span that covers it."""
+        if not self.spans:
+            return min(self.points), max(self.points) + b"\0"
         spans = [(start, end) for start, end, _ in self.spans]
         if self.points:
             spans.append((min(self.points), max(self.points) + b"\0"))
@@ -154,8 +156,9 @@ class Lock:
     slot: int = 0
 
     def encode(self) -> list[object]:
-        points, spans = self.footprint.points, self.footprint.spans
-        intents = [[*each] for each in self.intents]
+        # Pairs instead of maps, which the compiled encoder leaves to cbor2.
+        points, spans = [*self.footprint.points.items()], self.footprint.spans
+        intents = [[*each[:-1], [*each.fields.items()]] for each in self.intents]
         return [
             self.id,
             self.anchor,
@@ -171,8 +174,9 @@ class Lock:
     @classmethod
     def decode(cls, row: Sequence[Any], slot: int) -> Lock:
         id_, anchor, coordinator, age, mark, points, spans, intents, *chunk = row
-        footprint = Footprint(points, [*map(tuple, spans)])
-        return cls(id_, anchor, coordinator, age, mark, footprint, [*map(Effect._make, intents)], chunk, slot)
+        footprint = Footprint(dict(points), [*map(tuple, spans)])
+        effects = [Effect._make([*each[:-1], dict(each[-1])]) for each in intents]
+        return cls(id_, anchor, coordinator, age, mark, footprint, effects, chunk, slot)
 
     def cut(self, keys: KeyRange) -> Lock:
         intents = [each for each in self.intents if each.key in keys]
