@@ -4,7 +4,7 @@
 #   make demo     a cluster that runs itself: hosts join, die and leave          (ARGS="--groups 500")
 #   make build    compiles what was edited; demo, test and bench do so too      (docs/building.md)
 #   make test     the quick tier of tests                  (ARGS=tests/raft, JOBS=0: one by one)
-#   make test-all every test
+#   make test-all every test: make test, then make test-long
 #   make check    style, types, and who may import whom
 #   make model    the models of the protocols, if there is Java                (ARGS=--long)
 #   make nemesis  real hosts under faults, with a history check                (ARGS="--seconds 1800")
@@ -22,17 +22,18 @@ PYTHON ?= $(shell \
   && echo python3 || echo /usr/bin/python3)
 ARGS ?=
 JOBS ?= 3
+TIMING_JOBS ?= $(or $(filter 0 1,$(JOBS)),2)
 BIN := .venv/bin
 STAMP := .venv/.installed
 BENCH_STAMP := .venv/.installed-bench
 DOCS_STAMP := .venv/.installed-docs
-PYTEST := $(BIN)/python -m pytest -n $(JOBS) --dist worksteal
+PYTEST := $(BIN)/python -m pytest --dist worksteal
 PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 
 # Some images forbid Python to keep what it compiled: each of the hundreds of processes that tests start would do it anew.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: build demo test test-all check model nemesis bench figures plots docs clean
+.PHONY: build demo test test-long test-all check model nemesis bench figures plots docs clean
 .DEFAULT_GOAL := demo
 
 build: $(STAMP)
@@ -46,18 +47,24 @@ demo: build
 # Status 5 means that ARGS selected nothing in one of the runs.
 VERDICT = case $$codes in *[!0$(if $(ARGS),5)]*) exit 1 ;; *0*) ;; *) exit 1 ;; esac
 
-test: build
-	$(PYTEST) -m "not full and not plain" $(ARGS); codes=$$?; \
-		MULTIRAFT_BUILD=python $(PYTEST) -m "not full and plain" $(ARGS); codes=$$codes$$?; $(VERDICT)
+QUICK = $(PYTEST) -n $(JOBS) -m "not full and not plain" $(ARGS); codes=$$codes$$?; \
+	MULTIRAFT_BUILD=python $(PYTEST) -n $(JOBS) -m "not full and plain" $(ARGS); codes=$$codes$$?
 
-# Tests on real time get runs of their own, so that no simulation takes the processors from their hosts.
+# Long tests on the real clock run by themselves and on fewer workers, so that their hosts do not starve.
 # The pure Python build also repeats the fast tests and the smoke tests.
+PURE = (plain and full or not plain and (smoke or not (slow or full)))
+LONG_ON = $(PYTEST) -n $(2) -m "$(1) and full and not plain" $(ARGS); codes=$$codes$$?; \
+	MULTIRAFT_BUILD=python $(PYTEST) -n $(2) -m "$(1) and $(PURE)" $(ARGS); codes=$$codes$$?
+LONG = $(call LONG_ON,not timing,$(JOBS)); $(call LONG_ON,timing,$(TIMING_JOBS))
+
+test: build
+	codes=; $(QUICK); $(VERDICT)
+
+test-long: build
+	codes=; $(LONG); $(VERDICT)
+
 test-all: build
-	codes=; for clock in "not timing" timing; do \
-		$(PYTEST) -m "$$clock and not plain" $(ARGS); codes=$$codes$$?; \
-		MULTIRAFT_BUILD=python $(PYTEST) -m "$$clock and (plain or smoke or not (slow or full))" $(ARGS); \
-		codes=$$codes$$?; \
-	done; $(VERDICT)
+	codes=; $(QUICK); $(LONG); $(VERDICT)
 
 check: $(STAMP)
 	$(BIN)/ruff check .
@@ -94,7 +101,7 @@ $(STAMP): pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
 		echo "multiraft needs Python 3.11 or newer, and '$(PYTHON)' is not: $$($(PYTHON) --version 2>&1)." >&2; \
 		echo "Name another one:  make PYTHON=/path/to/python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
-	@echo "Installing the pinned dependencies into .venv and compiling, about two minutes ..."
+	@echo "Installing the pinned dependencies into .venv and compiling, about three minutes ..."
 	@$(PYTHON) -m venv --clear .venv || { \
 		echo "'$(PYTHON) -m venv' failed; on Debian and Ubuntu it is in the package python3-venv." >&2; exit 1; }
 	@$(PIP) install -c constraints.txt setuptools cython
