@@ -72,6 +72,8 @@ def multiraft_redis(groups: int, command: str, pipeline: int, clients: int, seco
         with scratch_folder("store") as folder:
             keys = redis_port.key_names()
             async with store.open_store(folder, groups, keys, redis=True) as servers:
+                if command == "get":
+                    await redis_port.fill(servers)
                 return await redis_port.load(servers, command, clients, pipeline, seconds)
 
     return bare(run)
