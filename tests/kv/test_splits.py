@@ -81,6 +81,11 @@ async def unite(left: Group, right: Group) -> None:
             await left.merge(right.id)
 
 
+async def wait_for_groups(hosts: list[Host], count: int) -> None:
+    while any(len(host.groups) != count or len(neighbours(host)) != count - 1 for host in hosts):  # noqa: ASYNC110 - no event
+        await trio.sleep(0.01)
+
+
 async def test_no_request_fails_and_no_write_is_lost_while_groups_divide_and_unite(tmp_path: Path) -> None:
     addresses = free_addresses(3)
     members = [Member(number, address) for number, address in enumerate(addresses, 1)]
@@ -113,12 +118,12 @@ async def test_no_request_fails_and_no_write_is_lost_while_groups_divide_and_uni
                         if group.machine.key_range is not None and at.encode() in group.machine.key_range
                     )
                     await group.split(b"", at=at.encode())
-                await trio.sleep(0.2)
-                assert len(hosts[0].groups) == 6
+                    await wait_for_groups(hosts, number + 2)
                 for number in range(5):
                     pairs = neighbours(hosts[number % 3])
                     left, right = pairs[number % len(pairs)]
                     await unite(left, right)
+                    await wait_for_groups(hosts, 5 - number)
                     await trio.sleep(0.1)
                 stop.set()
         for client in clients:
