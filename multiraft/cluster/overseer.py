@@ -351,12 +351,14 @@ class Overseer:
     def _awaits_voters(self, group: Group, presence: Presence, now: float) -> bool:
         """Whether the directory has a single voter, and enough healthy hosts to get more."""
         members = present(group)
+        if not lacks_voters(members):
+            return False
         healthy = {
             host.address
             for number, host in self._router.table.hosts.items()
             if host.state is HostState.UP and presence.not_ready(number, now) is None
         }
-        return lacks_voters(members) and lacks_voters([each for each in members if each.address in healthy])
+        return lacks_voters([each for each in members if each.address in healthy])
 
     def _heir(self, group: Group, presence: Presence, now: float) -> MemberId | None:
         """Who is to lead the directory, where some hosts cannot reach this one; None: nobody else.
