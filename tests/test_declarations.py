@@ -12,15 +12,15 @@ ROOT = Path(__file__).parents[1]
 FILES = sorted(set(glob("multiraft/**/*.pxd", root_dir=ROOT, recursive=True)) - {"multiraft/native.pxd"})
 CLOSURES = (ast.GeneratorExp, ast.Lambda, ast.FunctionDef, ast.AsyncFunctionDef, ast.Yield, ast.YieldFrom)
 # Compiled coroutines lack `cr_suspended`, so a task that starts with one crashes when it takes a trio lock.
-# Compiled modules start their tasks with `task_entry`. These are the coroutines that other modules can reach:
-# each is only awaited, or takes no lock.
+# Each of these is only awaited, is started with `task_entry`, or takes no lock.
 COROUTINES = {
     "multiraft/cluster/routing/routes.pxd": {"wait"},
     "multiraft/groups/host_state.pxd": {"wait_group"},
     "multiraft/groups/replica.pxd": {"watch_leader"},
     "multiraft/kv/redis/connection.pxd": {"part"},
-    "multiraft/kv/redis/port.pxd": {"read", "write", "watch", "resume", "close", "open_port"},
-    "multiraft/ranges/sender.pxd": {"request", "run"},
+    "multiraft/kv/redis/port.pxd": {"_part", "close", "open_port", "read", "resume", "watch", "write"},
+    "multiraft/kv/redis/session.pxd": {"_run", "_run_plan", "_watch"},
+    "multiraft/ranges/sender.pxd": {"_coordinate", "_route", "_send_gated", "_settle", "request", "run"},
 }
 
 
@@ -109,7 +109,7 @@ def traps(source, coroutines=()):
         match node:
             case ast.Match():
                 yield "Cython 3.3 can drop the code after a match statement"
-            case ast.AsyncFunctionDef(name=name) if not name.startswith("_") and name not in coroutines:
+            case ast.AsyncFunctionDef(name=name) if name not in coroutines:
                 yield f"{name}: see the comment on COROUTINES"
             case ast.Call(func=ast.Attribute(attr="start_soon" | "spawn_system_task"), args=[entry, *_]):
                 if ast.unparse(entry) != "task_entry":
