@@ -1,6 +1,6 @@
 """Write what this version leaves on a disk and on the wire, for later versions to be held against.
 
-    python -m tests.formats.make 0.1.0
+    python -m tests.formats.make VERSION
 
 Again whenever a format changes before that version is out, and never after: hosts in the field have it
 as it was.
@@ -18,11 +18,11 @@ from typing import Any
 
 import trio
 
-from multiraft import HostConfig, Member, Role
+from multiraft import HostConfig, Member, Role, messages
 from multiraft.kv.ranges import Ranges
 from multiraft.messages import Envelope, HostMessage, Message, MessageType, ProposalRefused, Removal, Run
 from multiraft.transport.wire import encode
-from tests.kv.hosts import open_one, wait_ready
+from tests.kv.hosts import free_addresses, open_one, wait_ready
 
 HERE = Path(__file__).parent
 RANGES = Ranges([b"g", b"p"])
@@ -41,7 +41,7 @@ LEFT_OUT = ("LOG", "OPTIONS")
 
 
 def frames() -> list[Envelope]:
-    """What hosts say all the time."""
+    """Each class of message. Those for a whole host have group 0."""
     run = Run.of([b"one", b"two"], first=8, term=3, origin=2, sequence=5)
     asked = Run.of([b"three"], origin=2, sequence=7)
     said: list[HostMessage] = [
@@ -51,8 +51,27 @@ def frames() -> list[Envelope]:
         Message(MessageType.PROP, to=2, sender=1, term=3, runs=[asked]),
         ProposalRefused(7, 1, "too much is uncommitted"),
         Removal(12),
+        Message(
+            MessageType.APP_RESP, to=2, sender=1, term=3, log_term=4, index=9, reject=True, reject_hint=7
+        ),
+        Message(MessageType.COMMIT, to=1, sender=2, term=3, commit=6),
+        Message(MessageType.HEARTBEAT, to=1, sender=2, term=3, commit=6, context=b"read"),
+        Message(MessageType.HEARTBEAT_RESP, to=2, sender=1, term=3, context=b"read"),
+        messages.OtherGeneration(1, 2),
+        messages.Disowned(1, 2),
+        messages.JoinRequest(1, 2, "host:3", voter=True, add=False, staging=True),
+        messages.JoinAnswer(1, "refused", 2),
     ]
-    return [(5, 11, each) for each in said]
+    to_host: list[HostMessage] = [
+        messages.Beats([1, 2, 3, 4, 5, 6]),
+        messages.BeatAcks([1, 2, 3, 4, 5]),
+        messages.Pulse(7, 8, 9, 10, 11, True, [1, 2, 3, 4, 5, 6]),
+        messages.Appends([(5, 11, 1, 2, 3, 2, 7, 6, run)]),
+        messages.AppendAcks([1, 2, 3, 4, 5, 6]),
+        messages.Question(1, "topic", b"body"),
+        messages.Answer(1, b"body"),
+    ]
+    return [(5, 11, each) for each in said] + [(0, 0, each) for each in to_host]
 
 
 def told(message: Any) -> dict[str, str]:
@@ -60,6 +79,8 @@ def told(message: Any) -> dict[str, str]:
     fields = {name: getattr(message, name) for name in message.__match_args__}
     if "runs" in fields:
         fields["runs"] = [(run.first, run.last, run.term, run.payloads) for run in fields["runs"]]
+    if isinstance(message, messages.Appends):
+        fields["rows"] = [(*row, run.first, run.term, run.payloads) for *row, run in message.rows]
     return {"": type(message).__name__} | {name: repr(value) for name, value in fields.items() if value}
 
 
@@ -68,14 +89,15 @@ async def fill(folder: Path) -> None:
 
     One group has divided, and a half of it was taken into its neighbour.
     """
-    async with open_one(config(folder / "host", listen="127.0.0.1:7001"), ranges=RANGES) as (served, client):
+    listen, away = free_addresses(2)
+    async with open_one(config(folder / "host", listen=listen), ranges=RANGES) as (served, client):
         await wait_ready(client)
         for key, value in KEYS.items():
             (await client.put(f"/kv/{key}", content=value)).raise_for_status()
         (await client.put("/kv/gone", content="x")).raise_for_status()
         (await client.delete("/kv/gone")).raise_for_status()
         first = served.host.group(1)
-        added = await first.add_member(Member(None, "127.0.0.1:9", Role.LEARNER))
+        added = await first.add_member(Member(None, away, Role.LEARNER))
         await first.remove_member(added.id)
         shutil.copy((await first.snapshot()).path, folder / SNAPSHOT)
         (await client.put("/kv/avocado", content="6")).raise_for_status()

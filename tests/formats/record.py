@@ -32,6 +32,8 @@ from multiraft.cli.main import multiraft as command_line
 from multiraft.kv import config as kv_config
 
 HAS_CLUSTERS = importlib.util.find_spec("multiraft.cluster") is not None
+HAS_DATABASE = importlib.util.find_spec("multiraft.ranges") is not None
+RECORD_DATABASE = Path(__file__).absolute().with_name("record_database.py")
 SMALL = {"segment_bytes": 64 << 10, "max_log_bytes": 1 << 20, "snapshot_keep_entries": 2}
 ITEMS = [str(number) * 6000 for number in range(10)]
 """Enough for the live log to span several segments."""
@@ -168,6 +170,11 @@ class Store:
 # it may drop those, but may not add one to anything that existed.
 
 
+RETURNED = {"Host", "Group", "Cluster", "EventReader", "Node"}
+"""Classes that applications do not construct."""
+RETURNED |= {"Database", "Transaction", "Pipeline", "Fields", "Stream"}
+
+
 def _parameters(name, function):
     with suppress(ValueError):  # built-in constructors have no signature
         for place, each in enumerate(inspect.signature(function).parameters.values()):
@@ -187,8 +194,8 @@ def _exports(module):
     for export in getattr(module, "__all__", [each for each in own if each[0] != "_"]):
         name, value = f"{module.__name__}.{export}", getattr(module, export)
         yield name
-        # Applications do not construct these, and the signature of an enum depends on the Python version.
-        internal = export in ("Host", "Group", "Cluster", "EventReader") or hasattr(value, "__members__")
+        # The signature of an enum depends on the Python version.
+        internal = export in RETURNED or hasattr(value, "__members__")
         if callable(value) and not internal:
             yield from _parameters(name, value)
         for base in value.__mro__ if inspect.isclass(value) else ():
@@ -231,7 +238,7 @@ SURFACE_PATHS = ("/admin/openapi.json", "/admin/status", "/metrics")
 def surface(openapi, status, metrics):
     """The installed release's surface, given a running store's answers for `SURFACE_PATHS`."""
     lines = set(_commands("$ multiraft", command_line))
-    for module in ("", ".cluster", ".client", ".testing", ".ranges"):
+    for module in ("", ".cluster", ".client", ".testing", ".ranges", ".aio", ".sync"):
         if importlib.util.find_spec(f"multiraft{module}"):
             lines.update(_exports(importlib.import_module(f"multiraft{module}")))
     settings = attrs.fields_dict(kv_config.KvTable) if HAS_CLUSTERS else FIRST_KV_SETTINGS
@@ -257,6 +264,8 @@ def main(target):
         trio.run(write_library)
         if HAS_CLUSTERS:
             trio.run(write_cluster)
+        if HAS_DATABASE:
+            subprocess.run([sys.executable, "-I", RECORD_DATABASE], check=True)
         store = Store()
         try:
             store.fill()

@@ -10,7 +10,7 @@ import pytest
 
 from multiraft import GroupMerged, Role, open_host
 from multiraft.transport.wire import decode
-from tests.formats.make import HERE, KEYS, RANGES, SNAPSHOT, config, told
+from tests.formats.make import HERE, KEYS, RANGES, SNAPSHOT, config, frames, told
 from tests.kv.hosts import open_one, wait_ready
 from tests.ranges.machines import (
     open_machines,
@@ -56,10 +56,11 @@ async def test_a_snapshot_is_restored(folder: Path) -> None:
 def test_frames_say_the_same(version: str) -> None:
     lines = (HERE / f"{version}.frames").read_text(encoding="utf-8").splitlines()
     assert len(lines) >= 6
+    groups = {type(message): (group, generation) for group, generation, message in frames()}
     for line in lines:
         body, meant = json.loads(line)
         ((group, generation, message),) = decode(bytes.fromhex(body))
-        assert (group, generation) == (5, 11)
+        assert (group, generation) == groups[type(message)]
         said = told(message)
         assert {name: said.get(name) for name in meant} == meant
 

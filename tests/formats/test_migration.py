@@ -29,9 +29,8 @@ from multiraft.host.upgrade.records import convert_command
 from multiraft.storage.files import OsFiles
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
-from multiraft.storage.store import read_log
 from tests.formats.record import ITEMS, machines
-from tests.formats.test_releases import FIRST, check_library, extract, library_config
+from tests.formats.test_releases import FIRST, check_library, extract, library_config, read_logs
 
 pytestmark = pytest.mark.slow
 
@@ -52,15 +51,10 @@ def migrate(files, folder, **fields):
 
 def contents(files, folder):
     """Everything that a host would load, in a form that can be compared."""
-    shelf, groups, *_ = read_log(
-        files, folder, 0, 1 << 16, RecoveryMode.STRICT, (0, 0), random.randrange, None
-    )
     snapshots, found = SnapshotFiles(files, folder), {}
-    with closing(shelf):
-        for id_, log in groups.items():
-            runs = log.runs(log.first_index(), log.last_index(), 1 << 30) if log.bytes_after(0) else []
-            states = [(file.digest, list(snapshots.read(file))) for file in snapshots.files(id_)]
-            found[id_] = log.meta, log.hard_state, log.point, [run.blob for run in runs], states
+    for id_, (log, runs) in read_logs(files, folder).items():
+        states = [(file.digest, list(snapshots.read(file))) for file in snapshots.files(id_)]
+        found[id_] = log.meta, log.hard_state, log.point, [run.blob for run in runs], states
     for name in ("host.json", "departed.json"):
         with closing(files.open(f"{folder}/{name}")) as file:
             found[name] = file.read(0, file.size())

@@ -1,10 +1,11 @@
 """The data and the public surface of every release, as recorded by record.py, still work."""
 
 import inspect
+import random
 import re
 import sys
 import tarfile
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 
 import attrs
@@ -20,6 +21,7 @@ from multiraft import (
     HostStatistics,
     Member,
     MembershipRejected,
+    RecoveryMode,
     Role,
     StateMachineFailed,
     open_host,
@@ -28,6 +30,7 @@ from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.kv.config import RedisPort, members_of
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
+from multiraft.storage.store import read_log
 from tests.formats.record import EXPIRES_MS, ITEMS, KEYS, SMALL, SURFACE_PATHS, machines, surface
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
 
@@ -37,6 +40,7 @@ FIXTURES = Path(__file__).with_name("releases")
 FIRST = "4801187"
 RELEASES = sorted(path.stem for path in FIXTURES.glob("*.surface"))
 WITH_CLUSTERS = [each for each in RELEASES if each != FIRST]
+WITH_DATABASE = [each for each in WITH_CLUSTERS if each != "56a5f20c"]
 SUPERSEDED = re.compile(r"multiraft\.(Group\.bond|GroupStatus takes \w+ at)")
 """Where 56a5f20c contradicts the first release; see docs/upgrading.md."""
 
@@ -45,6 +49,18 @@ def extract(release, folder):
     with tarfile.open(FIXTURES / f"{release}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since 3.11.4
         archive.extractall(folder)
+
+
+def read_logs(files, folder):
+    """Each group's log, with all its runs."""
+    shelf, groups, *_ = read_log(
+        files, folder, 0, 1 << 16, RecoveryMode.STRICT, (0, 0), random.randrange, None
+    )
+    with closing(shelf):
+        return {
+            id_: (log, log.runs(log.first_index(), log.last_index(), 1 << 30) if log.bytes_after(0) else [])
+            for id_, log in groups.items()
+        }
 
 
 def library_config(folder, **fields):
@@ -98,7 +114,7 @@ async def open_store(folder, addresses):
 
 
 def test_the_fixtures_are_found():
-    assert {FIRST, "56a5f20c"} <= set(RELEASES)
+    assert {FIRST, "56a5f20c", "0ee34067"} <= set(RELEASES)
 
 
 @pytest.mark.parametrize("release", RELEASES)
