@@ -1,4 +1,4 @@
-"""A rolling upgrade of real hosts from 56a5f20c, taken from the git history."""
+"""A rolling upgrade of real hosts from each release that allows one, taken from the git history."""
 
 import io
 import os
@@ -14,7 +14,9 @@ import httpx
 import pytest
 import redis
 
+from multiraft import sync
 from multiraft.cli.ports import free_ports
+from tests.formats.test_releases import WITH_CLUSTERS, WITH_DATABASE
 
 pytestmark = pytest.mark.slow
 
@@ -23,8 +25,8 @@ SCRIPT = "return redis.call('hincrby', KEYS[1], 'n', 1)"
 
 
 @pytest.fixture
-def release(tmp_path):
-    command = ["git", "archive", "56a5f20c", "multiraft", "storage", "transport"]
+def source(tmp_path, release):
+    command = ["git", "archive", release, "multiraft", "storage", "transport"]
     done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, check=False)
     if done.returncode:
         pytest.skip("the git history does not have the release")
@@ -89,30 +91,51 @@ class Hosts:
         assert len(httpx.get(f"http://{self.http[n]}/kv", timeout=60).json()["items"]) == 2 * len(PREFIXES)
         assert httpx.get(f"http://{self.http[n]}/kv/aset", timeout=60).text == str(n)
 
+    def use_database(self, n):
+        """A transaction over several ranges, its repeat through another host, and its changes."""
+        keys = [f"{each}set".encode() for each in PREFIXES]
 
-def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tmp_path, release):
+        def append(tx):
+            for key in keys:
+                tx.put(key, tx.get(key) + b"+")
+
+        with sync.connect([self.http[n]]) as db, sync.connect([self.http[n - 1]]) as other, sync.timeout(90):
+            db.retain_changes(b"", None, 3600)
+            *_, last = db.changes(follow=False)
+            for each in (db, other):
+                each.transact(append, idempotency_key=str(self.counts.total()))
+            changes = [c for page in other.changes(after=last.cursor, follow=False) for c in page.changes]
+        assert sorted((c.key, c.value) for c in changes if c.key in keys) == [(k, b"%d+" % n) for k in keys]
+
+
+@pytest.mark.parametrize("release", WITH_CLUSTERS)
+def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tmp_path, release, source):
+    has_database = release in WITH_DATABASE
     hosts, order = Hosts(tmp_path), (0, 3, 1, 2)
     try:
         for n in range(3):
-            hosts.start(n, release)
+            hosts.start(n, source)
         hosts.wait_ready()
         hosts.manage("cluster", "init")
         hosts.manage("cluster", "pause")
-        hosts.start(3, release)
+        hosts.start(3, source)
         hosts.wait_ready()
         for n in order:
-            with hosts.client(order[0]) as client, pytest.raises(redis.ResponseError):
-                client.lpush("list", 1)
+            if not has_database:
+                with hosts.client(order[0]) as client, pytest.raises(redis.ResponseError):
+                    client.lpush("list", 1)
             hosts.processes[n].terminate()
             assert hosts.processes[n].wait(60) == 0
             hosts.start(n)
             hosts.wait_ready()
             if n == order[1]:
                 hosts.manage("backup", str(tmp_path / "during"))
-                assert (tmp_path / "during/groups.json").exists()
+                assert (tmp_path / "during" / ("manifest.json" if has_database else "groups.json")).exists()
                 hosts.manage("split", "2", "--at", "m")
             for each in range(4):
                 hosts.use(each)
+                if has_database:
+                    hosts.use_database(each)
         with hosts.client(0) as client:
             eventually(lambda: client.lpush("list", 1))
             assert client.pipeline().incr("0").incr("z").execute() == [17, 17]
