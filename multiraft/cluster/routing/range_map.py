@@ -52,7 +52,8 @@ class RangeMap:
                 return found
             floor = found.end
         told = self._source.look_up(key)
-        if told is None:
+        # A range without the key would break the order of the map, and `cut` would make empty spans.
+        if told is None or not told.covers(key, key + b"\0"):
             self.epoch += 1
             return Range(UNKNOWN, key, key + b"\0")
         # Fill only the gap. The neighbours may be what the groups said, which is newer than the directory.
