@@ -27,10 +27,10 @@ from multiraft.messages import (
     Snapshot,
 )
 from multiraft.raft.core import CoreConfig, Level, Raft
-from multiraft.raft.memory import MemoryLog
 from multiraft.raft.ready import Ready
 from multiraft.types import MemberId
 from tests.conformance import describe
+from tests.raft.memory import MemoryLog
 
 __all__ = ["CommandError", "Environment", "Node", "Threshold", "error_text"]
 

@@ -22,10 +22,10 @@ from multiraft.messages import (
 )
 from multiraft.raft.core import CoreConfig, Raft, RaftRole
 from multiraft.raft.failures import PeerNotFound
-from multiraft.raft.memory import MemoryLog
 from multiraft.raft.ready import ReadState, Ready
 from multiraft.raft.runs import UNLIMITED, total_weight
 from multiraft.types import Index, MemberId, Term
+from tests.raft.memory import MemoryLog
 
 ELECTION_TICKS = 10
 

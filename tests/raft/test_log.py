@@ -11,10 +11,10 @@ from multiraft.errors import LogCompacted, LogUnavailable
 from multiraft.messages import EntryKind, Run, Snapshot
 from multiraft.raft.failures import RaftFailure
 from multiraft.raft.log import _SETTLED_BYTES_MAX, RaftLog
-from multiraft.raft.memory import MemoryLog
 from multiraft.raft.runs import UNLIMITED, total_weight
 from multiraft.types import Index
 from tests.raft.helpers import TestLog, entries
+from tests.raft.memory import MemoryLog
 
 
 def make_log(

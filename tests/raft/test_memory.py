@@ -6,9 +6,9 @@ import pytest
 
 from multiraft.errors import LogCompacted, LogUnavailable
 from multiraft.messages import ConfState, HardState, Run, Snapshot
-from multiraft.raft.memory import MemoryLog, SnapshotOutdated
 from multiraft.raft.runs import UNLIMITED, total_weight
 from tests.raft.helpers import entries, log_terms
+from tests.raft.memory import MemoryLog, SnapshotOutdated
 
 
 def make_log() -> MemoryLog:

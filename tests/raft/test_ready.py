@@ -17,7 +17,6 @@ from multiraft.messages import (
 )
 from multiraft.raft.core import CoreConfig, Raft, RaftRole
 from multiraft.raft.failures import PeerNotFound, RaftFailure, StepLocalMessage
-from multiraft.raft.memory import MemoryLog
 from multiraft.raft.progress import PROBE
 from multiraft.raft.ready import SoftState
 from multiraft.raft.runs import UNLIMITED
@@ -32,6 +31,7 @@ from tests.raft.helpers import (
     only,
     role_of,
 )
+from tests.raft.memory import MemoryLog
 
 LOCAL = (
     MessageType.HUP,

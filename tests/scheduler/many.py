@@ -26,8 +26,8 @@ from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import open_store
 from multiraft.storage.writer import InlineWriter
-from multiraft.transport.memory import MemoryNetwork, Pump
 from multiraft.types import Entry, GroupId, Member
+from tests.transport.memory import MemoryNetwork, Pump
 
 
 class Nothing(StateMachine):

@@ -33,8 +33,8 @@ from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import open_store
 from multiraft.storage.writer import InlineWriter, Work, Writer
-from multiraft.transport.memory import MemoryNetwork, Passage
 from multiraft.types import Entry, GroupId, Member
+from tests.transport.memory import MemoryNetwork, Passage
 
 HOSTS = 3
 ROUNDS_MAX = 1000

@@ -11,8 +11,8 @@ from multiraft.errors import AddressInUse, HostClosed
 from multiraft.messages import Lane, Message, MessageType
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.handshake import SnapshotNotSent
-from multiraft.transport.memory import Fate, MemoryNetwork, MemoryTransport, Passage, Pump, arrives_at_once
 from tests.transport.helpers import BULK, LIVENESS, Recorder, Sink, append, beat, hello, offer
+from tests.transport.memory import Fate, MemoryNetwork, MemoryTransport, Passage, Pump, arrives_at_once
 
 A, B = "a:1", "b:1"
 
