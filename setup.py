@@ -32,7 +32,7 @@ SUFFIX = sysconfig.get_config_var("EXT_SUFFIX")
 # Assertions, bounds, None and overflow are all checked. Only .pxd files give C types.
 DIRECTIVES = {"language_level": 3, "annotation_typing": False, "overflowcheck": True, "nonecheck": True}
 # Modules whose objects go through `copy`. The others are spared the code for pickling.
-COPIED = ("multiraft.raft.", "multiraft.messages", "multiraft.ranges.state.keyspace")
+COPIED = ("multiraft.raft.", "multiraft.messages", "multiraft.ranges.machine.keyspace")
 COMPILER = [
     *shlex.split(os.environ.get("CC") or "cc"),
     *(["-bundle", "-undefined", "dynamic_lookup"] if sys.platform == "darwin" else ["-shared", "-fno-plt"]),

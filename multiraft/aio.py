@@ -25,7 +25,7 @@ from multiraft.bridge.portal import Job, Portal
 from multiraft.bridge.proxy import Attribute, Awaited, Buffer, Proxy
 from multiraft.errors import HostClosed
 from multiraft.ranges import Item
-from multiraft.ranges.idempotency import IdempotencyKey
+from multiraft.ranges.model.tokens import IdempotencyKey
 
 __all__ = [
     "Cluster",

@@ -29,8 +29,8 @@ import httpx
 from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
 from multiraft.counts import count
 from multiraft.errors import ConfigError, MultiraftError, NoLeader, OutcomeUnknown
-from multiraft.ranges.errors import Compacted
 from multiraft.ranges.feeds.change import Change, ChangePage
+from multiraft.ranges.model.errors import Compacted
 from multiraft.transport.tls import load_tls
 
 PAUSE_S_MIN: Final = 0.02

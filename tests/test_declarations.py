@@ -20,7 +20,14 @@ COROUTINES = {
     "multiraft/kv/redis/connection.pxd": {"part"},
     "multiraft/kv/redis/port.pxd": {"_part", "close", "open_port", "read", "resume", "watch", "write"},
     "multiraft/kv/redis/session.pxd": {"_run", "_run_plan", "_watch"},
-    "multiraft/ranges/sender.pxd": {"_coordinate", "_route", "_send_gated", "_settle", "request", "run"},
+    "multiraft/ranges/requests/sender.pxd": {
+        "_coordinate",
+        "_route",
+        "_send_gated",
+        "_settle",
+        "request",
+        "run",
+    },
 }
 
 

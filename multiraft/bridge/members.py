@@ -14,7 +14,7 @@ from multiraft.config import HostConfig
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.ranges import Database, Item, Transaction
-from multiraft.ranges.idempotency import IdempotencyKey
+from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.transactions.steps import Steps
 from multiraft.types import Member
 

@@ -10,11 +10,11 @@ from typing import Any, Final
 
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.groups.group import Group
-from multiraft.ranges.commands import Call
 from multiraft.ranges.database import Database
-from multiraft.ranges.functions import GET, PUT
-from multiraft.ranges.limits import check_bytes, check_key
-from multiraft.ranges.requests import Request
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.functions import GET, PUT
+from multiraft.ranges.model.limits import check_bytes, check_key
+from multiraft.ranges.requests.request import Request
 
 
 class _OnlyResult:

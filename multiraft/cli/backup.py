@@ -82,7 +82,7 @@ def backup(
         return _keep(folder, as_json)
     if base is not None or not (per_group or has_group_snapshots(folder)):
         from multiraft.ranges.backup.copy import BackupExists
-        from multiraft.ranges.errors import UpgradeInProgress
+        from multiraft.ranges.model.errors import UpgradeInProgress
 
         try:
             return _save_consistently(folder, base, pause_s, timeout_s, api, as_json)

@@ -29,12 +29,12 @@ from multiraft.interfaces import MachineFactory
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.types import FUNCTIONS, strings
 from multiraft.ranges import Database, StoreState
-from multiraft.ranges.functions import by_name
-from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.machine.machine import RangeMachines
+from multiraft.ranges.model.functions import by_name
 from multiraft.ranges.open import CACHE_BYTES, FOLDER, KIND, running
+from multiraft.ranges.requests.tasks import gather
 from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.shared import open_directory
-from multiraft.ranges.tasks import gather
 
 AT_ONCE: Final = 256
 """Records that are loaded, or looked for, at a time."""

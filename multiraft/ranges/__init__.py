@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
-    from multiraft.ranges.errors import (
+    from multiraft.ranges.feeds.change import Change, ChangePage
+    from multiraft.ranges.legacy.claims import StoreState
+    from multiraft.ranges.model.errors import (
         Abort,
         AccessDenied,
         BackupFailed,
@@ -22,18 +24,16 @@ if TYPE_CHECKING:
         UpgradeInProgress,
         WatchConflict,
     )
-    from multiraft.ranges.feeds.change import Change, ChangePage
-    from multiraft.ranges.functions import Function, function
-    from multiraft.ranges.item import Fields, Item
-    from multiraft.ranges.legacy.claims import StoreState
-    from multiraft.ranges.limits import KEY_BYTES_MAX, KEYS_MAX, check_key
+    from multiraft.ranges.model.functions import Function, function
+    from multiraft.ranges.model.item import Fields, Item
+    from multiraft.ranges.model.limits import KEY_BYTES_MAX, KEYS_MAX, check_key
+    from multiraft.ranges.model.values import Refused
     from multiraft.ranges.open import open_database
     from multiraft.ranges.remote.client import connect
     from multiraft.ranges.remote.server import serve_clients
-    from multiraft.ranges.requests import Seen
-    from multiraft.ranges.scans import Page
+    from multiraft.ranges.requests.request import Seen
+    from multiraft.ranges.requests.scans import Page
     from multiraft.ranges.transactions.transaction import Transaction
-    from multiraft.ranges.values import Refused
 
 __all__ = [
     "KEYS_MAX",
@@ -72,7 +72,7 @@ __all__ = [
 # Imported on first use, so that reading a configuration file does not load the engine and RocksDB.
 _EXPORTS = {
     "database": ("Database", "DatabaseStatistics", "Pipeline"),
-    "errors": (
+    "model.errors": (
         "Abort",
         "AccessDenied",
         "BackupFailed",
@@ -86,17 +86,17 @@ _EXPORTS = {
         "WatchConflict",
     ),
     "feeds.change": ("Change", "ChangePage"),
-    "functions": ("Function", "function"),
-    "item": ("Fields", "Item"),
+    "model.functions": ("Function", "function"),
+    "model.item": ("Fields", "Item"),
     "legacy.claims": ("StoreState",),
-    "limits": ("KEYS_MAX", "KEY_BYTES_MAX", "check_key"),
+    "model.limits": ("KEYS_MAX", "KEY_BYTES_MAX", "check_key"),
     "open": ("open_database",),
     "remote.client": ("connect",),
     "remote.server": ("serve_clients",),
-    "requests": ("Seen",),
-    "scans": ("Page",),
+    "requests.request": ("Seen",),
+    "requests.scans": ("Page",),
     "transactions.transaction": ("Transaction",),
-    "values": ("Refused",),
+    "model.values": ("Refused",),
 }
 
 if not TYPE_CHECKING:

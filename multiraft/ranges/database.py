@@ -14,26 +14,27 @@ from multiraft.cluster.routing.batching import Order, Waiter
 from multiraft.ranges.backup.copy import write_backup
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.backup.pins import Pins
-from multiraft.ranges.commands import Call, code_of, error_of
 from multiraft.ranges.feeds.change import ChangePage
 from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.feeds.service import Feeds
-from multiraft.ranges.functions import GET, PUT, VERSION
-from multiraft.ranges.housekeeping import Housekeeping
-from multiraft.ranges.idempotency import IdempotencyKey, Token, digest_of, make_token
-from multiraft.ranges.item import Item, Pair
-from multiraft.ranges.limits import check_bytes, check_key
-from multiraft.ranges.listing import Listing
-from multiraft.ranges.long_polls import LongPolls
-from multiraft.ranges.replica import READ_ONE
-from multiraft.ranges.requests import Invocation, Request, Seen, check_seen
-from multiraft.ranges.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span, read_page
-from multiraft.ranges.sender import Sender
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.functions import GET, PUT, VERSION
+from multiraft.ranges.model.item import Item, Pair
+from multiraft.ranges.model.limits import check_bytes, check_key
+from multiraft.ranges.model.outcomes import code_of, error_of
+from multiraft.ranges.model.tokens import IdempotencyKey, Token, digest_of, make_token
+from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.requests.housekeeping import Housekeeping
+from multiraft.ranges.requests.listing import Listing
+from multiraft.ranges.requests.long_polls import LongPolls
+from multiraft.ranges.requests.recovery import Recovery
+from multiraft.ranges.requests.replica import READ_ONE
+from multiraft.ranges.requests.request import Invocation, Request, Seen, check_seen
+from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span, read_page
+from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.requests.waiting import Waiting
 from multiraft.ranges.state.rows import SUMS
-from multiraft.ranges.transactions.recovery import Recovery
 from multiraft.ranges.transactions.transaction import Transaction
-from multiraft.ranges.values import dumps, loads
-from multiraft.ranges.waiting import Waiting
 
 R = TypeVar("R")
 Ts = TypeVarTuple("Ts")

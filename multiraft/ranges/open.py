@@ -15,20 +15,20 @@ from multiraft.cluster import ClusterConfig, Node, PeersConfig, open_node
 from multiraft.errors import ConfigError
 from multiraft.ranges.backup.restore import stage, unstage
 from multiraft.ranges.database import Database
-from multiraft.ranges.functions import AnyFunction, by_name
-from multiraft.ranges.housekeeping import Housekeeping
 from multiraft.ranges.legacy import server as legacy
-from multiraft.ranges.machine import RangeMachines
-from multiraft.ranges.peers import Peers
-from multiraft.ranges.proposer import QUEUE, Proposer
-from multiraft.ranges.replica import READ_ONE, Replicas
-from multiraft.ranges.scans import SCAN, serve_page
-from multiraft.ranges.sender import Sender
+from multiraft.ranges.machine.machine import RangeMachines
+from multiraft.ranges.model.functions import AnyFunction, by_name
+from multiraft.ranges.requests.housekeeping import Housekeeping
+from multiraft.ranges.requests.peers import Peers
+from multiraft.ranges.requests.proposer import QUEUE, Proposer
+from multiraft.ranges.requests.queue import LockQueue
+from multiraft.ranges.requests.recovery import Recovery
+from multiraft.ranges.requests.replica import READ_ONE, Replicas
+from multiraft.ranges.requests.scans import SCAN, serve_page
+from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.shared import open_directory
-from multiraft.ranges.tasks import Tasks
-from multiraft.ranges.transactions.queue import LockQueue
-from multiraft.ranges.transactions.recovery import Recovery
 from multiraft.threads import require_trio, run_in_thread
 
 KIND: Final = "a database of multiraft.ranges"

@@ -18,7 +18,7 @@ import trio
 from multiraft import errors
 from multiraft.config import HostConfig
 from multiraft.ranges import Abort, Conflict, Database
-from multiraft.ranges.functions import AnyFunction, by_name
+from multiraft.ranges.model.functions import AnyFunction, by_name
 from multiraft.ranges.state.rows import KEY_AT, NUMBER
 from multiraft.testing.determinism import IN_SECOND_PROCESS, Determinism
 from multiraft.testing.simulator.database import DatabaseProcess

@@ -26,10 +26,10 @@ from typing import Any, Final
 
 import outcome
 
-from multiraft.ranges.errors import Abort
-from multiraft.ranges.functions import AnyFunction
-from multiraft.ranges.item import Item
-from multiraft.ranges.values import dumps, loads
+from multiraft.ranges.model.errors import Abort
+from multiraft.ranges.model.functions import AnyFunction
+from multiraft.ranges.model.item import Item
+from multiraft.ranges.model.values import dumps, loads
 
 SAMPLES_MAX: Final = 500
 SAMPLE_BYTES_MAX: Final = 64 << 10

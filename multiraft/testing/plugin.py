@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from multiraft import aio, sync
     from multiraft.cluster import ClusterConfig
     from multiraft.ranges import Database
-    from multiraft.ranges.functions import AnyFunction
+    from multiraft.ranges.model.functions import AnyFunction
 
 
 class _WithoutRewriting:

@@ -21,9 +21,7 @@ from multiraft.cli.ports import free_ports
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import Served, open_kv
-from multiraft.ranges.legacy.commands import (
-    encode_put,
-)
+from multiraft.ranges.model.legacy import encode_put
 from tests.cluster.joined import Process, command, processes, until, write
 from tests.kv.hosts import config, free_addresses
 from tests.ranges.machines import open_machines

@@ -7,8 +7,9 @@ import pytest
 import trio
 
 from multiraft.kv.config import RedisPort
-from multiraft.ranges.commands import AHEAD, REWIND
-from multiraft.ranges.state.keyspace import PURGE_KEYS
+from multiraft.ranges.machine.keyspace import PURGE_KEYS
+from multiraft.ranges.model.commands import REWIND
+from multiraft.ranges.model.outcomes import AHEAD
 from multiraft.types import Member
 from tests.kv.hosts import open_one, three_hosts, wait_ready
 from tests.kv.redis.servers import Client

@@ -27,7 +27,7 @@ from multiraft.kv.http import app
 from multiraft.kv.http.answers import failure_of
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
-from multiraft.ranges.replica import Replicas
+from multiraft.ranges.requests.replica import Replicas
 from multiraft.storage.reserve import Reserve
 from tests.kv.hosts import config, open_one, wait_ready
 from tests.ranges.machines import (

@@ -11,9 +11,7 @@ from multiraft.cluster.bootstrap.join import DirectoryRequest
 from multiraft.cluster.site import Site
 from multiraft.kv.ranges import Ranges
 from multiraft.ranges import StoreState
-from multiraft.ranges.legacy.commands import (
-    encode_found,
-)
+from multiraft.ranges.model.legacy import encode_found
 from tests.kv.hosts import open_one, wait_ready
 
 

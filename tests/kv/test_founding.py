@@ -23,10 +23,7 @@ from multiraft.kv.config import RedisPort, members_of
 from multiraft.kv.ranges import FIRST_GROUP, Ranges
 from multiraft.kv.serve import Served, open_kv
 from multiraft.ranges import StoreState
-from multiraft.ranges.legacy.commands import (
-    CLEAR_PROTOCOL,
-    FOUND_PROTOCOL,
-)
+from multiraft.ranges.model.legacy import CLEAR_PROTOCOL, FOUND_PROTOCOL
 from tests.cluster.test_any_key import until
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
 

@@ -19,7 +19,7 @@ from multiraft.cluster.standing import leads
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import Served
 from multiraft.messages import Envelope, Hello, Lane, MessageType, has_entries
-from multiraft.ranges.machine import RangeMachine
+from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.reserve import Reserve
 from multiraft.types import Member

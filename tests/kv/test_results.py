@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from multiraft.kv.config import RedisPort
-from multiraft.ranges.execution import RESULT_BYTES_MAX
+from multiraft.ranges.machine.execution import RESULT_BYTES_MAX
 from tests.kv.hosts import open_one, wait_ready
 from tests.kv.redis.servers import Client
 

@@ -25,7 +25,7 @@ from multiraft.kv.config import RedisPort, members_of
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
 from multiraft.messages import Envelope, Hello, Lane
-from multiraft.ranges import apply
+from multiraft.ranges.machine import apply
 from multiraft.types import Member
 from tests.host.helpers import until
 from tests.kv.hosts import config, free_addresses, open_one, three_hosts, wait_ready

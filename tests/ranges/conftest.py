@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.machine.machine import RangeMachines
 from tests.ranges.machines import (
     open_machines,
 )

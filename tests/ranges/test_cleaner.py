@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.state.rows import DELETED, after
 from tests.ranges.machines import (
     encode_delete,

@@ -5,7 +5,8 @@ import random
 import pytest
 import trio
 
-from multiraft.ranges import Abort, listing
+from multiraft.ranges import Abort
+from multiraft.ranges.requests import listing
 from multiraft.ranges.state import rocks
 from multiraft.ranges.state.rows import applied_row
 from tests.ranges.hosts import add, one_host, push, reshape, until

@@ -15,9 +15,9 @@ from multiraft.ranges import (
     TransactionTooLarge,
     UnknownFunction,
     function,
-    housekeeping,
     open_database,
 )
+from multiraft.ranges.requests import housekeeping
 from tests.ranges.hosts import (
     FUNCTIONS,
     add,

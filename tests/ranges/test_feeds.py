@@ -9,9 +9,10 @@ import pytest
 import trio
 
 from multiraft import HostClosed
-from multiraft.ranges import Abort, Change, Compacted, function, housekeeping, long_polls, open_database
+from multiraft.ranges import Abort, Change, Compacted, function, open_database
 from multiraft.ranges.feeds import pages, reader
-from multiraft.ranges.feeds.span_map import SpanMap
+from multiraft.ranges.model.span_map import SpanMap
+from multiraft.ranges.requests import housekeeping, long_polls
 from multiraft.ranges.state.rows import CHANGES
 from tests.ranges.hosts import FUNCTIONS, add, config, lease, one_host, push, reshape, two_hosts, until
 

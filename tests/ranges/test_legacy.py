@@ -6,11 +6,12 @@ from pathlib import Path
 import pytest
 
 from multiraft.kv.types import FUNCTIONS, hashes, strings
-from multiraft.ranges import UpgradeInProgress, WatchConflict, open_database, peers
+from multiraft.ranges import UpgradeInProgress, WatchConflict, open_database
 from multiraft.ranges import open as wiring
-from multiraft.ranges.functions import by_name
-from multiraft.ranges.legacy import commands
-from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.machine.machine import RangeMachines
+from multiraft.ranges.model import legacy as commands
+from multiraft.ranges.model.functions import by_name
+from multiraft.ranges.requests import peers
 from multiraft.ranges.state.shared import open_directory
 from tests.ranges import old_log
 from tests.ranges.hosts import config, pending, reshape, until

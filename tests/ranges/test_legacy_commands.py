@@ -12,9 +12,10 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from multiraft.ranges import KEY_BYTES_MAX, Refused
-from multiraft.ranges.commands import Rejected, UnknownCommand
 from multiraft.ranges.legacy.claims import _record
-from multiraft.ranges.legacy.commands import (
+from multiraft.ranges.machine.machine import RangeMachines
+from multiraft.ranges.model.commands import UnknownCommand
+from multiraft.ranges.model.legacy import (
     OPERATIONS,
     Moved,
     Write,
@@ -26,7 +27,7 @@ from multiraft.ranges.legacy.commands import (
     encode_operations,
     encode_put,
 )
-from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.model.outcomes import Rejected
 from multiraft.types import KeyRange
 from tests.ranges.machines import ask, scan
 from tests.ranges.test_state import entries, rows

@@ -7,14 +7,24 @@ import cbor2
 import pytest
 
 from multiraft.cluster.table import Table
-from multiraft.ranges import commands as c
 from multiraft.ranges.feeds import cursors
 from multiraft.ranges.feeds.pages import PageReader, find_problem
-from multiraft.ranges.functions import by_name
-from multiraft.ranges.idempotency import make_token
-from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.machine.machine import RangeMachines
+from multiraft.ranges.model import commands as c
+from multiraft.ranges.model.functions import by_name
+from multiraft.ranges.model.outcomes import (
+    APPLIED,
+    BARRED,
+    BARRED_NOW,
+    BLOCKED,
+    CHANGED,
+    FORGOTTEN,
+    REPLAYED,
+    TOO_LARGE,
+)
+from multiraft.ranges.model.tokens import make_token
+from multiraft.ranges.model.values import Refused, dumps, loads
 from multiraft.ranges.state.shared import open_directory
-from multiraft.ranges.values import Refused, dumps, loads
 from multiraft.types import Entry, KeyRange
 from tests.ranges.hosts import FUNCTIONS
 
@@ -49,26 +59,26 @@ def apply(machine, *entries):
 
 def test_a_settled_id_is_never_applied_even_after_its_tombstone_has_expired(machines):
     machine, late = machines(1), write(b"5", ("add", b"a", 1))
-    assert apply(machine, entry(c.SETTLE, b"5")) == [c.BARRED_NOW, None]
-    assert apply(machine, late) == [[c.BARRED, b""]]
+    assert apply(machine, entry(c.SETTLE, b"5")) == [BARRED_NOW, None]
+    assert apply(machine, late) == [[BARRED, b""]]
     apply(machine, entry(c.EXPIRE, 0, [b"5"], []))
     machine = machines(1)
-    assert apply(machine, late) == [[c.BARRED, b"5"]]
-    assert apply(machine, entry(c.SETTLE, b"5")) == [c.FORGOTTEN, None]
+    assert apply(machine, late) == [[BARRED, b"5"]]
+    assert apply(machine, entry(c.SETTLE, b"5")) == [FORGOTTEN, None]
 
 
 def test_a_commit_record_expires_only_after_it_is_closed(machines):
     machine, expire = machines(1), entry(c.EXPIRE, 0, [b"1"], [])
     machine.key_range = KeyRange(b"", b"m")
     apply(machine, entry(c.WRITE, 0, b"1", [], [dumps([[], [], None])], None, [[b"x", None]]))
-    assert apply(machine, expire, entry(c.SETTLE, b"1"))[0] == c.APPLIED
-    assert apply(machine, entry(c.CLOSE, b"1"), expire, entry(c.SETTLE, b"1"))[0] == c.FORGOTTEN
+    assert apply(machine, expire, entry(c.SETTLE, b"1"))[0] == APPLIED
+    assert apply(machine, entry(c.CLOSE, b"1"), expire, entry(c.SETTLE, b"1"))[0] == FORGOTTEN
 
 
 def test_an_entry_sees_earlier_entries_of_the_same_apply_call(machines):
     machine = machines(1)
     scanned = write(b"2", checks=[[b"a", None, 0, 0]])
-    assert apply(machine, write(b"1", ("push", b"b", b"x")), scanned) == [[c.CHANGED, b"a"]]
+    assert apply(machine, write(b"1", ("push", b"b", b"x")), scanned) == [[CHANGED, b"a"]]
     (results,) = apply(machine, write(b"3", ("push", b"b", b"y")), write(b"4", ("listed", b"b", None, True)))
     assert loads(results) == [[b"y", b"x"]]
 
@@ -90,7 +100,7 @@ def test_a_deletion_stays_visible_to_a_watch_after_many_others_and_a_snapshot(ma
     others = [b"%d" % n for n in range(3000)]
     apply(machines(1), put(b"1", [b"a"], b""), put(b"2", others, b""), put(b"3", [b"a", *others], None))
     machines(2).restore(machines(1).snapshot())
-    assert apply(machines(2), write(b"4", checks=[[b"a", 0, 0]])) == [[c.CHANGED, b"a"]]
+    assert apply(machines(2), write(b"4", checks=[[b"a", 0, 0]])) == [[CHANGED, b"a"]]
     assert apply(machines(2), write(b"5", checks=[[b"a", 0, 3]])) == [dumps([])]
 
 
@@ -104,7 +114,7 @@ def test_a_staged_call_survives_a_snapshot_and_runs_only_if_it_is_whole(machines
     apply(machines(1), first)
     machines(2).restore(machines(1).snapshot())
     assert apply(machines(2), second, commit) == [dumps([5])]
-    assert apply(machines(1), entry(c.RESOLVE, b"1", False), second, commit) == [[c.BARRED, None]]
+    assert apply(machines(1), entry(c.RESOLVE, b"1", False), second, commit) == [[BARRED, None]]
     assert not machines(1).makes_room(first)
 
 
@@ -131,9 +141,9 @@ def test_the_recorded_formats_are_read(machines):
         item = machine.keys.load(b"a")
         assert (item.value, item.tag, item.expires_ms) == (b"value", 7, 6000)
         assert item.fields.scan() == [(bytes(4), b"field")]
-        assert apply(machine, entry(c.SETTLE, b"1")) == [c.APPLIED, [dumps([None, 1])]]
-        assert apply(machine, write(b"3", token=TOKEN))[0][0] == c.REPLAYED
-        assert apply(machine, write(b"4", ("add", b"b", 1))) == [[c.BLOCKED, None]]
+        assert apply(machine, entry(c.SETTLE, b"1")) == [APPLIED, [dumps([None, 1])]]
+        assert apply(machine, write(b"3", token=TOKEN))[0][0] == REPLAYED
+        assert apply(machine, write(b"4", ("add", b"b", 1))) == [[BLOCKED, None]]
         assert apply(machine, entry(c.RESOLVE, b"2", True), write(b"5", ("add", b"b", 1))) == [dumps([6])]
     table = Table.decode(directory)
     assert (table.settings.idempotency_s, table.encode()) == (60, directory)
@@ -168,7 +178,7 @@ def test_retained_spans_are_limited_and_a_settled_request_changes_none(machines)
         return cbor2.dumps([c.FORMAT, c.RETAIN, b"%03d" % number, b"%03d!" % number, id_, b"epoch", 1000])
 
     machine = machines(1)
-    assert apply(machine, entry(c.SETTLE, b"2"), retain(0, b"2"))[0][0] == c.BARRED
+    assert apply(machine, entry(c.SETTLE, b"2"), retain(0, b"2"))[0][0] == BARRED
     assert machine.keys.history is None
-    assert apply(machine, *map(retain, range(257)))[0][0] == c.TOO_LARGE
+    assert apply(machine, *map(retain, range(257)))[0][0] == TOO_LARGE
     assert apply(machine, retain(255)) == [b"255!"]

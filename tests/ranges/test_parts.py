@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from multiraft.ranges.commands import CHANGED
-from multiraft.ranges.machine import RangeMachine, RangeMachines
+from multiraft.ranges.machine.machine import RangeMachine, RangeMachines
+from multiraft.ranges.model.outcomes import CHANGED
+from multiraft.ranges.model.values import dumps
 from multiraft.ranges.state import parts
 from multiraft.ranges.state.parts import Parts
 from multiraft.ranges.state.rows import DELETED, Space, after
-from multiraft.ranges.values import dumps
 from multiraft.types import Entry, KeyRange
 from tests.ranges.machines import (
     ask,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.state.rows import DELETED, NUMBER, STANDING, after, applied_row
 from multiraft.types import KeyRange
 from tests.ranges.machines import (

@@ -1,8 +1,8 @@
 """A range's locks, in memory and reloaded from their rows."""
 
-from multiraft.ranges.item import Effect
-from multiraft.ranges.receipts import Pending
-from multiraft.ranges.transactions.locks import Footprint, Lock
+from multiraft.ranges.machine.receipts import Pending
+from multiraft.ranges.model.item import Effect
+from multiraft.ranges.model.locks import Footprint, Lock
 
 
 def test_intents_keep_their_order_in_a_replica_that_restarts_after_a_merge(machines):

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from multiraft.cluster.machines import NOT_MINE
-from multiraft.ranges.commands import MOVED, Rejected
-from multiraft.ranges.machine import RangeMachine, RangeMachines
+from multiraft.ranges.machine.machine import RangeMachine, RangeMachines
+from multiraft.ranges.model.outcomes import MOVED, Rejected
+from multiraft.ranges.model.values import dumps
 from multiraft.ranges.state.rows import DELETED, SHARED_UNSAID, Space, after, part_row
-from multiraft.ranges.values import dumps
 from multiraft.types import Entry, KeyRange
 from tests.ranges.machines import (
     ask,

@@ -13,7 +13,7 @@ from multiraft.backup import read_manifest
 from multiraft.host.saved import saved_chunks
 from multiraft.ranges.backup import copy
 from multiraft.ranges.backup.chain import Chain
-from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.state.cleaner import Cleaner
 from multiraft.ranges.state.shared import SharedState
 from multiraft.testing.simulator.rows import MemoryRows

@@ -5,16 +5,18 @@ from functools import partial
 import attrs
 
 from multiraft.errors import OutcomeUnknown
-from multiraft.ranges import apply, commands, execution, idempotency, proposer, replica
 from multiraft.ranges.backup import cut, pins
 from multiraft.ranges.backup.chain import Chain
-from multiraft.ranges.machine import RangeMachine
-from multiraft.ranges.proposer import Proposer
-from multiraft.ranges.receipts import Pending
-from multiraft.ranges.transactions import queue
+from multiraft.ranges.machine import apply, execution, idempotency
+from multiraft.ranges.machine.machine import RangeMachine
+from multiraft.ranges.machine.receipts import Pending
+from multiraft.ranges.model import commands
+from multiraft.ranges.model.locks import Footprint
+from multiraft.ranges.model.outcomes import BARRED, BARRED_EARLIER, FORGOTTEN
+from multiraft.ranges.requests import proposer, queue, replica
+from multiraft.ranges.requests.proposer import Proposer
+from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.transactions.attempt import Attempt
-from multiraft.ranges.transactions.locks import Footprint
-from multiraft.ranges.transactions.recovery import Recovery
 from tests.sim import database_scenes as scenes
 from tests.sim.database_scenes import merge, nothing, recovery, split
 
@@ -87,7 +89,7 @@ def a_prepare_is_resent(patch):
 @found_by("batch")
 def an_unknown_outcome_is_retried_without_settle(patch):
     async def find_out(_, entry, _unknown):
-        return [[commands.BARRED, None]] * len(apply.requests_in(entry))
+        return [[BARRED, None]] * len(apply.requests_in(entry))
 
     patch.setattr(Proposer, "find_out", find_out)
 
@@ -101,7 +103,7 @@ def expired_ids_are_admitted(patch):
 def an_expired_receipt_means_not_applied(patch):
     async def settle(real, *arguments):
         verdict, outcomes = await real(*arguments)
-        return commands.BARRED_EARLIER if verdict == commands.FORGOTTEN else verdict, outcomes
+        return BARRED_EARLIER if verdict == FORGOTTEN else verdict, outcomes
 
     wrap(patch, Proposer, "settle", settle)
 

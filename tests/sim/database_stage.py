@@ -8,8 +8,8 @@ import trio
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.host.calls import Later
-from multiraft.ranges import commands
-from multiraft.ranges.proposer import ID_AT, PROPOSE, QUEUE
+from multiraft.ranges.model import commands
+from multiraft.ranges.requests.proposer import ID_AT, PROPOSE, QUEUE
 from multiraft.testing.simulator.world import Violation
 from tests.sim.fleet import run_fleet
 from tests.sim.fleet_database import BUSY, DatabaseFleet

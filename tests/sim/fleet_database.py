@@ -8,7 +8,7 @@ import trio
 
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import OutcomeUnknown
-from multiraft.ranges import housekeeping, proposer
+from multiraft.ranges.requests import housekeeping, proposer
 from multiraft.ranges.state.rows import KEY_AT
 from multiraft.ranges.transactions import coordinator
 from multiraft.testing.simulator.database import DatabaseProcess

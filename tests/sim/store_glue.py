@@ -6,7 +6,7 @@ import trio
 
 from multiraft.cluster.routing.batching import Batcher
 from multiraft.kv.redis.session import Session
-from multiraft.ranges.machine import RangeMachine
+from multiraft.ranges.machine.machine import RangeMachine
 
 
 async def pipeline(server, commands, gap_s, received):

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from multiraft.cluster.standing import leads
-from multiraft.ranges.commands import WRITE
+from multiraft.ranges.model.commands import WRITE
 from tests.sim.database_clients import add
 from tests.sim.database_stage import play
 

@@ -6,11 +6,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from multiraft.ranges import Compacted, machine
+from multiraft.ranges import Compacted
 from multiraft.ranges.feeds import pages, service
 from multiraft.ranges.feeds.cursors import advanced
-from multiraft.ranges.feeds.history import History
-from multiraft.ranges.machine import RangeMachine
+from multiraft.ranges.machine import machine
+from multiraft.ranges.machine.history import History
+from multiraft.ranges.machine.machine import RangeMachine
 from tests.sim.cluster import SimulationFailed
 from tests.sim.database_mutants import wrap
 from tests.sim.database_stage import WrongResult, expect, play

@@ -18,8 +18,8 @@ import cbor2
 from multiraft.backup import Manifest, SavedRange, read_chain, write_manifest
 from multiraft.host.saved import RangeFile, saved_chunks
 from multiraft.ranges.backup.pages import BaseMarks, Segment, tables
-from multiraft.ranges.errors import BackupFailed
-from multiraft.ranges.receipts import HORIZONS, HORIZONS_SLOT
+from multiraft.ranges.machine.receipts import HORIZONS, HORIZONS_SLOT
+from multiraft.ranges.model.errors import BackupFailed
 from multiraft.ranges.state.bulk import BLOCK_BYTES, BLOCK_ROWS
 from multiraft.ranges.state.rows import NUMBER, PENDING
 from multiraft.ranges.state.stream import (

@@ -22,7 +22,7 @@ from multiraft.host.saved import has_group_snapshots, range_files
 from multiraft.ranges.backup.chain import Chain, RangeWriter
 from multiraft.ranges.backup.pages import Segment
 from multiraft.ranges.backup.protocol import CUT, LEASE_S, READ, RELEASE, RENEW, check_pause, decode
-from multiraft.ranges.errors import BackupFailed
+from multiraft.ranges.model.errors import BackupFailed
 from multiraft.threads import run_in_thread
 
 RANGES_PER_HOST: Final = 2

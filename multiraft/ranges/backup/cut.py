@@ -34,10 +34,10 @@ from multiraft.ranges.backup.protocol import (
     check_pause,
     encode_error,
 )
-from multiraft.ranges.errors import BackupFailed, Conflict, UpgradeInProgress
-from multiraft.ranges.limits import FIRST_KEY
-from multiraft.ranges.peers import PROTOCOL
-from multiraft.ranges.tasks import Tasks
+from multiraft.ranges.model.errors import BackupFailed, Conflict, UpgradeInProgress
+from multiraft.ranges.model.limits import FIRST_KEY
+from multiraft.ranges.requests.peers import PROTOCOL
+from multiraft.ranges.requests.tasks import Tasks
 from multiraft.types import DIRECTORY, GroupId
 
 PAUSES_MAX: Final = 3

@@ -17,10 +17,10 @@ from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.ranges.backup.pages import BaseMarks, read_page
 from multiraft.ranges.backup.protocol import CALL, LEASE_S, PIN, READ, RELEASE, RESUME, encode_error
-from multiraft.ranges.commands import Rejected
-from multiraft.ranges.errors import BackupFailed
-from multiraft.ranges.machine import RangeMachine
-from multiraft.ranges.replica import Replicas, machine_of
+from multiraft.ranges.machine.machine import RangeMachine
+from multiraft.ranges.model.errors import BackupFailed
+from multiraft.ranges.model.outcomes import Rejected
+from multiraft.ranges.requests.replica import Replicas, machine_of
 from multiraft.ranges.state.parts import Parts
 from multiraft.ranges.state.rocks import View
 from multiraft.types import GroupId

@@ -17,7 +17,7 @@ import cbor2
 
 from multiraft import cbor
 from multiraft.errors import HostUnreachable, NoLeader, OutcomeUnknown
-from multiraft.ranges.errors import BackupFailed, Conflict, UpgradeInProgress
+from multiraft.ranges.model.errors import BackupFailed, Conflict, UpgradeInProgress
 
 CALL: Final = "ranges-backup"
 CUT, PIN, RESUME, READ, RENEW, RELEASE = "cut", "pin", "resume", "read", "renew", "release"

@@ -1,1 +1,1 @@
-"""Change feeds: the history that ranges keep, cursors into it, and its readers."""
+"""Change feeds: cursors into the history that ranges keep, and its readers."""

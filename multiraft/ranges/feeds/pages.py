@@ -12,9 +12,9 @@ from typing import Final
 import cbor2
 
 from multiraft.ranges.feeds.cursors import Cursor, Piece, Place, advanced
-from multiraft.ranges.feeds.history import History, Stored, position_after
-from multiraft.ranges.feeds.span_map import SpanMap
-from multiraft.ranges.state.keyspace import Keyspace
+from multiraft.ranges.machine.history import History, Stored, position_after
+from multiraft.ranges.machine.keyspace import Keyspace
+from multiraft.ranges.model.span_map import SpanMap
 from multiraft.ranges.state.rows import Head, after
 
 PAGE_BYTES: Final = 512 << 10

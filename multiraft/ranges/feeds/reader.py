@@ -14,8 +14,8 @@ from multiraft.ranges.feeds import cursors
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.feeds.cursors import Cursor, Piece, has_reached
 from multiraft.ranges.feeds.service import Feeds
-from multiraft.ranges.tasks import gather
-from multiraft.ranges.transactions.locks import Span
+from multiraft.ranges.model.spans import Span
+from multiraft.ranges.requests.tasks import gather
 
 RANGES_PER_PAGE: Final = 8
 PROGRESS_S: Final = 5.0

@@ -11,17 +11,18 @@ import trio
 
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.groups.group import Group
-from multiraft.ranges.commands import BARRED, FORMAT, RETAIN, code_of, error_of
-from multiraft.ranges.errors import Compacted
 from multiraft.ranges.feeds.cursors import Cursor, Piece, advanced, has_reached, pieces_from
-from multiraft.ranges.feeds.history import position_after
 from multiraft.ranges.feeds.pages import COMPACTED, NOT_RETAINED, PageReader, find_problem, first_unread
-from multiraft.ranges.long_polls import LongPolls
-from multiraft.ranges.machine import RangeMachine
-from multiraft.ranges.replica import reachable
-from multiraft.ranges.sender import Sender
-from multiraft.ranges.tasks import gather
-from multiraft.ranges.transactions.locks import Span, lower
+from multiraft.ranges.machine.history import position_after
+from multiraft.ranges.machine.machine import RangeMachine
+from multiraft.ranges.model.commands import FORMAT, RETAIN
+from multiraft.ranges.model.errors import Compacted
+from multiraft.ranges.model.outcomes import BARRED, code_of, error_of
+from multiraft.ranges.model.spans import Span, lower
+from multiraft.ranges.requests.long_polls import LongPolls
+from multiraft.ranges.requests.replica import reachable
+from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.requests.tasks import gather
 
 READERS_MAX: Final = 32
 """Feeds of this host that collect a page at the same time, which bounds their memory."""

@@ -1,1 +1,1 @@
-"""The key-value store's log entries and RPC methods of protocol 7, for old logs and rolling upgrades."""
+"""Serves hosts of protocol 7, and clusters without a directory group. Lower layers have a `legacy.py`."""

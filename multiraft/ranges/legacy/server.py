@@ -12,14 +12,16 @@ from multiraft.cluster.routing.wire import is_elsewhere
 from multiraft.errors import GroupMerged, MultiraftError, OutcomeUnknown, ProposalTooLarge, StorageFull
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
-from multiraft.ranges import listing, values
-from multiraft.ranges.commands import MOVED, Call, Rejected, error_of
-from multiraft.ranges.legacy import client
-from multiraft.ranges.legacy.commands import MANY_KEYS, Moved, calls_of, dumps
-from multiraft.ranges.limits import FIRST_KEY
-from multiraft.ranges.replica import YOUNGEST, NotHere, reachable
-from multiraft.ranges.scans import serve_page
-from multiraft.ranges.sender import Sender
+from multiraft.ranges.model import values
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.legacy import MANY_KEYS, Moved, calls_of, dumps
+from multiraft.ranges.model.limits import FIRST_KEY
+from multiraft.ranges.model.outcomes import MOVED, Rejected, error_of
+from multiraft.ranges.requests import legacy as client
+from multiraft.ranges.requests import listing
+from multiraft.ranges.requests.replica import YOUNGEST, NotHere, reachable
+from multiraft.ranges.requests.scans import serve_page
+from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.state.rows import STRING
 
 ELSEWHERE: Final = (NotHere, GroupMerged)

@@ -14,18 +14,18 @@ import trio
 
 from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
 from multiraft.errors import ConfigError
-from multiraft.ranges.commands import Call
 from multiraft.ranges.database import Database
-from multiraft.ranges.errors import AccessDenied
 from multiraft.ranges.feeds.change import Change, ChangePage
-from multiraft.ranges.functions import Function, by_name
-from multiraft.ranges.idempotency import IdempotencyKey, digest_of
-from multiraft.ranges.limits import check_bytes
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.errors import AccessDenied
+from multiraft.ranges.model.functions import Function, by_name
+from multiraft.ranges.model.limits import check_bytes
+from multiraft.ranges.model.tokens import IdempotencyKey, digest_of
 from multiraft.ranges.remote.hosts import Failed, Hosts, Retry, uncertain
 from multiraft.ranges.remote.keys import encode_key
 from multiraft.ranges.remote.transaction import transact
-from multiraft.ranges.requests import Invocation, Seen, check_seen, make_call
-from multiraft.ranges.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span
+from multiraft.ranges.requests.request import Invocation, Seen, check_seen, make_call
+from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span
 from multiraft.ranges.transactions.transaction import Transaction
 from multiraft.threads import require_trio, run_in_thread
 from multiraft.transport.tls import load_tls

@@ -23,9 +23,9 @@ from multiraft.errors import (
     StorageFull,
     outcome_unknown,
 )
-from multiraft.ranges.errors import AccessDenied, TransactionTooLarge, UpgradeInProgress
+from multiraft.ranges.model.errors import AccessDenied, TransactionTooLarge, UpgradeInProgress
+from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.remote import wire
-from multiraft.ranges.values import dumps, loads
 
 PAUSE_S_MIN: Final = 0.02
 PAUSE_S_MAX: Final = 0.5

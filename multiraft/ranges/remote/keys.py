@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 
-from multiraft.ranges.idempotency import IdempotencyKey, make_token
+from multiraft.ranges.model.tokens import IdempotencyKey, make_token
 
 
 def encode_key(key: IdempotencyKey | None) -> bytes:

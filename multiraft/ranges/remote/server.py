@@ -12,10 +12,10 @@ from quart import Response, request
 from multiraft.admin.web import HttpApp
 from multiraft.errors import HostUnreachable
 from multiraft.ranges.database import Database
-from multiraft.ranges.functions import AnyFunction
+from multiraft.ranges.model.functions import AnyFunction
+from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.service import READS, Service
-from multiraft.ranges.values import dumps
 
 INLINE_BYTES_MAX: Final = 16 << 10
 """A longer body is decoded in a thread, so that heartbeats continue."""

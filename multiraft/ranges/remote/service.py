@@ -10,17 +10,17 @@ from typing import Any, Final, cast
 import attrs
 import trio
 
-from multiraft.ranges.commands import Call
 from multiraft.ranges.database import Database
-from multiraft.ranges.errors import Abort, UnknownFunction
 from multiraft.ranges.feeds.reader import Feed
-from multiraft.ranges.functions import GET, PUT, VERSION, AnyFunction
-from multiraft.ranges.idempotency import Token
-from multiraft.ranges.limits import KEYS_MAX, check_key
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.errors import Abort, UnknownFunction
+from multiraft.ranges.model.functions import GET, PUT, VERSION, AnyFunction
+from multiraft.ranges.model.limits import KEYS_MAX, check_key
+from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.remote.sessions import Session, Sessions
 from multiraft.ranges.remote.wire import POLL_S
-from multiraft.ranges.requests import Seen, check_key_count
-from multiraft.ranges.scans import PAGE_BYTES, check_span
+from multiraft.ranges.requests.request import Seen, check_key_count
+from multiraft.ranges.requests.scans import PAGE_BYTES, check_span
 from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import ReadOnly
 from multiraft.ranges.transactions.transaction import Transaction

@@ -9,8 +9,8 @@ from typing import Any, Final
 import trio
 
 from multiraft.errors import ProposalDropped
-from multiraft.ranges.errors import TransactionTooLarge
-from multiraft.ranges.tasks import Tasks
+from multiraft.ranges.model.errors import TransactionTooLarge
+from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.steps import Steps
 

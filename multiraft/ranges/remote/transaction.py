@@ -10,13 +10,13 @@ from typing import Any, Final
 import trio
 
 from multiraft.errors import MultiraftError
-from multiraft.ranges.commands import Call
-from multiraft.ranges.errors import TransactionTooLarge
-from multiraft.ranges.idempotency import IdempotencyKey
-from multiraft.ranges.limits import KEY_BYTES_MAX
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.errors import TransactionTooLarge
+from multiraft.ranges.model.limits import KEY_BYTES_MAX
+from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.hosts import Connection, Failed, Hosts, Retry, uncertain
 from multiraft.ranges.remote.keys import encode_key
-from multiraft.ranges.scans import Page
+from multiraft.ranges.requests.scans import Page
 from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.transaction import Catalog, Transaction

@@ -6,10 +6,10 @@ from typing import Any, Final, NoReturn
 
 from multiraft import cbor, errors
 from multiraft.errors import MultiraftError, OutcomeUnknown, outcome_unknown
-from multiraft.ranges import errors as database_errors
-from multiraft.ranges.limits import BYTES_MAX
+from multiraft.ranges.model import errors as database_errors
+from multiraft.ranges.model.limits import BYTES_MAX
+from multiraft.ranges.model.values import REFUSED_TAG, Refused, copied, dumps
 from multiraft.ranges.transactions.attempt import Restart
-from multiraft.ranges.values import REFUSED_TAG, Refused, copied, dumps
 
 PATH: Final = "/db/v1"
 MEDIA_TYPE: Final = "application/vnd.multiraft.db+cbor"

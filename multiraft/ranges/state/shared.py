@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from multiraft.errors import StorageFailed
-from multiraft.ranges.item import overlay
+from multiraft.ranges.model.item import overlay
 from multiraft.ranges.state import received
 from multiraft.ranges.state.cleaner import Cleaner
 from multiraft.ranges.state.parts import Parts

@@ -1,1 +1,1 @@
-"""Atomic requests over several ranges: locks, the commit protocol, waiting and recovery."""
+"""Atomic requests over several ranges: the coordinator and its commit protocol."""

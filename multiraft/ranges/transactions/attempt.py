@@ -13,19 +13,20 @@ import trio
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.cluster.standing import is_member, key_range
 from multiraft.errors import OutcomeUnknown, ProposalDropped
-from multiraft.ranges import commands
-from multiraft.ranges.commands import BARRED, BLOCKED, FORMAT, REPLAYED, Call, code_of, error_of, with_locks
-from multiraft.ranges.errors import Conflict, TransactionTooLarge, UpgradeInProgress
-from multiraft.ranges.functions import STAGED
-from multiraft.ranges.idempotency import Token, replayed
-from multiraft.ranges.limits import BYTES_MAX
-from multiraft.ranges.proposer import DROP_BYTES, Proposer
-from multiraft.ranges.requests import Read, SeenSpan, check_size, keys_of
-from multiraft.ranges.tasks import Tasks, gather
-from multiraft.ranges.transactions.locks import Span
-from multiraft.ranges.transactions.recovery import Recovery
-from multiraft.ranges.transactions.staging import RESULTS
-from multiraft.ranges.values import dumps, loads
+from multiraft.ranges.machine.staging import RESULTS
+from multiraft.ranges.model import commands
+from multiraft.ranges.model.commands import FORMAT, Call, with_locks
+from multiraft.ranges.model.errors import Conflict, TransactionTooLarge, UpgradeInProgress
+from multiraft.ranges.model.functions import STAGED
+from multiraft.ranges.model.limits import BYTES_MAX
+from multiraft.ranges.model.outcomes import BARRED, BARRED_NOW, BLOCKED, REPLAYED, code_of, error_of
+from multiraft.ranges.model.spans import Span
+from multiraft.ranges.model.tokens import Token, replayed
+from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.requests.proposer import DROP_BYTES, Proposer
+from multiraft.ranges.requests.recovery import Recovery
+from multiraft.ranges.requests.request import Read, SeenSpan, check_size, keys_of
+from multiraft.ranges.requests.tasks import Tasks, gather
 
 HEADER_BYTES: Final = 128
 """An entry without its keys, addresses and requests."""
@@ -149,7 +150,7 @@ class Attempt:
         if self.failed or not self._spans:
             return not self.failed
         verdict, _ = await self._proposer.settle(self.anchor, self.id)
-        return verdict == commands.BARRED_NOW
+        return verdict == BARRED_NOW
 
     async def commit(self, calls: Sequence[Call], reads: Sequence[Read], token: Token | None) -> list[Any]:
         """Return the calls' results. Raises: Restart, and the errors of `Database.batch`."""

@@ -7,19 +7,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, ProposalDropped
-from multiraft.ranges.commands import Call
-from multiraft.ranges.errors import Abort, Conflict, FunctionFailed, WatchConflict
-from multiraft.ranges.idempotency import Replayed, Token
-from multiraft.ranges.limits import BYTES_MAX, KEYS_MAX
-from multiraft.ranges.requests import OVERHEAD_BYTES, Read, Request, Seen, check_size
-from multiraft.ranges.tasks import gather
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, WatchConflict
+from multiraft.ranges.model.limits import BYTES_MAX, KEYS_MAX
+from multiraft.ranges.model.tokens import Replayed, Token
+from multiraft.ranges.model.values import copied
+from multiraft.ranges.requests.recovery import Recovery
+from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, check_size
+from multiraft.ranges.requests.tasks import gather
 from multiraft.ranges.transactions.attempt import Attempt, Restart, Work
-from multiraft.ranges.transactions.recovery import Recovery
 from multiraft.ranges.transactions.transaction import HostTransaction, Transaction
-from multiraft.ranges.values import copied
 
 if TYPE_CHECKING:
-    from multiraft.ranges.sender import Sender
+    from multiraft.ranges.requests.sender import Sender
 
 ATTEMPTS_MAX: Final = 100
 OPTIMISTIC_ATTEMPTS: Final = 3

@@ -9,12 +9,14 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
-from multiraft.ranges.commands import Call
-from multiraft.ranges.errors import Abort, FunctionFailed, TransactionTooLarge, WatchConflict
-from multiraft.ranges.functions import GET, PUT, VERSION
-from multiraft.ranges.item import Item, Pair, overlay
-from multiraft.ranges.limits import KEYS_MAX, check_bytes, check_key
-from multiraft.ranges.requests import (
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.errors import Abort, FunctionFailed, TransactionTooLarge, WatchConflict
+from multiraft.ranges.model.functions import GET, PUT, VERSION
+from multiraft.ranges.model.item import Item, Pair, overlay
+from multiraft.ranges.model.limits import KEYS_MAX, check_bytes, check_key
+from multiraft.ranges.model.spans import within
+from multiraft.ranges.model.values import dumps
+from multiraft.ranges.requests.request import (
     OVERHEAD_BYTES,
     Invocation,
     Read,
@@ -24,13 +26,11 @@ from multiraft.ranges.requests import (
     check_seen,
     check_size,
 )
-from multiraft.ranges.scans import Page, check_span, read_page
+from multiraft.ranges.requests.scans import Page, check_span, read_page
 from multiraft.ranges.transactions.attempt import Attempt, Work
-from multiraft.ranges.transactions.locks import within
-from multiraft.ranges.values import dumps
 
 if TYPE_CHECKING:
-    from multiraft.ranges.sender import Sender
+    from multiraft.ranges.requests.sender import Sender
 
 Ts = TypeVarTuple("Ts")
 R = TypeVar("R")

@@ -11,8 +11,8 @@ from multiraft.cluster.machines import machines_of
 from multiraft.host.host import Host
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.ranges.database import Database
-from multiraft.ranges.functions import AnyFunction, by_name
-from multiraft.ranges.machine import RangeMachines
+from multiraft.ranges.machine.machine import RangeMachines
+from multiraft.ranges.model.functions import AnyFunction, by_name
 from multiraft.ranges.open import KIND, running
 from multiraft.ranges.state.cleaner import Cleaner
 from multiraft.ranges.state.shared import SharedState

@@ -3,7 +3,7 @@
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.words import Wrong
 from multiraft.ranges import Item, Refused
-from multiraft.ranges.values import copied
+from multiraft.ranges.model.values import copied
 
 
 class InMemory:

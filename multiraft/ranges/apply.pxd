@@ -1,7 +1,0 @@
-import cython
-
-from multiraft.ranges.receipts cimport Pending
-from multiraft.ranges.state.keyspace cimport Keyspace
-
-@cython.locals(outcomes=list, applied=Py_ssize_t, size=Py_ssize_t, stopped=list, keys=Keyspace)
-cpdef write(machine, Pending pending, anchor, now, id_, drops, requests, streams, spans)

@@ -1,0 +1,1 @@
+"""The replicated state machine of a range. Deterministic: it has no clock and no network."""

@@ -1,0 +1,336 @@
+"""What each kind of log entry does to a range (commands.py). Deterministic, and without I/O of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from multiraft.ranges.machine import idempotency
+from multiraft.ranges.machine.execution import effects_of, run_calls, validate
+from multiraft.ranges.machine.history import History, Retention
+from multiraft.ranges.machine.receipts import Pending
+from multiraft.ranges.machine.staging import RESULTS, assemble
+from multiraft.ranges.model import commands
+from multiraft.ranges.model.commands import Call, Check, footprint_of, with_locks
+from multiraft.ranges.model.functions import PUT, STAGED, AnyFunction
+from multiraft.ranges.model.item import Effect, Item
+from multiraft.ranges.model.limits import BYTES_MAX, RETAINED_SPANS_MAX, SKEW_MS
+from multiraft.ranges.model.locks import Footprint, Lock
+from multiraft.ranges.model.outcomes import (
+    AGAIN,
+    AHEAD,
+    APPLIED,
+    BARRED,
+    BARRED_EARLIER,
+    BARRED_NOW,
+    BLOCKED,
+    FORGOTTEN,
+    REPLAYED,
+    TOO_LARGE,
+    Rejected,
+)
+from multiraft.ranges.model.spans import Span, lower, outside
+from multiraft.ranges.model.tokens import Token
+from multiraft.ranges.model.values import dumps, loads
+
+if TYPE_CHECKING:
+    from multiraft.ranges.machine.machine import RangeMachine
+
+
+def write(
+    machine: RangeMachine,
+    pending: Pending,
+    anchor: bytes,
+    now: int,
+    id_: bytes,
+    drops: Sequence[bytes],
+    requests: Sequence[Any],
+    streams: Sequence[int] | None,
+    spans: Sequence[Span] | None,
+) -> list[Any]:
+    """Returns an outcome for each request. A Commit adds the spans that remain to be resolved."""
+    keys, span = machine.keys, machine.span
+    for each in drops:
+        pending.drop(each)
+    if not pending.admits(id_):
+        return [[BARRED, pending.horizon]] * len(requests)
+    if now and not _advance(machine, now):
+        return [[AHEAD, keys.time]] * len(requests)
+    outcomes: list[Any] = []
+    stopped: list[int] = []
+    start, end, applied, size = span.start or b"\0", span.end, 0, 0
+    for request in requests:
+        outcome: Any = None
+        try:
+            # A request must not overtake an earlier one of its pipeline that will be sent again.
+            if size > BYTES_MAX or (stopped and streams and streams[len(outcomes)] in stopped):
+                outcome = [AGAIN, None]
+            elif type(request) is bytes:
+                outcome = _commit(machine, pending, id_, request)
+                size += len(outcome)
+            elif len(request) == 2:
+                key, value = request
+                if key < start or (end is not None and key >= end) or pending.locks is not None:
+                    _admit(machine, pending, Footprint({key: True}), id_)
+                if value is None:
+                    keys.delete(key)
+                else:
+                    keys.put(key, value)
+            else:
+                _admit(machine, pending, Footprint({request[0]: True}, [(start, end, True)]), id_)
+                keys.clear(is_first_write=not applied)
+                outcome = dumps([end])
+        except Rejected as rejected:
+            outcome = rejected.outcome
+            if streams and rejected.code < REPLAYED:
+                stopped.append(streams[len(outcomes)])
+        applied += type(outcome) is not list
+        outcomes.append(outcome)
+    if applied:
+        if spans is not None:
+            spans = outside(spans, span.start, end)
+            outcomes.append(spans)
+            machine.machines.unresolved[machine.group] = machine
+        pending.add_receipt(id_, anchor, keys.mark, spans or (), outcomes)
+        machine.machines.requests[machine.group] += applied - 1
+    return outcomes
+
+
+def _advance(machine: RangeMachine, now: int) -> bool:
+    keys = machine.keys
+    keys.time = max(keys.time, now)
+    return keys.time <= now + SKEW_MS
+
+
+def _admit(machine: RangeMachine, pending: Pending, footprint: Footprint, id_: bytes) -> None:
+    machine.check_keys(footprint)
+    if pending.locks is not None and pending.blocking_write(footprint, id_):
+        raise Rejected(BLOCKED)
+
+
+def _commit(machine: RangeMachine, pending: Pending, id_: bytes, request: bytes) -> bytes:
+    """Apply a request, together with the intents that its attempt has in this range."""
+    keys = machine.keys
+    calls, checks, token, *rest = loads(request)
+    max_bytes = rest[0] if rest else max(BYTES_MAX, len(request))
+    footprint = footprint_of(calls, checks, machine.functions)
+    if token is not None:
+        token = Token(*token)
+        machine.check_keys(Footprint({token.anchor: False}))
+        idempotency.check_unused(keys, token)
+        if type(token.results) is int:
+            token = token._replace(results=assemble(pending, id_, RESULTS, token.results))
+    _admit(machine, pending, footprint, id_)
+    puts = None if checks or pending.locks is not None or len(request) > max_bytes else _plain_puts(calls)
+    if puts is None:
+        results, effects, _ = _run(machine, pending, id_, calls, checks, max_bytes)
+    else:  # they cannot fail, and need not load what they replace
+        results, effects = dumps([None] * len(calls)), []
+        for key, value in puts.items():
+            keys.put(key, value)
+    if pending.locks is not None:
+        effects = [*(pending.intents_of(id_) | {each.key: each for each in effects}).values()]
+        pending.release(id_)
+    for effect in effects:
+        keys.store(effect)
+    if token is not None:
+        idempotency.remember(keys, token, results)
+        machine.machines.expiring[machine.group] = machine
+    return results
+
+
+def _plain_puts(calls: Sequence[Call]) -> dict[bytes, bytes] | None:
+    """The last value of each key, if all calls are puts."""
+    puts = {}
+    for call in calls:
+        if call[0] != PUT or type(call[2]) is not bytes:
+            return None
+        puts[call[1]] = call[2]
+    return puts
+
+
+def _run(
+    machine: RangeMachine,
+    pending: Pending,
+    id_: bytes,
+    calls: Sequence[Call],
+    checks: Sequence[Check],
+    max_bytes: int,
+) -> tuple[bytes, list[Effect], int]:
+    """Returns the results, the effects, and the bytes that these add to the attempt's earlier intents."""
+    keys = machine.keys
+    items: dict[bytes, Item] = {}
+    if checks:
+        validate(keys, checks)
+    if STAGED in [call[0] for call in calls]:
+        calls = [assemble(pending, id_, *call[2:]) if call[0] == STAGED else call for call in calls]
+        footprint_of(calls, (), machine.functions)  # stops the replica at an unknown function
+    intents = {} if pending.locks is None else pending.intents_of(id_)
+    for call in calls if intents else ():
+        if (key := call[1]) in intents and key not in items:
+            items[key] = keys.load(key)
+            items[key]._redo(intents[key])
+    results = run_calls(keys, machine.functions, calls, items)
+    effects, size = effects_of(items)
+    for effect in effects if intents else ():
+        if effect.key in intents:
+            size -= len(intents[effect.key].value or b"")
+    if size > max_bytes:
+        raise Rejected(TOO_LARGE, f"a call or transaction can write at most {BYTES_MAX} bytes")
+    return dumps(results), effects, size
+
+
+def prepare(
+    machine: RangeMachine,
+    pending: Pending,
+    _: bytes,
+    now: int,
+    id_: bytes,
+    anchor: bytes,
+    coordinator: str,
+    age: bytes,
+    request: bytes,
+    locks: Sequence[Any],
+) -> list[Any]:
+    """Validate, lock, run the calls and keep their effects as intents.
+
+    Returns a list of the outcome and, after a success, the bytes that the calls wrote.
+    """
+    keys = machine.keys
+    calls, checks, chunk = loads(request)
+    footprint = with_locks(footprint_of(calls, checks, machine.functions), locks)
+    if now and not _advance(machine, now):
+        return [[AHEAD, keys.time]]
+    try:
+        _admit(machine, pending, footprint, id_)
+        # A locked item does not expire, so one that already has must go before the lock would revive it.
+        if keys.mixed:
+            for key in footprint.points:
+                keys.sweep(key)
+            if footprint.spans and not keys.purge(footprint.__contains__):
+                return [[AGAIN, None]]
+        results, effects, size = _run(machine, pending, id_, calls, checks, max(BYTES_MAX, len(request)))
+    except Rejected as rejected:
+        return [rejected.outcome]
+    pending.add_lock(Lock(id_, anchor, coordinator, age, keys.mark, footprint, effects, chunk or ()))
+    machine.machines.unresolved[machine.group] = machine
+    return [results, size]
+
+
+def settle(machine: RangeMachine, pending: Pending, anchor: bytes, id_: bytes) -> list[Any]:
+    """Decide whether a request was applied. Returns the verdict, and the outcomes if it was."""
+    outcomes = pending.outcomes(id_)
+    if outcomes is not None:
+        return [APPLIED, outcomes]
+    if id_ <= pending.horizon:
+        return [FORGOTTEN, None]
+    if id_ in pending.receipts:
+        return [BARRED_EARLIER, None]
+    pending.add_receipt(id_, anchor, machine.keys.mark, (), None)
+    return [BARRED_NOW, None]
+
+
+def resolve(machine: RangeMachine, pending: Pending, _: bytes, id_: bytes, committed: bool) -> list[Any]:
+    """Release an attempt's locks. Returns the span that this covers: the range may have split."""
+    if committed:
+        for effect in pending.intents_of(id_).values():
+            machine.keys.store(effect)
+    pending.release(id_)
+    return [machine.span.start, machine.span.end]
+
+
+def close(_: RangeMachine, pending: Pending, _anchor: bytes, id_: bytes) -> None:
+    pending.close(id_)
+
+
+def expire(
+    machine: RangeMachine, pending: Pending, _: bytes, now: int, ids: Sequence[bytes], tokens: Sequence[Any]
+) -> None:
+    for id_ in ids:
+        pending.expire(id_)
+    for anchor, key in tokens:
+        if anchor in machine.span:
+            idempotency.forget(machine.keys, anchor, key, now)
+
+
+def rewind(machine: RangeMachine, _: Pending, _key: bytes, now: int) -> bool:
+    """Set back a time that a wrong clock has advanced. Returns False if it takes another entry."""
+    keys = machine.keys
+    if keys.time > now + SKEW_MS:
+        # The items that have expired go first, or they would come back.
+        if not keys.purge(lambda _: True):
+            return False
+        keys.time = now
+    return True
+
+
+def sweep(machine: RangeMachine, _: Pending, _key: bytes, now: int, expired: Sequence[bytes]) -> None:
+    _advance(machine, now)
+    for key in expired:
+        if key in machine.span:  # after a split, the other range's rows are still in the same space
+            machine.keys.sweep(key)
+
+
+def retain(
+    machine: RangeMachine,
+    pending: Pending,
+    start: bytes,
+    end: bytes | None,
+    id_: bytes,
+    epoch: bytes,
+    ms: int,
+) -> list[Any]:
+    """Set the retention of a span's keys in this range. The one outcome is where they end."""
+    if not pending.admits(id_):
+        return [[BARRED, pending.horizon]]
+    keys, end = machine.keys, lower(end, machine.span.end)
+    history = keys.history or History(keys.state, machine.group)
+    others = outside(((first, last) for first, last, _ in history.spans()), start, end)
+    if ms and len(others) >= max(RETAINED_SPANS_MAX, len(history.spans())):
+        return [[TOO_LARGE, f"a range can have at most {RETAINED_SPANS_MAX} retained spans"]]
+    history.retain(start, end, Retention(epoch, ms))
+    keys.history = history.save()
+    machine.machines.retaining[machine.group] = machine
+    return [end]
+
+
+def trim(machine: RangeMachine, _: Pending, _key: bytes, now: int, mark: int) -> None:
+    if (history := machine.keys.history) is not None:
+        history.trim(now, mark)
+        history.save()
+
+
+KINDS: Final[dict[int, Callable[..., object]]] = {
+    commands.WRITE: write,
+    commands.PREPARE: prepare,
+    commands.SETTLE: settle,
+    commands.RESOLVE: resolve,
+    commands.CLOSE: close,
+    commands.EXPIRE: expire,
+    commands.REWIND: rewind,
+    commands.SWEEP: sweep,
+    commands.RETAIN: retain,
+    commands.TRIM: trim,
+}
+
+
+def requests_in(command: Sequence[Any]) -> Sequence[Any]:
+    """The requests of a decoded entry."""
+    return command[6] if command[1] == commands.WRITE else command[8:9]
+
+
+def frees_space(command: Sequence[Any], functions: Mapping[str, AnyFunction]) -> bool:
+    """Whether an entry is accepted on a full disk: deletions, and everything that finishes a request."""
+    for request in requests_in(command):
+        if type(request) is not bytes:
+            if len(request) == 2 and request[1] is not None:
+                return False
+            continue
+        calls, _, chunk, *_ = loads(request)
+        if chunk and command[1] == commands.PREPARE:
+            return False
+        for name, _, *arguments in calls:
+            function = functions[name]
+            if not (function.read_only or function.frees_space or (name == PUT and arguments == [None])):
+                return False
+    return True

@@ -1,0 +1,18 @@
+import cython
+
+from multiraft.ranges.machine.receipts cimport Pending
+from multiraft.ranges.state.shared cimport SharedState
+
+@cython.final
+cdef class Keyspace:
+    cdef public Pending pending
+    cdef public SharedState state
+    cdef public bint mixed, counted
+    cdef public object rows, group, side, history, _pinned_locks, mark, deleted, time, _births
+    cdef public object next_moment, next_token_expiry, parts, space, count
+
+    cpdef begin(self, mark)
+    cpdef head(self, key)
+    cpdef load(self, key, now=*)
+    @cython.locals(state=SharedState)
+    cpdef put(self, key, value, effect=*)

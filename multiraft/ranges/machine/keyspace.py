@@ -1,0 +1,348 @@
+"""The items of one range as rows.
+
+The range's time decides whether an item has expired, not a clock. Entries carry that time, so all replicas
+decide alike. An item does not expire while it is locked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from copy import copy
+from itertools import islice
+from typing import Final, Protocol
+
+import attrs
+
+from multiraft.errors import StorageFailed
+from multiraft.ranges.machine import deletions
+from multiraft.ranges.machine.history import History
+from multiraft.ranges.machine.receipts import Pending
+from multiraft.ranges.model.item import Effect, Item, Pair
+from multiraft.ranges.model.locks import Footprint
+from multiraft.ranges.model.outcomes import SLOW, Rejected
+from multiraft.ranges.state.parts import NOWHERE, Parts
+from multiraft.ranges.state.rocks import Database
+from multiraft.ranges.state.rows import (
+    KEY_AT,
+    NUMBER,
+    STRING,
+    STRING_HEAD,
+    Head,
+    Row,
+    after,
+    part_row,
+    side_row,
+)
+from multiraft.ranges.state.shared import SharedState
+from multiraft.types import GroupId
+
+PURGE_KEYS: Final = 1000
+"""Expired items that one entry deletes."""
+CACHED_ROW_BYTES: Final = 160
+"""Bounds `SharedState.ordered` in bytes."""
+NO_PARTS: Final = Parts()
+
+
+class RowSource(Protocol):
+    def find(self, row: bytes, /) -> bytes | None: ...
+
+    def iterate(self, start: bytes, end: bytes, /) -> Iterator[Row]: ...
+
+    def iterate_fields(self, prefix: bytes, start: bytes, end: bytes, reverse: bool, /) -> Iterator[Row]: ...
+
+
+class _PinnedRows:
+    def __init__(self, database: Database) -> None:
+        view = database.view()
+        self.find, self.iterate = view.get, view.iterate
+
+    def iterate_fields(self, _: bytes, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
+        return self.iterate(start, end, reverse=reverse)
+
+
+class ReadFailed(BaseException):
+    """Carries a storage error through a function. If that caught it, this replica would diverge."""
+
+
+@attrs.define
+class _StoredFields:
+    rows: RowSource
+    prefix: bytes
+
+    def get(self, name: bytes) -> bytes | None:
+        try:
+            return self.rows.find(self.prefix + name)
+        except StorageFailed as error:
+            raise ReadFailed(error) from None
+
+    def scan(self, start: bytes, end: bytes | None, reverse: bool) -> Iterator[Pair]:
+        prefix, at = self.prefix, len(self.prefix)
+        last = after(prefix) if end is None else prefix + end
+        try:
+            for row, value in self.rows.iterate_fields(prefix, prefix + start, last, reverse):
+                yield row[at:], value
+        except StorageFailed as error:
+            raise ReadFailed(error) from None
+
+
+class Keyspace:
+    """The state of one range.
+
+    Attributes:
+        parts: Where its items are.
+        side: Where its idempotency rows are. They outlive `clear`, which replaces `parts`.
+        pending: None until the range has applied an entry of the current format.
+        history: None unless it has a retained span.
+        mark: Of the latest entry. It grows for every key, also through splits and merges.
+        deleted: No item was deleted after this mark. In memory only, so it starts at `mark`.
+        count: Of the items. Unless `counted`, only its changes mean something (counts.py).
+        mixed: False while all items are plain values. A put then need not read what it replaces.
+        next_moment, next_token_expiry: No item, and no idempotency key, expires earlier. Local hints.
+    """
+
+    __slots__ = (
+        "_births",
+        "_pinned_locks",
+        "count",
+        "counted",
+        "deleted",
+        "group",
+        "history",
+        "mark",
+        "mixed",
+        "next_moment",
+        "next_token_expiry",
+        "parts",
+        "pending",
+        "rows",
+        "side",
+        "space",
+        "state",
+        "time",
+    )
+
+    def __init__(self, state: SharedState, group: GroupId, parts: Parts, mark: int, time: int) -> None:
+        self.state = state
+        self.rows: RowSource = state
+        self.group = group
+        self.lie_in(parts)
+        self.side = NO_PARTS
+        self.pending: Pending | None = None
+        self.history: History | None = None
+        self._pinned_locks: tuple[Footprint, ...] = ()
+        self.mark = self.deleted = mark
+        self.time = time
+        self.mixed = False
+        self.count, self.counted = 0, parts is NO_PARTS
+        self._births = self.next_moment = self.next_token_expiry = 0
+
+    def lie_in(self, parts: Parts) -> None:
+        self.parts = parts
+        self.space = parts.spaces[0] if len(parts.spaces) == 1 else None
+
+    def allocate(self) -> None:
+        """Make sure that there is a space for the items."""
+        if self.space is NOWHERE:
+            self.lie_in(Parts((self.state.spaces.new(),), keys=self.parts.keys))
+            self.state.writes[part_row(self.group)] = self.parts.encode()
+
+    def allocate_side(self) -> None:
+        if self.side is NO_PARTS:
+            self.side = Parts((self.state.spaces.new(),), keys=self.parts.keys)
+            self.state.writes[side_row(self.group)] = self.side.encode()
+
+    def begin(self, mark: int) -> None:
+        """Start the next entry."""
+        self.mark = mark
+        self._births = 0
+
+    def pinned(self) -> Keyspace:
+        """A read-only copy of the present state, for another thread."""
+        self.state.flush()
+        pinned = copy(self)
+        pinned.rows, pinned.pending = _PinnedRows(self.state.database), None
+        if self.pending is not None:
+            pinned._pinned_locks = tuple(lock.footprint for lock in self.pending.locks or ())
+        return pinned
+
+    # --- reading ----------------------------------------------------------------------------------
+
+    def is_locked(self, key: bytes) -> bool:
+        if self.pending is None:
+            return any(key in each for each in self._pinned_locks)
+        return self.pending.locks is not None and self.pending.locks.covers(key)
+
+    def head(self, key: bytes) -> Head | None:
+        """The item's row, even if it has expired."""
+        row = self.rows.find((self.space or self.parts.of(key)).keys + key)
+        return None if row is None else Head.decode(row)
+
+    def has_expired(self, key: bytes, expires: int, now: int = 0) -> bool:
+        """Whether the item has expired by the range's time, or by a reader's clock `now`."""
+        return 0 < expires <= max(self.time, now) and not self.is_locked(key)
+
+    def version(self, key: bytes) -> int:
+        head = self.head(key)
+        return 0 if head is None or self.has_expired(key, head.expires) else head.version
+
+    def version_since(self, key: bytes, mark: int) -> int:
+        """0 if the key has not been written since `mark`; otherwise a later version that it may have had."""
+        head = self.head(key)
+        version = deletions.last_version(self.rows, self.group, key) if head is None else head.version
+        return version if version > mark else 0
+
+    def load(self, key: bytes, now: int = 0) -> Item:
+        """Read an item.
+
+        Raises:
+            Rejected: It has expired by `now` only. The log must record that first, or a reader with a slower
+                clock could see the item again.
+        """
+        item = Item(key, max(self.time, now))
+        head = self.head(key)
+        item.mark = self.mark
+        if head is None:
+            return item
+        if head.expires and self.has_expired(key, head.expires, now):
+            if head.expires > self.time:
+                raise Rejected(SLOW, [key])
+            return item
+        item.version, item._expires_ms, item._tag, item._value, birth, item._count = head
+        item._replaced = False
+        if birth:
+            item._stored = _StoredFields(self.rows, self.parts.of(key).fields_of(key, birth))
+        return item
+
+    def heads(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Head]]:
+        """The items of a span in key order, including expired ones."""
+        rows = self.parts.by_key(self.rows.iterate, max(start, b"\0"), end)
+        return ((row[KEY_AT:], Head.decode(value)) for row, value in rows)
+
+    # --- writing ----------------------------------------------------------------------------------
+
+    def put(self, key: bytes, value: bytes, effect: Effect | None = None) -> None:
+        """Replace an item by a plain value."""
+        space, state = self.space or self.parts.of(key), self.state
+        row, head = space.keys + key, STRING_HEAD + NUMBER.pack(self.mark) + value
+        if self.mixed:
+            if self._unlink(key) is None:
+                state.writes[space.order_row(key)] = b""
+                self.count += 1
+        elif row not in state.ordered:
+            order = space.order_row(key)  # far smaller than the item's row, so more often cached
+            if state.find(order) is None:
+                state.writes[order] = b""
+                self.count += 1
+            elif len(row) <= CACHED_ROW_BYTES:
+                state.ordered.add(row)
+        state.writes[row] = head
+        if self.history is not None:
+            self.history.record(self.mark, key, value, effect)
+
+    def delete(self, key: bytes) -> None:
+        if (head := self.head(key)) is not None:
+            self._unlink(key)
+            space, state = self.space or self.parts.of(key), self.state
+            if self.pending is not None:
+                deletions.record(state, self.group, key, head.version)
+            row = space.keys + key
+            state.writes[row] = state.writes[space.order_row(key)] = None
+            state.ordered.discard(row)
+            self.count -= 1
+            self.deleted = self.mark
+            if self.history is not None:
+                self.history.record(self.mark, key, None)
+
+    def store(self, effect: Effect) -> None:
+        """Write what a request did to an item."""
+        key, value, tag, expires, count, replaced, fields = effect
+        if value is None:
+            self.delete(key)
+            return
+        if not (tag or expires or count):
+            self.put(key, value, effect)
+            return
+        space, writes = self.space or self.parts.of(key), self.state.writes
+        birth = self._unlink(key, keep_fields=count > 0 and not replaced)
+        if birth is None:
+            writes[space.order_row(key)] = b""
+            self.count += 1
+        if count and not birth:
+            self._births += 1  # one entry can create an item, delete it and create it again
+            birth = NUMBER.pack(self.mark << 20 | self._births)
+        writes[space.keys + key] = Head(self.mark, expires, tag, value, birth or b"", count).encode()
+        if expires:
+            writes[space.moment_row(expires, key)] = b""
+            self.next_moment = min(self.next_moment, expires)
+        if birth and fields:
+            prefix = space.fields_of(key, birth)
+            rows = {prefix + name: field for name, field in fields.items()}
+            writes.update(rows)
+            self.state.field_writes.setdefault(prefix, {}).update(rows)
+        self.mixed = True
+        if self.history is not None:
+            self.history.record(self.mark, key, value, effect)
+
+    def _unlink(self, key: bytes, *, keep_fields: bool = False) -> bytes | None:
+        """Delete the rows that hang on a key's head. Returns None without a head, else the kept birth."""
+        space, state = self.space or self.parts.of(key), self.state
+        row = state.find(space.keys + key)
+        if row is None:
+            return None
+        state.freed[space.number] += len(row)
+        if row[0] == STRING:
+            return b""
+        head = Head.decode(row)
+        if head.expires:
+            state.writes[space.moment_row(head.expires, key)] = None
+        if keep_fields:
+            return head.birth
+        if head.birth:
+            state.writes[space.gone_row(space.fields_of(key, head.birth))] = b""
+            state.orphans.add(space.number)
+        return b""
+
+    def sweep(self, key: bytes) -> None:
+        """Delete an item if it has expired."""
+        head = self.head(key)
+        if head is not None and 0 < head.expires <= self.time:
+            if self.is_locked(key):
+                self.next_moment = min(self.next_moment, head.expires)
+            else:
+                self.delete(key)
+
+    def purge(self, wanted: Callable[[bytes], bool]) -> bool:
+        """Delete some of the wanted items that have expired. Returns whether none is left."""
+        rows = self.parts.by_moment(self.rows.iterate, 0, self.time + 1)
+        expired = (row[KEY_AT + NUMBER.size :] for row, _ in rows)
+        found = [*islice((key for key in expired if wanted(key) and not self.is_locked(key)), PURGE_KEYS)]
+        for key in found:
+            self.delete(key)
+        return len(found) < PURGE_KEYS
+
+    def clear(self, *, is_first_write: bool = False) -> None:
+        """Delete all items by moving to an empty space. The bootstrap record moves along.
+
+        Args:
+            is_first_write: No item has this entry's mark as its version.
+        """
+        state, before = self.state, self.parts
+        if self.pending is not None:
+            deletions.record_clear(state, self.group, self.mark - is_first_write)
+        state.flush()
+        self.deleted, self.count, self.counted = self.mark, 0, True
+        if self.history is not None:
+            self.history.clear(self.mark)
+        if not any(row[NUMBER.size : KEY_AT] == b"k" for row in state.writes) and not state.spaces.has_keys(
+            before
+        ):
+            return
+        space = state.spaces.new()
+        state.abandoned.append(before.having(before.keys))
+        self.lie_in(Parts((space,), keys=before.keys))
+        state.writes[part_row(self.group)] = self.parts.encode()
+        claim = state.find(before.spaces[0].keys)
+        if claim is not None and (before.keys is None or not before.keys.start):
+            state.writes[space.keys] = claim
+        for key in state.written:
+            state.written.notify(key)

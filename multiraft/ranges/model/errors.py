@@ -1,0 +1,58 @@
+"""Errors of the database. Every one of them means that the request was not applied."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from multiraft.errors import MultiraftError, ProposalDropped
+
+
+class Abort(MultiraftError):
+    """Raised by a function to undo its call, and the whole batch or transaction around it.
+
+    The caller gets an `Abort` with the same `value`, which can be any CBOR value.
+    """
+
+    def __init__(self, value: Any = None) -> None:
+        super().__init__(value)
+        self.value = value
+
+
+class FunctionFailed(MultiraftError):
+    """A function raised an exception other than `Abort`, or returned a result that CBOR cannot encode."""
+
+
+class UnknownFunction(MultiraftError):
+    """This host, or another host of the cluster, was started without the function."""
+
+
+class Compacted(MultiraftError):
+    """A change feed cannot continue from its cursor without a gap. Start it again without one."""
+
+
+class AccessDenied(MultiraftError):
+    """A host refused a client's token, or the name by which the client addressed it."""
+
+
+class Conflict(MultiraftError):
+    """A watched key has changed, or other transactions kept the request from finishing."""
+
+
+class WatchConflict(Conflict):
+    """The `Conflict` that is raised when a watched key has changed."""
+
+
+class TransactionTooLarge(MultiraftError):
+    """A call, batch or transaction is over a size limit. The message names the limit."""
+
+
+class UpgradeInProgress(ProposalDropped):
+    """The request needs a feature that is off until every host has been upgraded."""
+
+
+class IdempotencyError(MultiraftError):
+    """An idempotency key was used before with other arguments, or is a UUIDv7 that is too old to check."""
+
+
+class BackupFailed(MultiraftError):
+    """A backup could not be finished. Its directory has no manifest, and can be used for another attempt."""

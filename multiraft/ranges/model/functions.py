@@ -1,0 +1,113 @@
+"""Functions: the application's code that runs on the replicas of a key."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable
+from functools import update_wrapper
+from math import inf
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
+
+from multiraft.errors import ConfigError
+from multiraft.ranges.model.item import Item
+from multiraft.ranges.model.limits import FIELDS_MAX
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+GET: Final = ".get"
+PUT: Final = ".put"
+VERSION: Final = ".version"
+STAGED: Final = ".staged"
+"""Names of the built-in functions. Names that start with a dot are reserved."""
+
+
+class Function(Generic[P, R]):
+    """A function with the name under which it is logged. Made by `function`, and still callable directly."""
+
+    def __init__(
+        self,
+        name: str,
+        run: Callable[Concatenate[Item, P], R],
+        *,
+        read_only: bool = False,
+        frees_space: bool = False,
+        max_fields: int | None = FIELDS_MAX,
+    ) -> None:
+        update_wrapper(self, run)
+        self.name = name
+        self.run = run
+        self.read_only = read_only
+        self.returns_value = name == GET
+        """A promise that it just returns the value of an untagged item, so that a read can skip the call."""
+        self.frees_space = frees_space
+        self.max_fields = inf if max_fields is None else max_fields
+
+    def __call__(self, item: Item, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return self.run(item, *args, **kwargs)
+
+    def __repr__(self) -> str:
+        return f"<function {self.name!r}>"
+
+
+AnyFunction = Function[..., Any]
+
+
+def function(
+    name: str, *, read_only: bool = False, frees_space: bool = False, max_fields: int | None = FIELDS_MAX
+) -> Callable[[Callable[Concatenate[Item, P], R]], Function[P, R]]:
+    """Declare a function that takes an `Item` and positional CBOR values, and returns a CBOR value.
+
+    It runs on every replica, so it must be deterministic: no clock, randomness, I/O or global state.
+
+    Args:
+        name: Identifies the function in the log. New behavior needs a new name.
+        read_only: It changes nothing, so it runs on one replica without a proposal.
+        frees_space: It never adds data, so it is accepted when the disk is full.
+        max_fields: The fields that one call may touch; None for no limit. A write blocks its hosts while
+            it runs.
+    """
+    if not isinstance(name, str):
+        raise TypeError('a function needs a name: write @function("name")')
+    if not name or name.startswith(".") or not name.isprintable():
+        raise ValueError(f"a function's name must be printable and not start with a dot: {name!r}")
+
+    def declare(run: Callable[Concatenate[Item, P], R]) -> Function[P, R]:
+        deferred = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+        if any(test(run) for test in deferred):
+            raise TypeError(f"function {name!r} must be a plain function, without async or yield")
+        return Function(name, run, read_only=read_only, frees_space=frees_space, max_fields=max_fields)
+
+    return declare
+
+
+def _get(item: Item) -> bytes | None:
+    return item.value
+
+
+def _version(item: Item, _mark: int = 0) -> int:
+    return item.version
+
+
+def _put(item: Item, value: bytes | None) -> None:
+    item.delete()
+    item.value = value
+
+
+BUILT_IN: Final[tuple[AnyFunction, ...]] = (
+    Function(GET, _get, read_only=True),
+    Function(VERSION, _version, read_only=True),
+    Function(PUT, _put),
+    Function(STAGED, _put),  # declares a write; the staged call replaces it before it runs
+)
+
+
+def by_name(functions: Iterable[AnyFunction]) -> dict[str, AnyFunction]:
+    """Index the application's functions and the built-in ones. Raises: ConfigError."""
+    table = {each.name: each for each in BUILT_IN}
+    for each in functions:
+        if not isinstance(each, Function):
+            raise ConfigError("functions", f'{each!r} is not declared with @function("name")')
+        if table.setdefault(each.name, each) is not each:
+            raise ConfigError("functions", f"two functions are named {each.name!r}")
+    return table

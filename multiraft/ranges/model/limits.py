@@ -1,0 +1,37 @@
+"""Size limits. Replicas enforce them while they apply the log, so changing one is a protocol change."""
+
+from __future__ import annotations
+
+from typing import Final
+
+KEY_BYTES_MAX: Final = 4096
+"""The longest key. Percent-encoded, it still fits the request line that HTTP servers accept."""
+KEYS_MAX: Final = 10_000
+"""Keys that one batch or transaction reads or writes."""
+BYTES_MAX: Final = 8 << 20
+"""Bytes that one call writes, and bytes of arguments in one batch or transaction."""
+FIELDS_MAX: Final = 10_000
+"""Fields that one call touches, unless its function sets another limit."""
+RETAINED_SPANS_MAX: Final = 256
+"""Separate spans that `retain_changes` adds to one range."""
+TIME_MAX: Final = (1 << 63) - 1
+"""The latest expiry time, in milliseconds since 1970."""
+SKEW_MS: Final = 2000
+"""An entry that is further behind the range's time is sent back, because the range may be ahead."""
+FIRST_KEY: Final = b"\0"
+"""The lowest key. The empty key is reserved for the bootstrap record."""
+
+
+def check_key(key: bytes) -> None:
+    """Raise `TypeError` or `ValueError` unless `key` is 1 to 4,096 bytes."""
+    if not isinstance(key, bytes):
+        raise TypeError(f"a key must be bytes, not {type(key).__name__}")
+    if not key:
+        raise ValueError("the key is empty")
+    if len(key) > KEY_BYTES_MAX:
+        raise ValueError(f"the key has {len(key)} bytes; at most {KEY_BYTES_MAX} are allowed")
+
+
+def check_bytes(value: bytes, what: str) -> None:
+    if not isinstance(value, bytes):
+        raise TypeError(f"{what} must be bytes, not {type(value).__name__}")

@@ -1,0 +1,173 @@
+"""Requests about all keys: listing them by cursor, counting them and deleting them.
+
+Keys are listed in the order of their CRC-32. A position in that order is a small number that means the same
+on every host, however the ranges change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from multiraft.cluster.routing.range_map import Range
+from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown
+from multiraft.groups.group import Group
+from multiraft.ranges.machine.keyspace import Keyspace
+from multiraft.ranges.model.limits import FIRST_KEY
+from multiraft.ranges.model.outcomes import REPLAYED, Rejected, code_of, error_of
+from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.requests.tasks import gather
+from multiraft.ranges.state.rows import SUMS, Row
+
+NAMES: Final = "ranges-names"
+COUNT: Final = "ranges-count"
+"""RPC methods. They answer for a whole range, and say which keys that has."""
+NAMES_LEAST: Final = 1000
+"""Keys that one step looks at, if there are so many. Asking all ranges costs more than reading these."""
+SHARE_LEAST: Final = 8
+FOREIGN_LEAST: Final = 4 * NAMES_LEAST
+"""Keys of other ranges in the same space that one step passes over, unless it is asked for more."""
+RETRY_S: Final = 0.01
+
+
+class Listing:
+    def __init__(self, sender: Sender) -> None:
+        self._sender, self._router, self._replicas = sender, sender.router, sender.replicas
+        self._replicas.register(NAMES, self._serve_names)
+        self._replicas.register(COUNT, self._serve_count)
+
+    async def _catch_up(self, group: Group) -> None:
+        try:
+            await self._replicas.catch_up(group)
+        except Rejected as rejected:
+            raise NoLeader(rejected.detail) from None
+
+    async def _serve_count(self, group: Group, key: bytes) -> bytes:
+        await self._catch_up(group)
+        count = await self._sender.counts.of(group)
+        self._replicas.machine(group, key)
+        span = self._replicas.span(group)
+        return dumps([count, [group.id, span.start, span.end]])
+
+    async def _serve_names(self, group: Group, key: bytes, *arguments: Any) -> bytes:
+        await self._catch_up(group)
+        now = self._router.host.now_ms()
+        while True:
+            machine = self._replicas.machine(group, key)
+            span = self._replicas.span(group)
+            try:
+                found = await self._sender.tasks.in_thread(
+                    partial(_names, machine.keys.pinned(), now, *arguments)
+                )
+                return dumps([found, [group.id, span.start, span.end]])
+            except Rejected as rejected:
+                await self._replicas.sweep(group, now, rejected.detail)
+
+    def _ranges(self) -> list[Range]:
+        return [range_ for range_, _, _ in self._router.ranges.cut(b"", None)]
+
+    async def _ask(self, verb: str, arguments: Sequence[object], range_: Range) -> Any:
+        """One range's answer. None if it has other keys than the map says, which is then corrected."""
+        if not await self._sender.peers.is_upgraded():
+            return await self._sender.legacy.whole_range(range_, arguments)
+        key = range_.start or FIRST_KEY
+        found, actual = loads(await self._router.at_key(key, verb, [key, *arguments], again=True))
+        self._router.ranges.update(Range(*actual))
+        return found if Range(*actual) == range_ else None
+
+    async def _ask_all(self, verb: str, arguments: Sequence[object], known: dict[Range, Any]) -> None:
+        """Complete `known` to answers whose ranges have every key exactly once."""
+        deadline = trio.current_time() + self._router.host.config.leader_wait_s
+
+        async def ask(range_: Range) -> None:
+            if (found := await self._ask(verb, arguments, range_)) is not None:
+                known[range_] = found
+
+        while True:
+            ranges = self._ranges()
+            await gather(ask, [each for each in ranges if each not in known])
+            if all(each in known for each in ranges):
+                for outdated in known.keys() - ranges:
+                    del known[outdated]
+                return
+            if trio.current_time() >= deadline:
+                raise NoLeader("timed out waiting for a consistent view of all ranges; retry")
+            await trio.sleep(RETRY_S)
+
+    async def count(self) -> int:
+        counts: dict[Range, int] = {}
+        await self._ask_all(COUNT, (), counts)
+        return sum(counts.values())
+
+    async def keys(self, cursor: int, count: int, tag: int | None) -> tuple[int, list[bytes]]:
+        count, parts = max(count, NAMES_LEAST), dict[Range, Any]()
+        share = max(2 * count // len(self._ranges()), SHARE_LEAST)
+        await self._ask_all(NAMES, [cursor, share, tag], parts)
+        # Checksums are spread evenly, so this tells how far `count` keys reach. Large ranges are asked again.
+        density = sum(share / (following - cursor) for following, _ in parts.values() if following < SUMS)
+        end = min(cursor + count / density, SUMS) if density else SUMS
+        parts = {range_: part for range_, part in parts.items() if part[0] >= end}
+        await self._ask_all(NAMES, [cursor, count, tag], parts)
+        following = min(part[0] for part in parts.values())
+        found = sorted(
+            row for _, rows in parts.values() for row in rows if int.from_bytes(row[0]) < following
+        )
+        return following % SUMS, [key for _, key in found]
+
+    async def clear(self) -> None:
+        if not await self._sender.peers.is_upgraded():
+            self._sender.legacy.check_clear()
+        try:
+            await gather(self._clear_span, [span for _, *span in self._router.ranges.cut(b"", None)])
+        except MultiraftError as error:
+            raise OutcomeUnknown(f"not all keys are deleted: {error}") from error
+
+    async def _clear_span(self, span: Sequence[Any]) -> None:
+        start, end = span
+        while start is not None and (end is None or start < end):
+            start = await self._clear_range(start or FIRST_KEY)
+
+    async def _clear_range(self, key: bytes) -> Any:
+        """Returns the end of the range."""
+        if not self._sender.peers.upgraded:
+            return await self._sender.legacy.clear(key)
+        proposer = self._sender.proposer
+        age, deadline = proposer.new_id(), trio.current_time() + self._router.host.config.leader_wait_s
+        while True:
+            id_ = proposer.new_id()
+            entry = proposer.write_entry(self._router.ranges.find(key).group, key, 0, id_, [[key]])
+            (outcome,) = await proposer.write(entry, age)
+            if code_of(outcome) is None:
+                proposer.drop_later(key, id_)
+                return loads(outcome)[0]
+            if outcome[0] > REPLAYED:
+                raise error_of(*outcome)
+            if trio.current_time() >= deadline:
+                raise NoLeader(f"the range of key {key!r} did not accept the request in time")
+            proposer.learn(*outcome)
+
+
+def _names(keys: Keyspace, now: int, start: int, count: int | None, tag: int | None) -> tuple[int, list[Row]]:
+    """The next cursor, and checksums with their keys. Keys with the same checksum stay together."""
+    found: list[Row] = []
+    if keys.counted and not keys.count:
+        return SUMS, found
+    last, own, foreign = b"", 0, 0
+    for checksum, key in keys.parts.sample(keys.rows.iterate, start):
+        if count is not None and (own >= count or FOREIGN_LEAST <= foreign >= count) and checksum != last:
+            return int.from_bytes(checksum), found
+        last = checksum
+        if key is None:
+            foreign += 1
+            continue
+        own += 1
+        if keys.mixed or tag:
+            item = keys.load(key, now)
+            if item.value is None or tag not in (None, item.tag):
+                continue
+        found.append((checksum, key))
+    return SUMS, found

@@ -1,0 +1,160 @@
+"""Which functions and entry formats the other hosts have.
+
+A replica stops at an entry that it cannot apply, so a host does not propose one while it knows of such a
+host. It cannot know of a host that has been unreachable since it started.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+import cbor2
+import trio
+
+from multiraft.cluster.routing.router import Router
+from multiraft.cluster.standing import present
+from multiraft.cluster.table import HostState
+from multiraft.errors import MultiraftError, NoLeader
+from multiraft.host.calls import Later
+from multiraft.ranges.machine.machine import RangeMachines
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.errors import UpgradeInProgress
+from multiraft.ranges.requests.request import Invocation, make_call
+from multiraft.ranges.requests.tasks import gather
+from multiraft.ranges.state.rows import FORMAT_RECEIPTS
+
+FUNCTIONS: Final = "ranges-functions"
+ANSWER_S: Final = 1.0
+REFRESH_S: Final = 1.0
+RETRY_S: Final = 0.02
+PROTOCOL: Final = 8
+"""The first wire protocol whose hosts apply entries of format 2."""
+GROUPS_SAMPLED: Final = 16
+"""Without a directory all groups have the same hosts, unless members were changed by hand."""
+
+
+class Peers:
+    """The other hosts, as far as they have answered.
+
+    Attributes:
+        may_be_older: The application also ran on protocol 7.
+        upgraded: All hosts apply the current entries, and this one has compared its clock. It stays true.
+        older: Until then, a host that is known not to.
+    """
+
+    def __init__(self, router: Router, machines: RangeMachines, *, may_be_older: bool = False) -> None:
+        self._router, self._host, self._machines = router, router.host, machines
+        self.functions = machines.functions
+        self.may_be_older, self.upgraded = may_be_older, False
+        self.older: str | None = None
+        self._missing: dict[str, list[str]] = {}
+        """For each host that has answered, the functions that it lacks."""
+        self._lacking: dict[str, str] = {}
+        self._reported: set[str] = set()
+        """Older hosts that others have met. One may have been down since this host started."""
+        self._peer_upgraded = False
+        self._refreshing = trio.Lock()
+        self._host.answer(FUNCTIONS, self._answer)
+
+    def make_call(self, invocation: Invocation) -> Call:
+        return make_call(invocation, self.functions, self._lacking)
+
+    def writes(self, calls: Sequence[Call]) -> bool:
+        if len(calls) == 1:
+            return not self.functions[calls[0][0]].read_only
+        return not all(self.functions[call[0]].read_only for call in calls)
+
+    def _answer(self, body: bytes) -> Later:
+        self._heard(*cbor2.loads(body))
+        return Later.of(cbor2.dumps([self._older_peer(), self.upgraded, [*self.functions]]))
+
+    def _older_peer(self) -> str | None:
+        groups = self._host.groups.values()
+        if self.upgraded or not self.may_be_older or not groups or self._has_new_format():
+            return None
+        return next(filter(None, (group.older_host(PROTOCOL) for group in groups)), None)
+
+    def _has_new_format(self) -> bool:
+        return self._machines.state.format >= FORMAT_RECEIPTS
+
+    def _heard(self, address: str, names: list[str]) -> None:
+        self._missing[address] = sorted(self.functions.keys() - names)
+        self._index()
+
+    def _index(self) -> None:
+        self._lacking = {name: address for address, names in self._missing.items() for name in names}
+
+    def addresses(self) -> list[str]:
+        hosts = self._router.table.hosts.values()
+        found = {each.address for each in hosts if each.state is not HostState.GONE}
+        if not found:
+            groups = islice(self._host.groups.values(), GROUPS_SAMPLED)
+            found = {member.address for group in groups for member in present(group)}
+        return sorted(found - {self._host.address})
+
+    async def run(self) -> None:
+        while True:
+            await trio.sleep(REFRESH_S)
+            await self.refresh()
+
+    async def refresh(self) -> None:
+        """Exchange functions with the hosts that have not answered yet. One that restarts calls us."""
+        async with self._refreshing:
+            addresses = self.addresses()
+            if self._missing.keys() - addresses:
+                self._missing = {each: self._missing[each] for each in addresses if each in self._missing}
+                self._index()
+            # Before the calls: with a leader a majority runs, so they reach whoever knows an older host.
+            has_leader = self.upgraded or any(each.leader is not None for each in self._host.groups.values())
+            self._reported.clear()
+            if asked := [each for each in addresses if each not in self._missing or not self.upgraded]:
+                await gather(self._exchange, asked)
+            if not self.upgraded:
+                self.older = self._older_peer() or min(self._reported - {self._host.address}, default=None)
+                is_known = (
+                    has_leader
+                    or self._peer_upgraded
+                    or (self._missing and (not self.may_be_older or self._has_new_format()))
+                )
+                self.upgraded = self._machines.upgraded = bool(is_known) and self.older is None
+
+    async def _exchange(self, address: str) -> None:
+        own = cbor2.dumps([self._host.address, [*self.functions]])
+        with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
+            older, upgraded, names = cbor2.loads(await self._host.call(address, FUNCTIONS, own))
+            self._heard(address, names)
+            self._peer_upgraded |= upgraded
+            if older is not None:
+                self._reported.add(older)
+
+    async def is_upgraded(self) -> bool:
+        """Return `upgraded`, once the other hosts' versions are known. Raises: NoLeader."""
+        deadline = trio.current_time() + self._host.config.leader_wait_s
+        while not self._is_decided():
+            self._host.check_open()
+            group = next(iter(self._host.groups.values()), None)
+            if group is not None and all(each.removed or each.failed for each in self._host.groups.values()):
+                group.check_running()
+            if not self._refreshing.locked():
+                await self.refresh()
+                if self._is_decided():
+                    break
+            if trio.current_time() >= deadline or (group is not None and group.cut_off):
+                raise NoLeader("no group on this host has had a leader since it started: ask another host")
+            await trio.sleep(RETRY_S)
+        return self.upgraded
+
+    def _is_decided(self) -> bool:
+        return self.upgraded or self.older is not None
+
+    async def require_upgrade(self, what: str) -> None:
+        """Raises: UpgradeInProgress, NoLeader."""
+        if not self.upgraded and not await self.is_upgraded():
+            raise self.not_upgraded(what)
+
+    def not_upgraded(self, what: str) -> UpgradeInProgress:
+        who = "every host" if self.older is None else f"the host at {self.older}"
+        return UpgradeInProgress(f"{what} is not possible until {who} is upgraded")

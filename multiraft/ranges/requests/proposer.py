@@ -1,0 +1,178 @@
+"""Proposes single entries exactly once, wherever their range is.
+
+An entry whose outcome is unknown is never sent again. Settle finds its receipt or bars its id, and a retry
+takes a new id.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from typing import Any, Final
+
+import trio
+
+from multiraft import native
+from multiraft.cluster.routing.range_map import Range
+from multiraft.cluster.routing.router import Router
+from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
+from multiraft.ranges.model import commands
+from multiraft.ranges.model.commands import FORMAT
+from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
+from multiraft.ranges.model.outcomes import AHEAD, BARRED, FORGOTTEN, MOVED, code_of
+from multiraft.ranges.model.spans import Span, outside
+from multiraft.ranges.requests.tasks import gather
+from multiraft.types import GroupId
+
+PROPOSE: Final = "ranges-propose"
+QUEUE: Final = "ranges-queue"
+"""RPC methods: propose at any replica; propose at the leader once no lock is in the way."""
+RETRY_S: Final = 0.05
+DROPS_MAX: Final = 64
+"""Receipts that one entry drops."""
+DROP_BYTES: Final = 17
+DROPPING_MAX: Final = 1 << 16
+"""Ranges with receipts to drop. Beyond that, the oldest are left to expire."""
+NOW_AT, ID_AT, DROPS_AT, REQUESTS_AT = 3, 4, 5, 6
+"""Positions in a WRITE. A PREPARE has the first two as well."""
+
+
+class Proposer:
+    """The ids and receipts of one host."""
+
+    def __init__(self, router: Router, *, large_values: bool = True) -> None:
+        self.large_values = large_values
+        self.router = router
+        self._host = router.host
+        self._number = 0
+        self.drops_max = min(DROPS_MAX, self._host.config.max_proposal_bytes // (8 * DROP_BYTES) + 1)
+        self._process = random.SystemRandom().getrandbits(64).to_bytes(8)
+        self._drops: dict[GroupId, list[bytes]] = {}
+        self._records: dict[GroupId, bytes] = {}
+        """Ranges whose drops include a commit record, with its anchor."""
+
+    def new_id(self, now: int = 0) -> bytes:
+        """Ids increase, and follow the clock so that those of different hosts compare as ages."""
+        self._number = max(self._number + 1, (now or self._host.now_ms()) * 1000)
+        return self._number.to_bytes(8) + self._process
+
+    def entry_bytes(self, group_id: GroupId) -> int:
+        """The largest entry that a range takes."""
+        group = self._host.groups.get(group_id)
+        return self._host.config.max_proposal_bytes if group is None else group.largest_proposal
+
+    def write_entry(
+        self,
+        group: GroupId,
+        anchor: bytes,
+        now: int,
+        id_: bytes,
+        requests: Sequence[object],
+        streams: Sequence[int] | None = None,
+        spans: Sequence[Span] | None = None,
+    ) -> list[Any]:
+        """A WRITE that also drops this host's earlier receipts in `group`."""
+        drops = self._drops.pop(group, [])
+        if len(drops) > self.drops_max:
+            drops, self._drops[group] = drops[: self.drops_max], drops[self.drops_max :]
+        return [FORMAT, commands.WRITE, anchor, now, id_, drops, requests, streams, spans]
+
+    def drop_later(self, anchor: bytes, id_: bytes, *, is_record: bool = False) -> None:
+        """The outcome is known and all locks are resolved, so the next entry can drop the receipt."""
+        group = self.router.ranges.find(anchor).group
+        self._drops.setdefault(group, []).append(id_)
+        if is_record:
+            self._records[group] = anchor
+        if len(self._drops) > DROPPING_MAX:
+            del self._drops[next(iter(self._drops))]
+
+    def idle_drops(self) -> list[list[Any]]:
+        """Entries that drop the commit records that no later write has dropped."""
+        records, self._records, entries = self._records, {}, []
+        for group, anchor in records.items():
+            while group in self._drops:
+                entries.append(self.write_entry(group, anchor, 0, self.new_id(), ()))
+        return entries
+
+    def learn(self, code: int, detail: Any) -> None:
+        """Take from a rejection what the next attempt needs."""
+        if code == MOVED:
+            self.router.ranges.update(Range(*detail))
+        elif code == BARRED and detail:
+            self._number = max(self._number, int.from_bytes(detail[:8]))
+
+    async def propose(self, entry: list[Any], age: bytes | None = None) -> list[Any]:
+        """Propose a WRITE or PREPARE and return its outcomes. With an `age` it waits for locks.
+
+        Raises:
+            OutcomeUnknown: It may still be applied. Any other error means that it was not.
+        """
+        key = entry[2]
+        while True:
+            arguments = [key, native.dumps(entry), age]
+            verb = PROPOSE if age is None else QUEUE
+            outcomes: list[Any] = await self.router.at_key(key, verb, arguments, again=False)
+            if not outcomes or code_of(outcomes[0]) != AHEAD:
+                return outcomes
+            # Either the entry was slow, or a wrong clock has advanced the range.
+            while outcomes[0][1] > (now := self._host.now_ms()) + SKEW_MS:
+                if await self.repeatable(commands.REWIND, key, now):
+                    break
+            entry[NOW_AT] = 0
+
+    async def write(self, entry: list[Any], age: bytes | None = None) -> list[Any]:
+        """`propose` for a WRITE, which settles an unknown outcome."""
+        try:
+            return await self.propose(entry, age)
+        except OutcomeUnknown as error:
+            return await self.find_out(entry, error)
+
+    async def find_out(self, entry: list[Any], unknown: OutcomeUnknown) -> list[Any]:
+        """The outcomes of a WRITE that ended with `unknown`, which is raised if Settle cannot tell."""
+        for _ in range(2):
+            was_stranded = self.router.is_stranded(entry[2])
+            with trio.move_on_after(self._host.config.leader_wait_s):
+                while True:
+                    try:
+                        verdict, outcomes = await self.settle(entry[2], entry[ID_AT])
+                    except HostClosed:
+                        raise unknown from None
+                    except MultiraftError:
+                        await trio.sleep(RETRY_S)
+                        continue
+                    if verdict == FORGOTTEN:
+                        raise unknown
+                    return outcomes or [[BARRED, None]] * len(entry[REQUESTS_AT])
+            # Ask the other replicas only if the time was spent waiting in a local one that lost its leader.
+            if was_stranded or not self.router.is_stranded(entry[2]):
+                break
+        raise unknown
+
+    async def settle(self, anchor: bytes, id_: bytes) -> tuple[int, list[Any] | None]:
+        verdict, outcomes = await self.repeatable(commands.SETTLE, anchor, id_)
+        return verdict, outcomes
+
+    async def resolve(self, id_: bytes, committed: bool, spans: Sequence[Span]) -> None:
+        """Release an attempt's locks in these spans, with one entry for each range."""
+
+        async def resolve_all(rest: list[Span]) -> None:
+            while rest:
+                rest = outside(rest, *await self.repeatable(commands.RESOLVE, rest[0][0], id_, committed))
+
+        by_range: dict[Range, list[Span]] = {}
+        for start, end in spans:
+            by_range.setdefault(self.router.ranges.find(start), []).append((start, end))
+        await gather(resolve_all, [*by_range.values()])
+
+    async def repeatable(self, kind: int, key: bytes, *operands: object) -> Any:
+        """Propose an entry that may be applied more than once."""
+        key = key or FIRST_KEY
+        arguments = [key, native.dumps((FORMAT, kind, key, *operands)), None]
+        deadline = trio.current_time() + self._host.config.leader_wait_s
+        while True:
+            try:
+                return await self.router.at_key(key, PROPOSE, arguments, again=True)
+            except OutcomeUnknown:
+                if trio.current_time() >= deadline:
+                    raise
+            await trio.sleep(RETRY_S)

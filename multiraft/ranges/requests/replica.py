@@ -1,0 +1,313 @@
+"""What a host does with its replica of a range when the router brings it a request."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, Final, TypeVar, cast
+
+import cbor2
+
+from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.routing.router import Router
+from multiraft.cluster.routing.routes import is_stranded
+from multiraft.errors import GroupMerged, NoLeader, OutcomeUnknown, SnapshotUnavailable
+from multiraft.groups.group import Group
+from multiraft.host.calls import Later
+from multiraft.ranges.machine import idempotency
+from multiraft.ranges.machine.apply import requests_in
+from multiraft.ranges.machine.execution import run_calls, validate
+from multiraft.ranges.machine.machine import RangeMachine
+from multiraft.ranges.model import commands
+from multiraft.ranges.model.commands import UnknownCommand, footprint_of, with_locks
+from multiraft.ranges.model.legacy import encode_operations
+from multiraft.ranges.model.locks import Footprint, Lock
+from multiraft.ranges.model.outcomes import AGAIN, BLOCKED, SLOW, UNKNOWN_FUNCTION, Rejected
+from multiraft.ranges.model.tokens import Token
+from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.requests.pause import Pause
+from multiraft.ranges.requests.proposer import ID_AT, PROPOSE, QUEUE
+from multiraft.ranges.requests.queue import LockQueue
+from multiraft.ranges.requests.tasks import Tasks
+from multiraft.ranges.state.rows import HEAD_BYTES, STRING
+from multiraft.types import KeyRange
+
+T = TypeVar("T")
+
+READ: Final = "ranges-read"
+READ_ONE: Final = "ranges-read-one"
+"""RPC methods: reads that share a barrier and never wait; one read that waits for whatever it needs."""
+INLINE_FIELDS: Final = 1000
+"""A read of more fields moves to a thread."""
+ANSWER_BYTES: Final = 1 << 20
+"""Once the answer to a batch of reads is this large, the rest is sent back."""
+YOUNGEST: Final = b"\xff"
+"""The age of a request that aborts no other."""
+
+
+class NotHere(Exception):
+    """Another replica or range has to serve the request."""
+
+
+def machine_of(group: Group) -> RangeMachine:
+    """Raises: SnapshotUnavailable during a restore, split or merge; or why the group has stopped."""
+    return cast("RangeMachine", group.stale_query(_itself))
+
+
+def _itself(machine: RangeMachine) -> RangeMachine:
+    return machine
+
+
+def reachable(group: Group) -> Group:
+    """Raises: NoLeader at once if this host is cut off, so that its clients can try another host."""
+    if group.no_leader_since is not None and group.cut_off:
+        raise NoLeader(
+            f"group {group.id} has had no leader for {group.host.config.leader_wait_s:g} s, and this host "
+            "cannot reach a majority of its replicas: ask another host"
+        )
+    return group
+
+
+def intents_in(machine: RangeMachine, footprint: Footprint) -> list[Lock]:
+    pending = machine.keys.pending
+    return [] if pending is None else pending.blocking_read(footprint)
+
+
+def read_now(machine: RangeMachine, body: Sequence[Any], now: int) -> list[object]:
+    """Serve a read after its barrier. A `now` of 0 makes it a stale read. Raises: Rejected."""
+    calls, checks, token = body
+    keys = machine.keys
+    has_locks = keys.pending is not None and keys.pending.locks is not None
+    if has_locks or checks or token or len(calls) > 1 or calls[0][1] not in machine.span:
+        footprint = _footprint(machine, body)
+        machine.check_keys(footprint)
+        if token is not None:
+            idempotency.check_unused(keys, Token(*token))
+        elif now and intents_in(machine, footprint):
+            raise Rejected(BLOCKED)
+        validate(keys, checks, lock_free=True)
+    elif len(calls[0]) == 2 and (function := machine.functions.get(calls[0][0])) and function.returns_value:
+        key = calls[0][1]
+        row = keys.rows.find((keys.space or keys.parts.of(key)).keys + key)
+        if row is None or row[0] == STRING:  # no tag, expiry or fields
+            machine.read.append(key)
+            return [row and row[HEAD_BYTES:]]
+    if calls:
+        machine.read.append(calls[0][1])
+    return run_calls(keys, machine.functions, calls, {}, now=now, inline_fields=INLINE_FIELDS)
+
+
+def _footprint(machine: RangeMachine, body: Sequence[Any]) -> Footprint:
+    calls, checks, token = body
+    try:
+        footprint = footprint_of(calls, checks, machine.functions)
+    except UnknownCommand as error:
+        raise Rejected(UNKNOWN_FUNCTION, str(error)) from None
+    if token is not None and not footprint:
+        footprint.points[token[0]] = False
+    return footprint
+
+
+class Replicas:
+    """The RPC methods of this host's replicas. Their first argument is a key of the range."""
+
+    def __init__(self, router: Router, queue: LockQueue, tasks: Tasks) -> None:
+        self.router = router
+        self.host = router.host
+        self.tasks = tasks
+        self.pause = Pause()
+        self._queue = queue
+        router.verbs |= {PROPOSE: self._propose, READ: self._read}
+        router.reading.add(READ)
+        self.register(QUEUE, self._propose_in_turn, reads=False)
+        self.register(READ_ONE, self._read_one)
+
+    def register(self, name: str, method: Callable[..., Awaitable[object]], *, reads: bool = True) -> None:
+        """Serve `method(group, *arguments)`. If it raises `Rejected`, that outcome is answered in a list."""
+
+        async def verb(group: Group, arguments: Any) -> object:
+            try:
+                return await method(group, *(arguments or ()))
+            except (NotHere, SnapshotUnavailable):
+                return NOT_MINE
+            except Rejected as rejected:
+                return [rejected.outcome]
+
+        self.router.verbs[name] = verb
+        if reads:
+            self.router.reading.add(name)
+
+    def machine(self, group: Group, key: bytes, *, leading: bool = False) -> RangeMachine:
+        """Raises: NotHere unless the group has the key; with `leading`, also if another host leads it."""
+        machine = machine_of(group)
+        if key not in machine.span:
+            raise NotHere
+        if leading and is_stranded(group):
+            raise NotHere
+        leader = group.leader if leading else None
+        if leader is not None and leader.id != group.member_id and not self.host.is_silent(leader.address):
+            raise NotHere
+        return machine
+
+    def span(self, group: Group) -> KeyRange:
+        """A range's keys, also for a group of the first release that has not been told them yet."""
+        return machine_of(group).key_range or self.router.key_ranges(group) or KeyRange()
+
+    # --- writes -----------------------------------------------------------------------------------
+
+    def _propose(self, group: Group, arguments: Any) -> Later:
+        key, entry, _ = arguments
+        span = group.machine.key_range
+        if (span is not None and key not in span) or is_stranded(group):
+            return Later.of(NOT_MINE)
+        later = Later()
+        reachable(group).start_proposal(entry, later)
+        return later
+
+    async def _propose_in_turn(self, group: Group, key: bytes, data: bytes, age: bytes) -> object:
+        machine, entry = self.machine(group, key, leading=True), loads(data)
+        (request,), is_prepare = requests_in(entry), entry[1] == commands.PREPARE
+        if type(request) is bytes:
+            calls, checks, token, *_ = loads(request)
+            footprint = _footprint(machine, (calls, checks, None if is_prepare else token))
+            footprint = with_locks(footprint, entry[-1] if is_prepare else ())
+        elif len(request) == 2:
+            footprint = Footprint({key: True})
+        else:
+            footprint = Footprint(spans=[(machine.span.start, machine.span.end, True)])
+
+        def blockers() -> list[Lock]:
+            pending = self.machine(group, key, leading=True).keys.pending
+            return [] if pending is None else pending.blocking_write(footprint, entry[ID_AT])
+
+        machine.check_keys(footprint)
+        with self._queue.enter(footprint, age, takes_locks=is_prepare) as place:
+            await self._queue.wait_turn(place, blockers)
+            return await reachable(group).propose(data)
+
+    async def sweep(self, group: Group, now: int, keys: Sequence[bytes]) -> None:
+        """Have the log record that keys have expired by `now`."""
+        try:
+            step = max(1, group.largest_proposal // (2 * max(map(len, keys), default=0) + 64))
+            for at in range(0, len(keys), step):
+                await self.pause.wait()
+                machine, some = machine_of(group), keys[at : at + step]
+                if machine.keys.pending is None:  # some replica may know only the old format
+                    await group.propose(encode_operations(now, [["sweep", *some]]))
+                else:
+                    await group.propose(
+                        cbor2.dumps((commands.FORMAT, commands.SWEEP, machine.span.start, now, some))
+                    )
+        except (OutcomeUnknown, GroupMerged):
+            raise NotHere from None
+
+    # --- reads ------------------------------------------------------------------------------------
+
+    def _read(self, group: Group, arguments: Any) -> Later:
+        if is_stranded(group):
+            return Later.of(NOT_MINE)
+        reads = _Reads(self, group, *arguments)
+        reachable(group).start_barrier(reads)
+        return reads.answer
+
+    async def _read_one(self, group: Group, key: bytes, data: bytes, age: bytes, stale: bool) -> object:
+        return [await self.read(group, key, loads(data), age, stale=stale)]
+
+    async def read(self, group: Group, key: bytes, body: Any, age: bytes, *, stale: bool = False) -> bytes:
+        """Serve one read, however long it takes. Returns its encoded results."""
+        footprint = _footprint(self.machine(group, key), body)
+
+        async def attempt(machine: RangeMachine, now: int) -> bytes:
+            try:
+                return dumps(read_now(machine, body, now))
+            except Rejected as rejected:
+                if rejected.code != SLOW or rejected.detail:
+                    raise
+            run = partial(run_calls, machine.keys.pinned(), machine.functions, body[0], {}, now=now)
+            return await self.tasks.in_thread(lambda: dumps(run()))
+
+        return await self.consistently(group, key, footprint, age, attempt, stale=stale)
+
+    async def consistently(
+        self,
+        group: Group,
+        key: bytes,
+        footprint: Footprint,
+        age: bytes,
+        read: Callable[[RangeMachine, int], Awaitable[T]],
+        *,
+        stale: bool = False,
+    ) -> T:
+        """Start `read(machine, now)` after a barrier, at a moment when `footprint` has no intents.
+
+        Args:
+            age: With an age the read queues at the leader, so that it cannot starve. With `YOUNGEST` it
+                waits here. If it is empty, intents reject the read as `BLOCKED`.
+        """
+        if stale:
+            return await read(self.machine(group, key), 0)
+        if is_stranded(group):
+            raise NotHere
+        machine = partial(self.machine, group, key, leading=age not in (b"", YOUNGEST))
+        await reachable(group).read_barrier()
+        now = self.host.now_ms()
+        while True:
+            if intents_in(machine(), footprint):
+                if not age:
+                    raise Rejected(BLOCKED)
+                with self._queue.enter(footprint.cut(machine().span), age) as place:
+                    await self._queue.wait_turn(place, lambda: intents_in(machine(), footprint))
+            try:
+                return await read(machine(), now)
+            except Rejected as rejected:
+                if rejected.code != SLOW:
+                    raise
+                await self.sweep(group, now, rejected.detail)
+
+    async def catch_up(self, group: Group) -> None:
+        """Return once the replica has all that was acknowledged before the call, intents included."""
+        await reachable(group).read_barrier()
+        everything = Footprint(spans=[(b"", None, False)])
+        if ids := {lock.id for lock in intents_in(machine_of(group), everything)}:
+            with self._queue.enter(Footprint(), YOUNGEST) as place:
+                await self._queue.wait_turn(
+                    place,
+                    lambda: [each for each in intents_in(machine_of(group), everything) if each.id in ids],
+                )
+
+
+class _Reads:
+    """Waits for a barrier, and then serves a batch of reads for another host."""
+
+    def __init__(self, replicas: Replicas, group: Group, key: bytes, bodies: bytes) -> None:
+        self._replicas, self._group, self._key, self._bodies = replicas, group, key, loads(bodies)
+        self.answer = Later()
+
+    def fail(self, error: Exception) -> None:
+        self.answer.fail(error)
+
+    def resolve(self, _: object) -> None:
+        try:
+            outcomes: object = self._serve(self._replicas.machine(self._group, self._key))
+        except (NotHere, SnapshotUnavailable):
+            outcomes = NOT_MINE
+        except Exception as error:
+            self.answer.fail(error)
+            return
+        self.answer.resolve(outcomes)
+
+    def _serve(self, machine: RangeMachine) -> list[object]:
+        now, size, outcomes = self._replicas.host.now_ms(), 0, list[object]()
+        for body in self._bodies:
+            if size > ANSWER_BYTES:
+                outcomes.append([AGAIN, None])
+                continue
+            try:
+                results = dumps(read_now(machine, body, now))
+            except Rejected as rejected:
+                outcomes.append(rejected.outcome)
+            else:
+                outcomes.append(results)
+                size += len(results)
+        self._group.host.tally.reads[self._group.id] += len(outcomes) - 1
+        return outcomes

@@ -1,0 +1,38 @@
+import cython
+
+from multiraft.cluster.routing.batching cimport Batch, Batcher, Order
+from multiraft.cluster.routing.routes cimport Routes
+from multiraft.ranges.requests.request cimport Request
+
+@cython.final
+cdef class Sender:
+    cdef dict __dict__  # lets the simulator hold a call of `request`
+    cdef public Batcher batcher
+    cdef public Routes router
+    cdef public object proposer, replicas, peers, host, tasks, small_bytes, counts, coordinator
+    cdef public object legacy, _flusher
+
+    cpdef submit(self, Request request, Order order=*)
+    @cython.locals(first=Request)
+    cpdef send(self, Batch batch)
+    @cython.locals(request=Request, at=Py_ssize_t)
+    cpdef finish(self, Batch batch, outcomes)
+
+@cython.final
+cdef class _Writes:
+    cdef public Sender _sender
+    cdef public list _entry
+    cdef public Batch _batch
+
+    cpdef start(self)
+    cpdef _finish(self, outcomes)
+
+@cython.final
+cdef class _Reads:
+    cdef public Sender _sender
+    cdef public Batch _batch
+    cdef public object _group
+
+    cpdef start(self)
+    @cython.locals(sender=Sender, requests=list, request=Request)
+    cpdef resolve(self, outcomes)

@@ -1,0 +1,374 @@
+"""Sends batches of requests to their ranges, and turns the outcomes into results, errors and retries.
+
+A batch needs no task while its range is where the range map says and nothing goes wrong.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from multiraft import native
+from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.routing.batching import Batch, Batcher, Order
+from multiraft.cluster.routing.wire import Elsewhere, is_elsewhere
+from multiraft.compiled import task_entry
+from multiraft.errors import (
+    HostClosed,
+    MultiraftError,
+    NoLeader,
+    OutcomeUnknown,
+    ProposalDropped,
+    ProposalTooLarge,
+    SnapshotUnavailable,
+    StorageFull,
+    fresh,
+    outcome_unknown,
+)
+from multiraft.groups.group import Group
+from multiraft.host.calls import Later
+from multiraft.poller import Standby
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.limits import SKEW_MS
+from multiraft.ranges.model.outcomes import AGAIN, AHEAD, BLOCKED, REPLAYED, SLOW, Rejected, code_of, error_of
+from multiraft.ranges.model.tokens import Token, replayed
+from multiraft.ranges.model.values import Refused, dumps, loads
+from multiraft.ranges.requests.counts import Counts
+from multiraft.ranges.requests.legacy import LegacyClient
+from multiraft.ranges.requests.peers import Peers
+from multiraft.ranges.requests.proposer import ID_AT, PROPOSE, Proposer
+from multiraft.ranges.requests.recovery import Recovery
+from multiraft.ranges.requests.replica import READ, READ_ONE, NotHere, Replicas, reachable, read_now
+from multiraft.ranges.requests.request import Read, Request
+from multiraft.ranges.transactions.coordinator import Coordinator, SpansRanges
+
+PUT_RESULTS: Final = (None,)
+RETRY_S_MIN: Final = 1.0
+
+
+class Sender:
+    """The way from this host's callers to all ranges."""
+
+    def __init__(self, proposer: Proposer, replicas: Replicas, peers: Peers, recovery: Recovery) -> None:
+        self.proposer = proposer
+        self.replicas = replicas
+        self.peers = peers
+        self.router = proposer.router
+        self.host = proposer.router.host
+        self.tasks = replicas.tasks
+        self.small_bytes = self.host.config.max_proposal_bytes // 4
+        """Requests up to this size can share an entry with others, and with drops."""
+        self.batcher = Batcher(self.router.ranges, self, self.small_bytes)
+        self.counts = Counts(replicas)
+        self.coordinator = Coordinator(self, recovery)
+        self.legacy = LegacyClient(self)
+        self._flusher = Standby(self.flush)
+
+    def submit(self, request: Request, order: Order | None = None) -> None:
+        if self.tasks.closed:
+            request.waiter.fail(HostClosed("the database is closed"))
+        else:
+            self.batcher.submit(request, order)
+
+    async def request(
+        self,
+        calls: Sequence[Call],
+        write: bool,
+        reads: Sequence[Read] = (),
+        token: Token | None = None,
+        *,
+        age: bytes = b"",
+        is_piece: bool = False,
+    ) -> Sequence[Any]:
+        """`submit` for a caller that has a task."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        later = Later()
+        request = Request(calls, write, later, reads, token)
+        request.age, request.is_piece = age, is_piece
+        self.submit(request)
+        results: Sequence[Any] = await later
+        return results
+
+    async def run(self) -> None:
+        try:
+            while True:
+                if self.flush():
+                    await trio.lowlevel.checkpoint()
+                else:
+                    await self._flusher.wait()
+        finally:
+            self.tasks.closed = True
+            self.schedule_flush()
+            while self.flush():
+                pass
+
+    def flush(self) -> bool:
+        if self.batcher.unsent:
+            self.batcher.flush()
+        return bool(self.batcher.unsent)
+
+    def schedule_flush(self) -> None:
+        if self.tasks.closed:  # what was queued behind a batch in flight still has to fail
+            trio.lowlevel.current_trio_token().run_sync_soon(self.flush)
+        else:
+            self._flusher.wake()
+
+    def send(self, batch: Batch) -> None:
+        first = batch.requests[0]
+        if self.tasks.closed:
+            self.fail(batch, HostClosed("the database is closed"))
+        elif not self.peers.upgraded:
+            self.in_task(batch, partial(self._send_gated, batch))
+        elif batch.write and (held := self.replicas.pause.held) is not None:
+            held.append(partial(self.send, batch))
+        elif first.span is not None and not (
+            batch.range.covers(*first.span) and (first.size <= self.small_bytes or not batch.write)
+        ):
+            self.in_task(batch, partial(self._coordinate, first))
+        elif batch.write:
+            _Writes(self, batch).start()
+        else:
+            _Reads(self, batch).start()
+
+    async def _send_gated(self, batch: Batch) -> None:
+        """`send` just after the start, and during a rolling upgrade."""
+        first, offset = batch.requests[0], self._clock_offset_ms()
+        upgraded = await self.peers.is_upgraded()
+        if batch.write and abs(self._clock_offset_ms() - offset) > SKEW_MS:
+            # The caller may have computed an expiry from it.
+            raise ProposalDropped("this host has just corrected its clock by those of its peers; retry")
+        if upgraded:
+            self.send(batch)
+        elif batch.write:
+            await self.legacy.write(batch)
+        elif first.span is None or batch.range.covers(*first.span):
+            await self.legacy.read(batch)
+        else:
+            await self._coordinate(first)
+
+    def _clock_offset_ms(self) -> float:
+        return self.host.now_ms() - 1000 * trio.current_time()
+
+    async def _coordinate(self, request: Request) -> None:
+        if request.is_piece:
+            raise SpansRanges
+        self.batcher.finish(request, await self.coordinator.run(request))
+
+    def in_task(self, batch: Batch, job: Callable[[], Awaitable[None]]) -> None:
+        """Run a job that either ends every request of the batch, or raises before it has ended any."""
+
+        def closed() -> None:
+            error = HostClosed("the database was closed with the request in progress")
+            self.fail(batch, outcome_unknown(error, str(error)) if batch.write else error)
+
+        async def run() -> None:
+            try:
+                await job()
+            except (MultiraftError, MemoryError, RecursionError) as error:
+                self.fail(batch, error)
+            except trio.Cancelled:
+                closed()
+                raise
+
+        if self.tasks.closed:
+            closed()
+        else:
+            self.tasks.nursery.start_soon(task_entry, run)
+
+    # --- outcomes ---------------------------------------------------------------------------------
+
+    def fail(self, batch: Batch, error: Exception) -> None:
+        is_unknown = isinstance(error, OutcomeUnknown)
+        if len(batch.requests) > 1 and isinstance(error, (ProposalTooLarge, StorageFull)) and not is_unknown:
+            for request in batch.requests:  # some of them may be small enough, or deletions
+                request.alone = True
+                self.batcher.retry(request)
+            return
+        behind = ProposalDropped(f"an earlier request for the same range failed: {error}")
+        for request in batch.requests:
+            self.batcher.fail(
+                request, fresh(error), behind if is_unknown or isinstance(error, NoLeader) else None
+            )
+
+    def finish(self, batch: Batch, outcomes: Sequence[Any]) -> None:
+        assert len(outcomes) == len(batch.requests)
+        for at, request in enumerate(batch.requests):
+            outcome = outcomes[at]
+            if outcome is None:
+                self.batcher.finish(request, PUT_RESULTS)
+            elif not batch.write and request.stream is not None and request.stream.returned:
+                self.batcher.retry(request)  # it must not see an earlier state than the read before it
+            elif type(outcome) is bytes:
+                self.batcher.finish(request, loads(outcome))
+            else:
+                self.rejected(request, *outcome)
+
+    def rejected(self, request: Request, code: int, detail: Any) -> None:
+        if code == REPLAYED:
+            self.batcher.finish(request, replayed(detail))
+            return
+        if code > REPLAYED:
+            self.batcher.fail(request, error_of(code, detail))
+            return
+        self.proposer.learn(code, detail)
+        if code == BLOCKED:
+            request.age = request.age or self.proposer.new_id()
+        request.alone |= code in (BLOCKED, SLOW)
+        if code != AGAIN:  # which follows another request's progress, or its retry
+            now, limit_s = trio.current_time(), max(self.host.config.leader_wait_s, RETRY_S_MIN)
+            request.deadline = request.deadline or now + limit_s
+            if now > request.deadline:
+                reason = f"the range of key {request.key!r} did not accept the request within {limit_s:g} s"
+                self.batcher.fail(request, ProposalDropped(reason))
+                return
+        self.batcher.retry(request)
+
+
+class _Writes:
+    """One entry on its way."""
+
+    __slots__ = ("_batch", "_entry", "_sender")
+
+    def __init__(self, sender: Sender, batch: Batch) -> None:
+        self._sender, self._batch = sender, batch
+        requests, now, streams = batch.requests, sender.host.now_ms(), None
+        bodies, timed = [], False
+        for request in requests:
+            bodies.append(request.body)
+            timed |= type(request.body) is bytes  # plain puts do not depend on the time
+        if batch.ordered:
+            numbers: dict[object, int] = {}
+            streams = [numbers.setdefault(each.stream or each, len(numbers)) for each in requests]
+        self._entry = sender.proposer.write_entry(
+            batch.range.group,
+            requests[0].key,
+            now if timed else 0,
+            sender.proposer.new_id(now),
+            bodies,
+            streams,
+        )
+
+    def start(self) -> None:
+        sender, batch = self._sender, self._batch
+        first = batch.requests[0]
+        if first.alone and first.age:
+            sender.in_task(batch, self._route)
+            return
+        data, group = native.dumps(self._entry), sender.router.local(batch.range, may_write=True)
+        if group is None:
+            sender.router.start_at(batch.range.group, PROPOSE, [first.key, data, None], self)
+            return
+        try:
+            reachable(group).start_proposal(data, self)
+        except StorageFull as error:  # at the leader it might wait in vain for a majority with disk space
+            sender.fail(batch, error)
+        except MultiraftError as error:
+            self.fail(error)
+
+    def resolve(self, outcomes: Any) -> None:
+        if type(outcomes) is Refused:
+            self._sender.fail(self._batch, OutcomeUnknown(outcomes.reason))
+        elif outcomes is NOT_MINE or code_of(outcomes[0]) == AHEAD:
+            self._sender.in_task(self._batch, self._route)
+        else:
+            self._finish(outcomes)
+
+    def fail(self, error: Exception) -> None:
+        if isinstance(error, OutcomeUnknown):
+            self._sender.in_task(self._batch, partial(self._settle, error))
+        elif isinstance(error, (Elsewhere, ProposalTooLarge)) or is_elsewhere(error):
+            self._sender.in_task(self._batch, self._route)
+        else:
+            self._sender.fail(self._batch, error)
+
+    async def _route(self) -> None:
+        sender, first = self._sender, self._batch.requests[0]
+        try:
+            self._finish(await sender.proposer.write(self._entry, (first.alone and first.age) or None))
+        except ProposalTooLarge as error:
+            if len(self._batch.requests) > 1:
+                raise
+            if sender.proposer.large_values and first.calls:
+                await sender._coordinate(first)
+            elif sender.legacy.fits(first, error.limit):
+                await sender.legacy.write(self._batch)
+            else:
+                raise
+
+    async def _settle(self, error: OutcomeUnknown) -> None:
+        self._finish(await self._sender.proposer.find_out(self._entry, error))
+
+    def _finish(self, outcomes: Sequence[Any]) -> None:
+        # Only a receipt may be dropped. A tombstone must stay, or the entry could still be applied.
+        if type(outcomes[0]) is not list or {*map(type, outcomes)} != {list}:
+            self._sender.proposer.drop_later(self._entry[2], self._entry[ID_AT])
+        self._sender.finish(self._batch, outcomes)
+
+
+class _Reads:
+    """Reads that share a barrier."""
+
+    __slots__ = ("_batch", "_group", "_sender")
+
+    def __init__(self, sender: Sender, batch: Batch) -> None:
+        self._sender, self._batch = sender, batch
+        self._group: Group | None = sender.router.local(batch.range, may_write=False)
+
+    def start(self) -> None:
+        sender, batch = self._sender, self._batch
+        if batch.requests[0].alone:
+            sender.in_task(batch, self._route)
+        elif self._group is None:
+            sender.router.start_at(batch.range.group, READ, self._arguments(), self)
+        else:
+            try:
+                reachable(self._group).start_barrier(self)
+            except MultiraftError as error:
+                self.fail(error)
+
+    def _arguments(self) -> list[object]:
+        requests = self._batch.requests
+        return [requests[0].key, dumps([request.body for request in requests])]
+
+    def resolve(self, outcomes: Any) -> None:
+        sender, group, requests = self._sender, self._group, self._batch.requests
+        if group is None:
+            sender.finish(self._batch, outcomes)
+            return
+        try:
+            machine = sender.replicas.machine(group, requests[0].key)
+        except (NotHere, MultiraftError) as error:
+            self.fail(error)
+            return
+        group.host.tally.reads[group.id] += len(requests) - 1
+        now, batcher = sender.host.now_ms(), sender.batcher
+        for request in requests:
+            if request.stream is not None and request.stream.returned:
+                batcher.retry(request)
+                continue
+            try:
+                results = read_now(machine, request.body, now)
+            except Rejected as rejected:
+                sender.rejected(request, rejected.code, rejected.detail)
+            except (MultiraftError, MemoryError, RecursionError) as error:
+                batcher.fail(request, error)
+            else:
+                batcher.finish(request, results)
+
+    def fail(self, error: Exception) -> None:
+        if isinstance(error, (Elsewhere, NotHere, OutcomeUnknown, SnapshotUnavailable)) or is_elsewhere(
+            error
+        ):
+            self._sender.in_task(self._batch, self._route)
+        else:
+            self._sender.fail(self._batch, error)
+
+    async def _route(self) -> None:
+        first = self._batch.requests[0]
+        verb = READ_ONE if first.alone else READ
+        arguments = [first.key, dumps(first.body), first.age, False] if first.alone else self._arguments()
+        outcomes = await self._sender.router.at_key(first.key, verb, arguments, again=True)
+        self._sender.finish(self._batch, outcomes)
