@@ -398,7 +398,9 @@ class Pipeline:
     def batch(self, calls: Iterable[Invocation], waiter: Waiter, *, watch: Sequence[Seen] = ()) -> None:
         """Like `Database.batch`, with at least one call or watched key."""
         peers = self._sender.peers
-        made = [*map(peers.make_call, calls)]
+        made, watch = [*map(peers.make_call, calls)], tuple(watch)
+        if watch:
+            check_seen(watch)
         self._sender.submit(Request(made, peers.writes(made), waiter, watch), self._order)
 
 

@@ -10,7 +10,10 @@ from multiraft.ranges.backup.chain import Chain
 from multiraft.ranges.machine import apply, execution, idempotency
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.machine.receipts import Pending
-from multiraft.ranges.model import commands
+from multiraft.ranges.model.commands import (
+    Prepare,
+    Write,
+)
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import BARRED, BARRED_EARLIER, FORGOTTEN
 from multiraft.ranges.requests import proposer, queue, replica
@@ -61,7 +64,7 @@ def _resend(patch, kind):
         try:
             return await real(self, entry, age)
         except OutcomeUnknown:
-            if entry[1] != kind:
+            if type(entry) is not kind:
                 raise
             return await real(self, entry, age)
 
@@ -78,18 +81,18 @@ def settle_leaves_no_tombstone(patch):
 
 @without("CommitOnce", scenes.commit_arrives_after_its_retry)
 def a_commit_is_resent(patch):
-    _resend(patch, commands.WRITE)
+    _resend(patch, Write)
 
 
 @without("PrepareOnce", scenes.prepare_arrives_after_resolve)
 def a_prepare_is_resent(patch):
-    _resend(patch, commands.PREPARE)
+    _resend(patch, Prepare)
 
 
 @found_by("batch")
 def an_unknown_outcome_is_retried_without_settle(patch):
     async def find_out(_, entry, _unknown):
-        return [[BARRED, None]] * len(apply.requests_in(entry))
+        return [[BARRED, None]] * len(entry.requests)
 
     patch.setattr(Proposer, "find_out", find_out)
 
@@ -266,7 +269,9 @@ def read_only_transactions_do_not_validate(patch):
 @without("PipelineOrder", scenes.pipeline_meets_a_lock)  # not in the model
 def requests_overtake_a_blocked_one_of_their_pipeline(patch):
     patch.setitem(
-        apply.KINDS, commands.WRITE, lambda *operands: apply.write(*operands[:-2], None, operands[-1])
+        apply.KINDS,
+        Write,
+        lambda machine, pending, entry: apply.write(machine, pending, entry._replace(streams=None)),
     )
 
 

@@ -9,7 +9,10 @@ from multiraft.cluster.routing.router import Router
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.host.calls import Later
 from multiraft.ranges.model import commands
-from multiraft.ranges.requests.proposer import ID_AT, PROPOSE, QUEUE
+from multiraft.ranges.model.commands import (
+    Expire,
+)
+from multiraft.ranges.requests.proposer import PROPOSE, QUEUE
 from multiraft.testing.simulator.world import Violation
 from tests.sim.fleet import run_fleet
 from tests.sim.fleet_database import BUSY, DatabaseFleet
@@ -114,7 +117,7 @@ class Stage(DatabaseFleet):
     async def expire(self, commit):
         """Ask for the expiry of a held Commit's receipt, as a leader does after ten minutes."""
         anchor, entry, _ = commit.arguments[-1]
-        await self.db._sender.proposer.repeatable(commands.EXPIRE, anchor, 0, [cbor2.loads(entry)[ID_AT]], ())
+        await self.db._sender.proposer.repeatable(Expire(anchor, ids=[commands.decode(entry).id]))
 
 
 def play(scene, **changes):

@@ -15,7 +15,9 @@ from multiraft.ranges.feeds.cursors import Cursor, Piece, advanced, has_reached,
 from multiraft.ranges.feeds.pages import COMPACTED, NOT_RETAINED, PageReader, find_problem, first_unread
 from multiraft.ranges.machine.history import position_after
 from multiraft.ranges.machine.machine import RangeMachine
-from multiraft.ranges.model.commands import FORMAT, RETAIN
+from multiraft.ranges.model.commands import (
+    Retain,
+)
 from multiraft.ranges.model.errors import Compacted
 from multiraft.ranges.model.outcomes import BARRED, code_of, error_of
 from multiraft.ranges.model.spans import Span, lower
@@ -81,7 +83,7 @@ class Feeds:
         for _ in range(ATTEMPTS):
             id_ = self._proposer.new_id()
             try:
-                (outcome,) = await self._proposer.propose([FORMAT, RETAIN, key, end, id_, epoch, ms])
+                (outcome,) = await self._proposer.propose(Retain(key, end, id_, epoch, ms))
             except OutcomeUnknown as unknown:
                 try:  # Applying it twice is harmless, but arriving late it could undo a later call.
                     await self._proposer.settle(key, id_)

@@ -4,4 +4,4 @@ from multiraft.ranges.machine.receipts cimport Pending
 from multiraft.ranges.machine.keyspace cimport Keyspace
 
 @cython.locals(outcomes=list, applied=Py_ssize_t, size=Py_ssize_t, stopped=list, keys=Keyspace)
-cpdef write(machine, Pending pending, anchor, now, id_, drops, requests, streams, spans)
+cpdef write(machine, Pending pending, entry)

@@ -1,17 +1,36 @@
-"""What each kind of log entry does to a range (commands.py). Deterministic, and without I/O of its own."""
+"""What each kind of entry does to a range (model/commands.py). Deterministic, with no I/O of its own."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from multiraft.cluster.machines import NOT_MINE
 from multiraft.ranges.machine import idempotency
 from multiraft.ranges.machine.execution import effects_of, run_calls, validate
 from multiraft.ranges.machine.history import History, Retention
 from multiraft.ranges.machine.receipts import Pending
-from multiraft.ranges.machine.staging import RESULTS, assemble
-from multiraft.ranges.model import commands
-from multiraft.ranges.model.commands import Call, Check, footprint_of, with_locks
+from multiraft.ranges.machine.staging import RESULTS, assemble, assemble_call
+from multiraft.ranges.model.commands import (
+    Body,
+    Call,
+    Check,
+    Clear,
+    Close,
+    Command,
+    Expire,
+    Prepare,
+    Resolve,
+    Retain,
+    Rewind,
+    Settle,
+    Sweep,
+    Trim,
+    Write,
+    footprint_of,
+    requests_in,
+    with_locks,
+)
 from multiraft.ranges.model.functions import PUT, STAGED, AnyFunction
 from multiraft.ranges.model.item import Effect, Item
 from multiraft.ranges.model.limits import BYTES_MAX, RETAINED_SPANS_MAX, SKEW_MS
@@ -29,46 +48,58 @@ from multiraft.ranges.model.outcomes import (
     TOO_LARGE,
     Rejected,
 )
-from multiraft.ranges.model.spans import Span, lower, outside
-from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.model.spans import lower, outside
+from multiraft.ranges.model.values import Refused, dumps
 
 if TYPE_CHECKING:
     from multiraft.ranges.machine.machine import RangeMachine
 
 
-def write(
-    machine: RangeMachine,
-    pending: Pending,
-    anchor: bytes,
-    now: int,
-    id_: bytes,
-    drops: Sequence[bytes],
-    requests: Sequence[Any],
-    streams: Sequence[int] | None,
-    spans: Sequence[Span] | None,
-) -> list[Any]:
+class _Unencodable(Exception):
+    """A function's result survived one copy through CBOR but not a second one, as `MIMEText` does."""
+
+
+def apply(machine: RangeMachine, command: Command) -> object:
+    """An unexpected exception stops the replica. One that continued would skip what the others apply."""
+    key, span = command.key, machine.span
+    if key < span.start or (span.end is not None and key >= span.end):
+        return NOT_MINE
+    try:
+        return KINDS[type(command)](machine, machine.keys.pending or machine._pending(), command)
+    except _Unencodable as error:
+        # In format 2 the entry ends at that request, without a receipt. Failing just the one request would
+        # apply the later ones, which replicas of other releases skip.
+        return Refused(f"a function's result is {error}")
+
+
+def write(machine: RangeMachine, pending: Pending, entry: Write) -> list[Any]:
     """Returns an outcome for each request. A Commit adds the spans that remain to be resolved."""
     keys, span = machine.keys, machine.span
-    for each in drops:
+    id_, requests, streams, spans = entry.id, entry.requests, entry.streams, entry.spans
+    for each in entry.drops:
         pending.drop(each)
     if not pending.admits(id_):
         return [[BARRED, pending.horizon]] * len(requests)
-    if now and not _advance(machine, now):
+    if entry.now and not _advance(machine, entry.now):
         return [[AHEAD, keys.time]] * len(requests)
     outcomes: list[Any] = []
     stopped: list[int] = []
     start, end, applied, size = span.start or b"\0", span.end, 0, 0
+    request: Any
     for request in requests:
         outcome: Any = None
         try:
             # A request must not overtake an earlier one of its pipeline that will be sent again.
             if size > BYTES_MAX or (stopped and streams and streams[len(outcomes)] in stopped):
                 outcome = [AGAIN, None]
-            elif type(request) is bytes:
+            elif type(request) is Body:
                 outcome = _commit(machine, pending, id_, request)
                 size += len(outcome)
-            elif len(request) == 2:
+            elif type(request) is Clear:
+                _admit(machine, pending, Footprint({request.key: True}, [(start, end, True)]), id_)
+                keys.clear(is_first_write=not applied)
+                outcome = dumps([end])
+            else:
                 key, value = request
                 if key < start or (end is not None and key >= end) or pending.locks is not None:
                     _admit(machine, pending, Footprint({key: True}), id_)
@@ -76,10 +107,6 @@ def write(
                     keys.delete(key)
                 else:
                     keys.put(key, value)
-            else:
-                _admit(machine, pending, Footprint({request[0]: True}, [(start, end, True)]), id_)
-                keys.clear(is_first_write=not applied)
-                outcome = dumps([end])
         except Rejected as rejected:
             outcome = rejected.outcome
             if streams and rejected.code < REPLAYED:
@@ -91,7 +118,7 @@ def write(
             spans = outside(spans, span.start, end)
             outcomes.append(spans)
             machine.machines.unresolved[machine.group] = machine
-        pending.add_receipt(id_, anchor, keys.mark, spans or (), outcomes)
+        pending.add_receipt(id_, entry.key, keys.mark, spans or (), outcomes)
         machine.machines.requests[machine.group] += applied - 1
     return outcomes
 
@@ -108,20 +135,19 @@ def _admit(machine: RangeMachine, pending: Pending, footprint: Footprint, id_: b
         raise Rejected(BLOCKED)
 
 
-def _commit(machine: RangeMachine, pending: Pending, id_: bytes, request: bytes) -> bytes:
+def _commit(machine: RangeMachine, pending: Pending, id_: bytes, body: Body) -> bytes:
     """Apply a request, together with the intents that its attempt has in this range."""
     keys = machine.keys
-    calls, checks, token, *rest = loads(request)
-    max_bytes = rest[0] if rest else max(BYTES_MAX, len(request))
+    calls, checks, token = body.calls, body.checks, body.token
+    max_bytes = max(BYTES_MAX, len(body.data)) if body.max_bytes is None else body.max_bytes
     footprint = footprint_of(calls, checks, machine.functions)
     if token is not None:
-        token = Token(*token)
         machine.check_keys(Footprint({token.anchor: False}))
         idempotency.check_unused(keys, token)
         if type(token.results) is int:
             token = token._replace(results=assemble(pending, id_, RESULTS, token.results))
     _admit(machine, pending, footprint, id_)
-    puts = None if checks or pending.locks is not None or len(request) > max_bytes else _plain_puts(calls)
+    puts = None if checks or pending.locks is not None or len(body.data) > max_bytes else _plain_puts(calls)
     if puts is None:
         results, effects, _ = _run(machine, pending, id_, calls, checks, max_bytes)
     else:  # they cannot fail, and need not load what they replace
@@ -163,7 +189,7 @@ def _run(
     if checks:
         validate(keys, checks)
     if STAGED in [call[0] for call in calls]:
-        calls = [assemble(pending, id_, *call[2:]) if call[0] == STAGED else call for call in calls]
+        calls = [assemble_call(pending, id_, call) if call[0] == STAGED else call for call in calls]
         footprint_of(calls, (), machine.functions)  # stops the replica at an unknown function
     intents = {} if pending.locks is None else pending.intents_of(id_)
     for call in calls if intents else ():
@@ -177,29 +203,21 @@ def _run(
             size -= len(intents[effect.key].value or b"")
     if size > max_bytes:
         raise Rejected(TOO_LARGE, f"a call or transaction can write at most {BYTES_MAX} bytes")
-    return dumps(results), effects, size
+    try:
+        return dumps(results), effects, size
+    except TypeError as error:
+        raise _Unencodable(error) from None
 
 
-def prepare(
-    machine: RangeMachine,
-    pending: Pending,
-    _: bytes,
-    now: int,
-    id_: bytes,
-    anchor: bytes,
-    coordinator: str,
-    age: bytes,
-    request: bytes,
-    locks: Sequence[Any],
-) -> list[Any]:
+def prepare(machine: RangeMachine, pending: Pending, entry: Prepare) -> list[Any]:
     """Validate, lock, run the calls and keep their effects as intents.
 
     Returns a list of the outcome and, after a success, the bytes that the calls wrote.
     """
-    keys = machine.keys
-    calls, checks, chunk = loads(request)
-    footprint = with_locks(footprint_of(calls, checks, machine.functions), locks)
-    if now and not _advance(machine, now):
+    keys, id_, body = machine.keys, entry.id, entry.body
+    calls, checks = body.calls, body.checks
+    footprint = with_locks(footprint_of(calls, checks, machine.functions), entry.locks)
+    if entry.now and not _advance(machine, entry.now):
         return [[AHEAD, keys.time]]
     try:
         _admit(machine, pending, footprint, id_)
@@ -209,16 +227,19 @@ def prepare(
                 keys.sweep(key)
             if footprint.spans and not keys.purge(footprint.__contains__):
                 return [[AGAIN, None]]
-        results, effects, size = _run(machine, pending, id_, calls, checks, max(BYTES_MAX, len(request)))
+        results, effects, size = _run(machine, pending, id_, calls, checks, max(BYTES_MAX, len(body.data)))
     except Rejected as rejected:
         return [rejected.outcome]
-    pending.add_lock(Lock(id_, anchor, coordinator, age, keys.mark, footprint, effects, chunk or ()))
+    pending.add_lock(
+        Lock(id_, entry.anchor, entry.coordinator, entry.age, keys.mark, footprint, effects, body.chunk)
+    )
     machine.machines.unresolved[machine.group] = machine
     return [results, size]
 
 
-def settle(machine: RangeMachine, pending: Pending, anchor: bytes, id_: bytes) -> list[Any]:
+def settle(machine: RangeMachine, pending: Pending, entry: Settle) -> list[Any]:
     """Decide whether a request was applied. Returns the verdict, and the outcomes if it was."""
+    id_ = entry.id
     outcomes = pending.outcomes(id_)
     if outcomes is not None:
         return [APPLIED, outcomes]
@@ -226,110 +247,94 @@ def settle(machine: RangeMachine, pending: Pending, anchor: bytes, id_: bytes) -
         return [FORGOTTEN, None]
     if id_ in pending.receipts:
         return [BARRED_EARLIER, None]
-    pending.add_receipt(id_, anchor, machine.keys.mark, (), None)
+    pending.add_receipt(id_, entry.key, machine.keys.mark, (), None)
     return [BARRED_NOW, None]
 
 
-def resolve(machine: RangeMachine, pending: Pending, _: bytes, id_: bytes, committed: bool) -> list[Any]:
+def resolve(machine: RangeMachine, pending: Pending, entry: Resolve) -> list[Any]:
     """Release an attempt's locks. Returns the span that this covers: the range may have split."""
-    if committed:
-        for effect in pending.intents_of(id_).values():
+    if entry.committed:
+        for effect in pending.intents_of(entry.id).values():
             machine.keys.store(effect)
-    pending.release(id_)
+    pending.release(entry.id)
     return [machine.span.start, machine.span.end]
 
 
-def close(_: RangeMachine, pending: Pending, _anchor: bytes, id_: bytes) -> None:
-    pending.close(id_)
+def close(_: RangeMachine, pending: Pending, entry: Close) -> None:
+    pending.close(entry.id)
 
 
-def expire(
-    machine: RangeMachine, pending: Pending, _: bytes, now: int, ids: Sequence[bytes], tokens: Sequence[Any]
-) -> None:
-    for id_ in ids:
+def expire(machine: RangeMachine, pending: Pending, entry: Expire) -> None:
+    for id_ in entry.ids:
         pending.expire(id_)
-    for anchor, key in tokens:
+    for anchor, key in entry.tokens:
         if anchor in machine.span:
-            idempotency.forget(machine.keys, anchor, key, now)
+            idempotency.forget(machine.keys, anchor, key, entry.now)
 
 
-def rewind(machine: RangeMachine, _: Pending, _key: bytes, now: int) -> bool:
+def rewind(machine: RangeMachine, _: Pending, entry: Rewind) -> bool:
     """Set back a time that a wrong clock has advanced. Returns False if it takes another entry."""
     keys = machine.keys
-    if keys.time > now + SKEW_MS:
+    if keys.time > entry.now + SKEW_MS:
         # The items that have expired go first, or they would come back.
         if not keys.purge(lambda _: True):
             return False
-        keys.time = now
+        keys.time = entry.now
     return True
 
 
-def sweep(machine: RangeMachine, _: Pending, _key: bytes, now: int, expired: Sequence[bytes]) -> None:
-    _advance(machine, now)
-    for key in expired:
+def sweep(machine: RangeMachine, _: Pending, entry: Sweep) -> None:
+    _advance(machine, entry.now)
+    for key in entry.keys:
         if key in machine.span:  # after a split, the other range's rows are still in the same space
             machine.keys.sweep(key)
 
 
-def retain(
-    machine: RangeMachine,
-    pending: Pending,
-    start: bytes,
-    end: bytes | None,
-    id_: bytes,
-    epoch: bytes,
-    ms: int,
-) -> list[Any]:
+def retain(machine: RangeMachine, pending: Pending, entry: Retain) -> list[Any]:
     """Set the retention of a span's keys in this range. The one outcome is where they end."""
-    if not pending.admits(id_):
+    if not pending.admits(entry.id):
         return [[BARRED, pending.horizon]]
-    keys, end = machine.keys, lower(end, machine.span.end)
+    keys, start, end = machine.keys, entry.key, lower(entry.end, machine.span.end)
     history = keys.history or History(keys.state, machine.group)
     others = outside(((first, last) for first, last, _ in history.spans()), start, end)
-    if ms and len(others) >= max(RETAINED_SPANS_MAX, len(history.spans())):
+    if entry.ms and len(others) >= max(RETAINED_SPANS_MAX, len(history.spans())):
         return [[TOO_LARGE, f"a range can have at most {RETAINED_SPANS_MAX} retained spans"]]
-    history.retain(start, end, Retention(epoch, ms))
+    history.retain(start, end, Retention(entry.epoch, entry.ms))
     keys.history = history.save()
     machine.machines.retaining[machine.group] = machine
     return [end]
 
 
-def trim(machine: RangeMachine, _: Pending, _key: bytes, now: int, mark: int) -> None:
+def trim(machine: RangeMachine, _: Pending, entry: Trim) -> None:
     if (history := machine.keys.history) is not None:
-        history.trim(now, mark)
+        history.trim(entry.now, entry.mark)
         history.save()
 
 
-KINDS: Final[dict[int, Callable[..., object]]] = {
-    commands.WRITE: write,
-    commands.PREPARE: prepare,
-    commands.SETTLE: settle,
-    commands.RESOLVE: resolve,
-    commands.CLOSE: close,
-    commands.EXPIRE: expire,
-    commands.REWIND: rewind,
-    commands.SWEEP: sweep,
-    commands.RETAIN: retain,
-    commands.TRIM: trim,
+KINDS: Final[dict[type[Command], Callable[[RangeMachine, Pending, Any], object]]] = {
+    Write: write,
+    Prepare: prepare,
+    Settle: settle,
+    Resolve: resolve,
+    Close: close,
+    Expire: expire,
+    Rewind: rewind,
+    Sweep: sweep,
+    Retain: retain,
+    Trim: trim,
 }
 
 
-def requests_in(command: Sequence[Any]) -> Sequence[Any]:
-    """The requests of a decoded entry."""
-    return command[6] if command[1] == commands.WRITE else command[8:9]
-
-
-def frees_space(command: Sequence[Any], functions: Mapping[str, AnyFunction]) -> bool:
+def frees_space(command: Command, functions: Mapping[str, AnyFunction]) -> bool:
     """Whether an entry is accepted on a full disk: deletions, and everything that finishes a request."""
     for request in requests_in(command):
-        if type(request) is not bytes:
-            if len(request) == 2 and request[1] is not None:
-                return False
+        if type(request) is Clear:
             continue
-        calls, _, chunk, *_ = loads(request)
-        if chunk and command[1] == commands.PREPARE:
+        if type(request) is Body and request.chunk:
             return False
-        for name, _, *arguments in calls:
+        for name, _, *arguments in request.calls if type(request) is Body else [(PUT, *request)]:
+            if name not in functions:
+                return False
             function = functions[name]
             if not (function.read_only or function.frees_space or (name == PUT and arguments == [None])):
                 return False

@@ -1,12 +1,15 @@
-"""Applies entries of format 1. The items must end up exactly as on a replica of protocol 7."""
+"""Applies entries of earlier releases, mostly of format 1. The items must end up exactly as there."""
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from multiraft.ranges.machine import claims
+from multiraft.ranges.machine.apply import apply as apply_command
 from multiraft.ranges.machine.execution import RESULT_BYTES_MAX, effects_of, run_calls
+from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import Call, UnknownCommand
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.legacy import (
@@ -62,6 +65,17 @@ def apply(machine: RangeMachine, entry: Entry) -> object:
     if kind == MIGRATED:
         keys.mark = keys.deleted = mark
     return entry.index
+
+
+def apply_unchecked(machine: RangeMachine, command: commands.Command) -> object:
+    """Apply an entry of format 2 with a malformed watch, which `Pipeline.batch` of version 0.2 lets through.
+
+    Replicas of that version apply it up to the point where the watch raises, if it does.
+    """
+    try:
+        return apply_command(machine, command)
+    except (TypeError, ValueError, LookupError, struct.error) as error:
+        return Refused(f"malformed command: {error!r}")
 
 
 def _keys_of(command: Command, *, first_only: bool = False) -> list[bytes]:

@@ -6,27 +6,29 @@ and `discard` are called in workers.
 
 from __future__ import annotations
 
-import struct
 from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import cached_property
 from itertools import chain, groupby
-from typing import Any, Final
+from typing import Final
 
 import attrs
-import cbor2
 
-from multiraft import native
-from multiraft.cluster.machines import ASKED_KEYS, NOT_MINE, Divisible, Measure, Piece
+from multiraft.cluster.machines import ASKED_KEYS, Divisible, Measure, Piece
 from multiraft.interfaces import StateMachine
 from multiraft.ranges.machine import deletions, legacy
-from multiraft.ranges.machine.apply import KINDS, frees_space
+from multiraft.ranges.machine.apply import apply, frees_space
 from multiraft.ranges.machine.history import History, receive_history
 from multiraft.ranges.machine.keyspace import NO_PARTS, Keyspace
 from multiraft.ranges.machine.receipts import HORIZONS_SLOT, Pending
-from multiraft.ranges.model.commands import FORMAT, UnknownCommand
+from multiraft.ranges.model.commands import (
+    Malformed,
+    MalformedCheck,
+    UnknownCommand,
+    decode,
+)
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import MOVED, Rejected
@@ -65,8 +67,6 @@ from multiraft.ranges.state.stream import (
 from multiraft.types import Entry, GroupId, KeyRange
 
 ALL_KEYS: Final = KeyRange()
-MALFORMED: Final = (TypeError, ValueError, LookupError, AttributeError, struct.error)
-"""What a malformed entry raises, on every replica alike. It must not stop the range."""
 _ITEMS, _SIDE, _HISTORY, _PENDING = range(4)
 """The sections of a snapshot, in order."""
 
@@ -217,11 +217,9 @@ class RangeMachine(Divisible):
 
     def makes_room(self, data: bytes) -> bool:
         try:
-            command = _decode(data)
+            command = decode(data)
             return legacy.frees_space(data) if command is None else frees_space(command, self.functions)
-        except UnknownCommand:
-            return False
-        except MALFORMED:
+        except (Malformed, UnknownCommand):
             return False
 
     def query(self, request: object) -> object:
@@ -467,19 +465,13 @@ def _apply_all(machine: RangeMachine, entries: Sequence[Entry]) -> list[object]:
 
 def _apply(machine: RangeMachine, keys: Keyspace, entry: Entry) -> object:
     keys.begin(entry.index + machine._ahead)
-    command = _decode(entry.data)
-    if command is None:
-        return legacy.apply(machine, entry)
-    kind = KINDS.get(command[1])
-    if kind is None:
-        raise UnknownCommand(f"kind {command[1]} of format {FORMAT}")
-    key, span = command[2], machine.span
-    if key < span.start or (span.end is not None and key >= span.end):
-        return NOT_MINE
     try:
-        return kind(machine, keys.pending or machine._pending(), *command[2:])
-    except MALFORMED as error:
-        return Refused(f"malformed command: {error!r}")
+        command = decode(entry.data)
+    except MalformedCheck as error:
+        return legacy.apply_unchecked(machine, error.command)
+    except Malformed as error:
+        return Refused(f"malformed command: {error}")
+    return legacy.apply(machine, entry) if command is None else apply(machine, command)
 
 
 def _note_keys(machine: RangeMachine, state: SharedState) -> None:
@@ -501,20 +493,6 @@ def _applied(machine: RangeMachine, keys: Keyspace, index: int) -> None:
         index, keys.time, keys.mixed, machine._ahead, count
     )
     machine.seen = index
-
-
-def _decode(data: bytes) -> list[Any] | None:
-    """An entry of the current format, else None. Raises: UnknownCommand for a later format."""
-    try:
-        command = native.loads(data)
-    except cbor2.CBORDecodeError:
-        return None
-    if type(command) is not list or not command or type(command[0]) is not int:
-        return None
-    if command[0] > FORMAT:
-        raise UnknownCommand(f"format {command[0]}")
-    is_valid = command[0] == FORMAT and len(command) > 2 and type(command[1]) is int
-    return command if is_valid and type(command[2]) is bytes else None
 
 
 def _section(block: Block) -> int:

@@ -10,7 +10,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from multiraft.ranges.machine.receipts import Pending
-from multiraft.ranges.model.outcomes import BARRED, Rejected
+from multiraft.ranges.model.commands import Call, is_call
+from multiraft.ranges.model.outcomes import BARRED, FAILED, Rejected
 from multiraft.ranges.model.values import loads
 
 RESULTS: Final = -1
@@ -23,4 +24,16 @@ def assemble(pending: Pending, id_: bytes, position: int, size: int) -> Any:
     data = b"".join(each.chunk[1] for each in sorted(locks, key=lambda each: each.mark))
     if len(data) != size:
         raise Rejected(BARRED)
-    return loads(data)
+    try:
+        return loads(data)
+    except TypeError as error:
+        raise Rejected(FAILED, f"a staged value is {error}") from None
+
+
+def assemble_call(pending: Pending, id_: bytes, staged: Call) -> Call:
+    """The codec has seen only its chunks, so it is validated here. Raises: Rejected."""
+    _, key, position, size = staged
+    call: Call = assemble(pending, id_, position, size)
+    if not is_call(call) or call[1] != key:
+        raise Rejected(FAILED, f"what was staged is not a call of key {key!r}")
+    return call

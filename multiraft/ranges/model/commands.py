@@ -1,37 +1,30 @@
-"""The log entries of a range. docs/ranges-protocol.md explains the protocol.
+"""The log entries of a range, and their codec. docs/ranges-protocol.md explains the protocol.
 
-An entry is a CBOR array `[2, kind, key, ...]`. A range that does not have `key` answers `NOT_MINE`.
+An entry is the CBOR array `[2, kind, key, ...]`, with the fields of its class in order. A range that does not
+have `key` answers `NOT_MINE`. A `now` of 0 leaves the range's time alone. Format 1 is in legacy.py.
 
-    WRITE     now, id, drops, requests, streams, spans     `key` is the anchor
-    PREPARE   now, id, anchor, coordinator, age, request, keys and spans to lock
-    SETTLE    id
-    RESOLVE   id, whether it committed
-    CLOSE     id
-    EXPIRE    now, ids of receipts, idempotency rows
-    REWIND    now
-    SWEEP     now, keys to delete if they have expired
-    RETAIN    end, id, epoch, milliseconds                 `key` starts the span
-    TRIM      now, the range's mark at that time
-
-The requests in a WRITE are independent, and each is atomic. A request is `[key, value]`, where null deletes;
-`[key]`, which clears the range; or the CBOR bytes of `[calls, checks, idempotency]`. `streams` numbers the
-requests that must keep their order. `spans` makes the entry a Commit. A `now` of 0 leaves the time alone.
-
-A Commit's request can end with the bytes that its calls may still write. In a PREPARE, the place of the
-idempotency key can hold a chunk of something that fits no entry (machine/staging.py).
-
-A replica stops at a format, kind or function that it does not know, because skipping the entry would make it
-diverge. So new operands need a new kind. Format 1 is in legacy.py.
+1. Only this module knows the positions of these fields.
+2. `decode` validates all of an entry before any of it is applied. Replicas trust what it returns.
+3. It accepts whatever a release has proposed. A stricter rule would replay old logs to another state.
+4. A replica stops at a format, kind or function that it does not know, because skipping the entry would make
+   it diverge. So new fields need a new kind.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
+import cbor2
+
+from multiraft import native
 from multiraft.errors import MultiraftError
-from multiraft.ranges.model.functions import AnyFunction
+from multiraft.ranges.model.functions import PUT, STAGED, VERSION, AnyFunction
+from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.model.locks import Footprint
+from multiraft.ranges.model.spans import Span
+from multiraft.ranges.model.tokens import Token
+from multiraft.ranges.model.values import dumps, loads
 
 FORMAT: Final = 2
 WRITE, PREPARE, SETTLE, RESOLVE, CLOSE, EXPIRE, REWIND, SWEEP, RETAIN, TRIM = range(10)
@@ -42,6 +35,8 @@ Check = Sequence[Any]
 """A read that must still be valid: `[key, version]`, or `[start, end, mark, number of keys]`. The version of
 a missing key is 0, or `-1 - mark` with the range's mark at the time of the read. `[key, 0, mark]` is a
 watched key that must have been missing ever since `mark`."""
+Put = Sequence[Any]
+"""A key and its value, where None deletes. It has no class, because an entry can hold hundreds."""
 
 
 class UnknownCommand(MultiraftError):
@@ -52,6 +47,148 @@ class UnknownCommand(MultiraftError):
             f"the log has a command of a later version of multiraft or the application ({what}); restart "
             "this host with the version and the functions that the other hosts run"
         )
+
+
+class Malformed(MultiraftError):
+    """An entry that every replica refuses."""
+
+
+class MalformedCheck(Malformed):
+    """An entry that is valid except for a check. Old logs can have one; see machine/legacy.py."""
+
+    def __init__(self, command: Command) -> None:
+        super().__init__("a watch is not a key with a version")
+        self.command = command
+
+
+class Clear(NamedTuple):
+    """A request that deletes all items in the range of `key`."""
+
+    key: bytes
+
+
+class Body(NamedTuple):
+    """A request whose calls run atomically if its checks hold. Made by `body_of` or `chunk_of`.
+
+    Attributes:
+        data: Its encoding: `[calls, checks, token or chunk]`, and `max_bytes` if there is one.
+        max_bytes: In a Commit, the bytes that its calls may still write.
+        chunk: In a Prepare, the position and a part of something that fits no entry (machine/staging.py).
+    """
+
+    data: bytes
+    calls: Sequence[Call]
+    checks: Sequence[Check]
+    token: Token | None
+    max_bytes: int | None
+    chunk: Sequence[Any]
+
+
+class Write(NamedTuple):
+    """Applies independent requests, and keeps their outcomes in a receipt whose anchor is `key`.
+
+    Attributes:
+        drops: The ids of receipts that the sender no longer needs.
+        streams: A number for each request. Those with the same number must keep their order.
+        spans: Makes it a Commit: where the attempt has prepared.
+    """
+
+    key: bytes
+    now: int
+    id: bytes
+    drops: Sequence[bytes]
+    requests: Sequence[Put | Clear | Body]
+    streams: Sequence[int] | None = None
+    spans: Sequence[Span] | None = None
+
+
+class Prepare(NamedTuple):
+    """Locks the keys of `body` and `locks` (see `with_locks`), and keeps the calls' effects as intents."""
+
+    key: bytes
+    now: int
+    id: bytes
+    anchor: bytes
+    coordinator: str
+    age: bytes
+    body: Body
+    locks: Sequence[Any]
+
+
+class Settle(NamedTuple):
+    """Finds the receipt of the entry with this anchor and id, or makes sure that it is never applied."""
+
+    key: bytes
+    id: bytes
+
+
+class Resolve(NamedTuple):
+    """Applies or discards an attempt's intents, and releases its locks."""
+
+    key: bytes
+    id: bytes
+    committed: bool
+
+
+class Close(NamedTuple):
+    """Turns a commit record into a plain receipt."""
+
+    key: bytes
+    id: bytes
+
+
+class Expire(NamedTuple):
+    """Deletes receipts by id, and expired idempotency rows by anchor and idempotency key."""
+
+    key: bytes
+    now: int = 0
+    ids: Sequence[bytes] = ()
+    tokens: Sequence[tuple[bytes, bytes]] = ()
+
+
+class Rewind(NamedTuple):
+    """Sets back a time that a wrong clock has advanced."""
+
+    key: bytes
+    now: int
+
+
+class Sweep(NamedTuple):
+    """Deletes those of `keys` that have expired."""
+
+    key: bytes
+    now: int
+    keys: Sequence[bytes]
+
+
+class Retain(NamedTuple):
+    """Keeps the changes from `key` to `end` for `ms` milliseconds. It leaves no receipt."""
+
+    key: bytes
+    end: bytes | None
+    id: bytes
+    epoch: bytes
+    ms: int
+
+
+class Trim(NamedTuple):
+    """Ages the history. `mark` was the range's at the time `now`."""
+
+    key: bytes
+    now: int
+    mark: int
+
+
+Command = Write | Prepare | Settle | Resolve | Close | Expire | Rewind | Sweep | Retain | Trim
+
+_make: Final = tuple.__new__
+"""Makes a record from all its fields, in a third of the time of its constructor."""
+
+
+def requests_in(command: Command) -> Sequence[Put | Clear | Body]:
+    if type(command) is Write:
+        return command.requests
+    return [command.body] if type(command) is Prepare else ()
 
 
 def footprint_of(
@@ -83,3 +220,209 @@ def with_locks(footprint: Footprint, locks: Sequence[Any]) -> Footprint:
         else:
             footprint.spans.append((each[0], each[1], exclusive))
     return footprint
+
+
+# --- encoding -------------------------------------------------------------------------------------
+
+
+def body_of(
+    calls: Sequence[Call],
+    checks: Sequence[Check] = (),
+    token: Token | None = None,
+    max_bytes: int | None = None,
+) -> Body:
+    """Raises: TypeError if CBOR cannot represent an argument."""
+    fields: list[object] = [calls, checks, token and [*token]]
+    if max_bytes is not None:
+        fields.append(max_bytes)
+    return _make(Body, (dumps(fields), calls, checks, token, max_bytes, ()))
+
+
+def chunk_of(position: int, data: bytes) -> Body:
+    return Body(dumps(((), (), (position, data))), (), (), None, None, (position, data))
+
+
+def encode(command: Command) -> bytes:
+    fields: list[Any] = [FORMAT, _NUMBERS[type(command)], *command]
+    if type(command) is Write:
+        fields[_REQUESTS_AT] = [each.data if type(each) is Body else each for each in command.requests]
+    elif type(command) is Prepare:
+        fields[_BODY_AT] = command.body.data
+    return native.dumps(fields)
+
+
+# --- decoding -------------------------------------------------------------------------------------
+
+
+def decode(data: bytes) -> Command | None:
+    """Return None unless the entry is of this format. Raises: Malformed, UnknownCommand."""
+    try:
+        entry = native.loads(data)
+    except cbor2.CBORDecodeError:
+        return None
+    if type(entry) is not list or not entry or type(entry[0]) is not int:
+        return None
+    if entry[0] > FORMAT:
+        raise UnknownCommand(f"format {entry[0]}")
+    if entry[0] != FORMAT or len(entry) < 3 or type(entry[1]) is not int or type(entry[2]) is not bytes:
+        return None
+    if entry[1] not in _KINDS:
+        raise UnknownCommand(f"kind {entry[1]} of format {FORMAT}")
+    kind, shape = _KINDS[entry[1]]
+    if not _has_shape(entry[2:], shape):
+        raise Malformed(f"a field of {kind.__name__} is missing or has the wrong type")
+    if kind is Write:
+        entry[_REQUESTS_AT] = [_decode_request(each) for each in entry[_REQUESTS_AT]]
+    elif kind is Prepare:
+        entry[_BODY_AT] = _decode_body(entry[_BODY_AT], True)
+    command: Command = _make(kind, entry[2:])
+    if type(command) is Write and command.streams and len(command.streams) != len(command.requests):
+        raise Malformed("the streams do not match the requests")
+    for request in requests_in(command):
+        if type(request) is Body and not _are_all(request.checks, _is_check):
+            raise MalformedCheck(command)
+    return command
+
+
+def _decode_request(request: Any) -> Put | Clear | Body:
+    if type(request) is bytes:
+        return _decode_body(request, False)
+    if type(request) is list and request and _is_key(request[0]):
+        if len(request) == 2 and _is_optional_bytes(request[1]):
+            return request
+        if len(request) == 1:
+            return Clear(request[0])
+    raise Malformed("a request is not a put, a clear or calls")
+
+
+def _decode_body(data: bytes, prepares: bool) -> Body:
+    try:
+        fields = loads(data)
+    except TypeError as error:
+        raise Malformed(str(error)) from None
+    if prepares:
+        if _has_shape(fields, _PREPARED_BODY):
+            return _make(Body, (data, fields[0], fields[1], None, None, fields[2] or ()))
+    elif _has_shape(fields, _BODY) or _has_shape(fields, _COMMITTED_BODY):
+        token, max_bytes = fields[2] and _make(Token, fields[2]), fields[3] if len(fields) > 3 else None
+        return _make(Body, (data, fields[0], fields[1], token, max_bytes, ()))
+    raise Malformed("a field of a request is missing or has the wrong type")
+
+
+# --- shapes ---------------------------------------------------------------------------------------
+
+_Test = Callable[[Any], bool]
+
+
+def _has_shape(array: Any, shape: tuple[_Test, ...]) -> bool:
+    if type(array) is not list or len(array) != len(shape):
+        return False
+    for at in range(len(shape)):  # noqa: SIM110 - a generator would keep it from being compiled
+        if not shape[at](array[at]):
+            return False
+    return True
+
+
+def _are_all(array: Any, test: _Test) -> bool:
+    return type(array) is list and (not array or all(map(test, array)))
+
+
+def _array(*shape: _Test) -> _Test:
+    return lambda value: _has_shape(value, shape)
+
+
+def _list_of(test: _Test) -> _Test:
+    return lambda value: _are_all(value, test)
+
+
+def _optional(test: _Test) -> _Test:
+    return lambda value: value is None or test(value)
+
+
+def _instance_of(kind: type) -> _Test:
+    return lambda value: isinstance(value, kind)
+
+
+def _is_key(value: Any) -> bool:
+    """The empty key is the bootstrap record, which is no item."""
+    return type(value) is bytes and len(value) > 0
+
+
+def _is_optional_bytes(value: Any) -> bool:
+    return value is None or type(value) is bytes
+
+
+def _is_time(value: Any) -> bool:
+    return type(value) is int and 0 <= value <= TIME_MAX
+
+
+_is_any, _is_bool, _is_bytes, _is_int, _is_list, _is_str = map(
+    _instance_of, (object, bool, bytes, int, list, str)
+)
+_is_span = _array(_is_bytes, _is_optional_bytes)
+
+
+def is_call(call: Any) -> bool:
+    """Replicas read the arguments of built-in functions themselves. Others are up to their function."""
+    if type(call) is not list or len(call) < 2 or type(call[0]) is not str or not _is_key(call[1]):
+        return False
+    if call[0] == PUT:
+        return len(call) == 3 and _is_optional_bytes(call[2])
+    if call[0] == STAGED and len(call) != 4:
+        return False
+    return call[0] not in (STAGED, VERSION) or _are_all(call[2:], _is_int)
+
+
+def _is_check(check: Any) -> bool:
+    return (
+        _has_shape(check, (_is_key, _is_int))
+        or _has_shape(check, (_is_key, _is_int, _is_int))
+        or _has_shape(check, (_is_bytes, _is_optional_bytes, _is_int, _is_int))
+    )
+
+
+def _is_lock(lock: Any) -> bool:
+    locked = lock[0] if type(lock) is list and len(lock) == 1 else lock
+    return _is_key(locked) or _is_span(locked)
+
+
+_are_ids = _list_of(_is_bytes)
+_is_token = _array(_is_key, _is_bytes, _is_bytes, _is_time, _is_time, _is_any)
+_BODY: Final = (_list_of(is_call), _is_list, _optional(_is_token))
+_COMMITTED_BODY: Final = (*_BODY, _is_int)
+_PREPARED_BODY: Final = (_list_of(is_call), _is_list, _optional(_array(_is_int, _is_bytes)))
+
+
+def _kind(kind: Any, **tests: _Test) -> tuple[Any, tuple[_Test, ...]]:
+    tests = {"key": _is_bytes, "now": _is_time, "id": _is_bytes} | tests
+    return kind, tuple(tests[name] for name in kind._fields)
+
+
+_KINDS: Final = {
+    WRITE: _kind(
+        Write,
+        drops=_are_ids,
+        requests=_is_list,
+        streams=_optional(_list_of(_is_int)),
+        spans=_optional(_list_of(_is_span)),
+    ),
+    PREPARE: _kind(
+        Prepare,
+        anchor=_is_bytes,
+        coordinator=_is_str,
+        age=_is_bytes,
+        body=_is_bytes,
+        locks=_list_of(_is_lock),
+    ),
+    SETTLE: _kind(Settle),
+    RESOLVE: _kind(Resolve, committed=_is_bool),
+    CLOSE: _kind(Close),
+    EXPIRE: _kind(Expire, ids=_are_ids, tokens=_list_of(_array(_is_bytes, _is_bytes))),
+    REWIND: _kind(Rewind),
+    SWEEP: _kind(Sweep, keys=_list_of(_is_key)),
+    RETAIN: _kind(Retain, end=_is_optional_bytes, epoch=_is_bytes, ms=_is_time),
+    TRIM: _kind(Trim, mark=_is_int),
+}
+_NUMBERS: Final = {kind: number for number, (kind, _) in _KINDS.items()}
+_REQUESTS_AT: Final = 2 + Write._fields.index("requests")
+_BODY_AT: Final = 2 + Prepare._fields.index("body")

@@ -34,6 +34,10 @@ class Function(Generic[P, R]):
         frees_space: bool = False,
         max_fields: int | None = FIELDS_MAX,
     ) -> None:
+        if max_fields is not None and not isinstance(
+            max_fields, (int, float)
+        ):  # replicas would stop at its call
+            raise TypeError(f"max_fields must be a number or None, not {max_fields!r}")
         update_wrapper(self, run)
         self.name = name
         self.run = run

@@ -15,7 +15,10 @@ from multiraft.groups.group import Group
 from multiraft.ranges.machine import idempotency
 from multiraft.ranges.machine.keyspace import NO_PARTS
 from multiraft.ranges.machine.machine import RangeMachine, RangeMachines
-from multiraft.ranges.model import commands
+from multiraft.ranges.model.commands import (
+    Expire,
+    Trim,
+)
 from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.requests.recovery import Recovery
@@ -90,7 +93,7 @@ class Housekeeping:
         old = [id_ for id_, each in receipts if each.mark <= mark and not each.spans]
         if old and leads(group):
             some = old[: max(1, min(SWEEP_KEYS, group.largest_proposal // 64))]
-            self._tasks.try_soon(self._proposer.repeatable, commands.EXPIRE, machine.span.start, 0, some, ())
+            self._tasks.try_soon(self._proposer.repeatable, Expire(machine.span.start, ids=some))
         else:
             machine.aging = now, machine.mark
 
@@ -115,9 +118,7 @@ class Housekeeping:
 
     async def _trim_history(self, machine: RangeMachine) -> None:
         with suppress(MultiraftError):
-            await self._proposer.repeatable(
-                commands.TRIM, machine.span.start, self._host.now_ms(), machine.mark
-            )
+            await self._proposer.repeatable(Trim(machine.span.start, self._host.now_ms(), machine.mark))
 
     async def watch_history(self) -> None:
         while True:
@@ -167,7 +168,7 @@ class Housekeeping:
                 earliest = min(earliest, later)
                 if not found:
                     break
-                await self._proposer.repeatable(commands.EXPIRE, machine.span.start, now, (), found)
+                await self._proposer.repeatable(Expire(machine.span.start, now, tokens=found))
         except MultiraftError:
             earliest = now
         pause_ms = int(self._sender.router.settings.idempotency_s * 1000 / TOKEN_SCANS)

@@ -25,7 +25,7 @@ from multiraft.errors import (
     StorageFull,
 )
 from multiraft.ranges.model import legacy as commands
-from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.commands import Body, Call
 from multiraft.ranges.model.errors import TransactionTooLarge, UpgradeInProgress, WatchConflict
 from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.item import Item, Pair
@@ -77,7 +77,7 @@ class LegacyClient:
 
     def encode(self, request: Request) -> bytes:
         """Raises: UpgradeInProgress if format 1 cannot express the request."""
-        if type(request.body) is not bytes:
+        if type(request.body) is not Body:
             key, value = request.body
             return commands.encode_delete(key) if value is None else commands.encode_put(key, value)
         if request.token is not None:

@@ -16,6 +16,9 @@ from multiraft.cluster.routing.range_map import Range
 from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown
 from multiraft.groups.group import Group
 from multiraft.ranges.machine.keyspace import Keyspace
+from multiraft.ranges.model.commands import (
+    Clear,
+)
 from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.model.outcomes import REPLAYED, Rejected, code_of, error_of
 from multiraft.ranges.model.values import dumps, loads
@@ -139,7 +142,7 @@ class Listing:
         age, deadline = proposer.new_id(), trio.current_time() + self._router.host.config.leader_wait_s
         while True:
             id_ = proposer.new_id()
-            entry = proposer.write_entry(self._router.ranges.find(key).group, key, 0, id_, [[key]])
+            entry = proposer.write_entry(self._router.ranges.find(key).group, key, 0, id_, [Clear(key)])
             (outcome,) = await proposer.write(entry, age)
             if code_of(outcome) is None:
                 proposer.drop_later(key, id_)

@@ -12,12 +12,24 @@ from typing import Any, Final
 
 import trio
 
-from multiraft import native
 from multiraft.cluster.routing.range_map import Range
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
-from multiraft.ranges.model import commands
-from multiraft.ranges.model.commands import FORMAT
+from multiraft.ranges.model.commands import (
+    Body,
+    Clear,
+    Close,
+    Expire,
+    Prepare,
+    Put,
+    Resolve,
+    Retain,
+    Rewind,
+    Settle,
+    Trim,
+    Write,
+    encode,
+)
 from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
 from multiraft.ranges.model.outcomes import AHEAD, BARRED, FORGOTTEN, MOVED, code_of
 from multiraft.ranges.model.spans import Span, outside
@@ -33,8 +45,6 @@ DROPS_MAX: Final = 64
 DROP_BYTES: Final = 17
 DROPPING_MAX: Final = 1 << 16
 """Ranges with receipts to drop. Beyond that, the oldest are left to expire."""
-NOW_AT, ID_AT, DROPS_AT, REQUESTS_AT = 3, 4, 5, 6
-"""Positions in a WRITE. A PREPARE has the first two as well."""
 
 
 class Proposer:
@@ -67,15 +77,15 @@ class Proposer:
         anchor: bytes,
         now: int,
         id_: bytes,
-        requests: Sequence[object],
+        requests: Sequence[Put | Clear | Body],
         streams: Sequence[int] | None = None,
         spans: Sequence[Span] | None = None,
-    ) -> list[Any]:
+    ) -> Write:
         """A WRITE that also drops this host's earlier receipts in `group`."""
         drops = self._drops.pop(group, [])
         if len(drops) > self.drops_max:
             drops, self._drops[group] = drops[: self.drops_max], drops[self.drops_max :]
-        return [FORMAT, commands.WRITE, anchor, now, id_, drops, requests, streams, spans]
+        return Write(anchor, now, id_, drops, requests, streams, spans)
 
     def drop_later(self, anchor: bytes, id_: bytes, *, is_record: bool = False) -> None:
         """The outcome is known and all locks are resolved, so the next entry can drop the receipt."""
@@ -86,7 +96,7 @@ class Proposer:
         if len(self._drops) > DROPPING_MAX:
             del self._drops[next(iter(self._drops))]
 
-    def idle_drops(self) -> list[list[Any]]:
+    def idle_drops(self) -> list[Write]:
         """Entries that drop the commit records that no later write has dropped."""
         records, self._records, entries = self._records, {}, []
         for group, anchor in records.items():
@@ -101,40 +111,40 @@ class Proposer:
         elif code == BARRED and detail:
             self._number = max(self._number, int.from_bytes(detail[:8]))
 
-    async def propose(self, entry: list[Any], age: bytes | None = None) -> list[Any]:
-        """Propose a WRITE or PREPARE and return its outcomes. With an `age` it waits for locks.
+    async def propose(self, entry: Write | Prepare | Retain, age: bytes | None = None) -> list[Any]:
+        """Propose an entry and return its outcomes. With an `age` it waits for locks.
 
         Raises:
             OutcomeUnknown: It may still be applied. Any other error means that it was not.
         """
-        key = entry[2]
+        key = entry.key
         while True:
-            arguments = [key, native.dumps(entry), age]
+            arguments = [key, encode(entry), age]
             verb = PROPOSE if age is None else QUEUE
             outcomes: list[Any] = await self.router.at_key(key, verb, arguments, again=False)
-            if not outcomes or code_of(outcomes[0]) != AHEAD:
+            if isinstance(entry, Retain) or not outcomes or code_of(outcomes[0]) != AHEAD:
                 return outcomes
             # Either the entry was slow, or a wrong clock has advanced the range.
             while outcomes[0][1] > (now := self._host.now_ms()) + SKEW_MS:
-                if await self.repeatable(commands.REWIND, key, now):
+                if await self.repeatable(Rewind(key, now)):
                     break
-            entry[NOW_AT] = 0
+            entry = entry._replace(now=0)
 
-    async def write(self, entry: list[Any], age: bytes | None = None) -> list[Any]:
+    async def write(self, entry: Write, age: bytes | None = None) -> list[Any]:
         """`propose` for a WRITE, which settles an unknown outcome."""
         try:
             return await self.propose(entry, age)
         except OutcomeUnknown as error:
             return await self.find_out(entry, error)
 
-    async def find_out(self, entry: list[Any], unknown: OutcomeUnknown) -> list[Any]:
+    async def find_out(self, entry: Write, unknown: OutcomeUnknown) -> list[Any]:
         """The outcomes of a WRITE that ended with `unknown`, which is raised if Settle cannot tell."""
         for _ in range(2):
-            was_stranded = self.router.is_stranded(entry[2])
+            was_stranded = self.router.is_stranded(entry.key)
             with trio.move_on_after(self._host.config.leader_wait_s):
                 while True:
                     try:
-                        verdict, outcomes = await self.settle(entry[2], entry[ID_AT])
+                        verdict, outcomes = await self.settle(entry.key, entry.id)
                     except HostClosed:
                         raise unknown from None
                     except MultiraftError:
@@ -142,14 +152,14 @@ class Proposer:
                         continue
                     if verdict == FORGOTTEN:
                         raise unknown
-                    return outcomes or [[BARRED, None]] * len(entry[REQUESTS_AT])
+                    return outcomes or [[BARRED, None]] * len(entry.requests)
             # Ask the other replicas only if the time was spent waiting in a local one that lost its leader.
-            if was_stranded or not self.router.is_stranded(entry[2]):
+            if was_stranded or not self.router.is_stranded(entry.key):
                 break
         raise unknown
 
     async def settle(self, anchor: bytes, id_: bytes) -> tuple[int, list[Any] | None]:
-        verdict, outcomes = await self.repeatable(commands.SETTLE, anchor, id_)
+        verdict, outcomes = await self.repeatable(Settle(anchor, id_))
         return verdict, outcomes
 
     async def resolve(self, id_: bytes, committed: bool, spans: Sequence[Span]) -> None:
@@ -157,17 +167,17 @@ class Proposer:
 
         async def resolve_all(rest: list[Span]) -> None:
             while rest:
-                rest = outside(rest, *await self.repeatable(commands.RESOLVE, rest[0][0], id_, committed))
+                rest = outside(rest, *await self.repeatable(Resolve(rest[0][0], id_, committed)))
 
         by_range: dict[Range, list[Span]] = {}
         for start, end in spans:
             by_range.setdefault(self.router.ranges.find(start), []).append((start, end))
         await gather(resolve_all, [*by_range.values()])
 
-    async def repeatable(self, kind: int, key: bytes, *operands: object) -> Any:
+    async def repeatable(self, entry: Settle | Resolve | Close | Expire | Rewind | Trim) -> Any:
         """Propose an entry that may be applied more than once."""
-        key = key or FIRST_KEY
-        arguments = [key, native.dumps((FORMAT, kind, key, *operands)), None]
+        key = entry.key or FIRST_KEY
+        arguments = [key, encode(entry if entry.key else entry._replace(key=key)), None]
         deadline = trio.current_time() + self._host.config.leader_wait_s
         while True:
             try:

@@ -14,7 +14,9 @@ import trio
 
 from multiraft.errors import MultiraftError
 from multiraft.host.calls import Later
-from multiraft.ranges.model import commands
+from multiraft.ranges.model.commands import (
+    Close,
+)
 from multiraft.ranges.model.locks import Lock
 from multiraft.ranges.model.outcomes import APPLIED
 from multiraft.ranges.model.spans import Span
@@ -69,4 +71,4 @@ class Recovery:
     async def finish_record(self, anchor: bytes, id_: bytes, spans: Sequence[Span]) -> None:
         """Resolve a commit record's locks. The receipt stays, because its coordinator may still ask."""
         await self._proposer.resolve(id_, True, spans)
-        await self._proposer.repeatable(commands.CLOSE, anchor, id_)
+        await self._proposer.repeatable(Close(anchor, id_))

@@ -6,8 +6,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
-import cbor2
-
 from multiraft.cluster.machines import NOT_MINE
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import is_stranded
@@ -15,18 +13,28 @@ from multiraft.errors import GroupMerged, NoLeader, OutcomeUnknown, SnapshotUnav
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.ranges.machine import idempotency
-from multiraft.ranges.machine.apply import requests_in
 from multiraft.ranges.machine.execution import run_calls, validate
 from multiraft.ranges.machine.machine import RangeMachine
-from multiraft.ranges.model import commands
-from multiraft.ranges.model.commands import UnknownCommand, footprint_of, with_locks
+from multiraft.ranges.model.commands import (
+    Body,
+    Clear,
+    Prepare,
+    Sweep,
+    UnknownCommand,
+    Write,
+    decode,
+    encode,
+    footprint_of,
+    requests_in,
+    with_locks,
+)
 from multiraft.ranges.model.legacy import encode_operations
 from multiraft.ranges.model.locks import Footprint, Lock
 from multiraft.ranges.model.outcomes import AGAIN, BLOCKED, SLOW, UNKNOWN_FUNCTION, Rejected
 from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.pause import Pause
-from multiraft.ranges.requests.proposer import ID_AT, PROPOSE, QUEUE
+from multiraft.ranges.requests.proposer import PROPOSE, QUEUE
 from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.state.rows import HEAD_BYTES, STRING
@@ -165,23 +173,23 @@ class Replicas:
         return later
 
     async def _propose_in_turn(self, group: Group, key: bytes, data: bytes, age: bytes) -> object:
-        machine, entry = self.machine(group, key, leading=True), loads(data)
-        (request,), is_prepare = requests_in(entry), entry[1] == commands.PREPARE
-        if type(request) is bytes:
-            calls, checks, token, *_ = loads(request)
-            footprint = _footprint(machine, (calls, checks, None if is_prepare else token))
-            footprint = with_locks(footprint, entry[-1] if is_prepare else ())
-        elif len(request) == 2:
-            footprint = Footprint({key: True})
-        else:
+        machine, entry = self.machine(group, key, leading=True), decode(data)
+        assert isinstance(entry, (Write, Prepare)), "other kinds do not wait for locks"
+        (request,) = requests_in(entry)
+        if type(request) is Body:
+            footprint = _footprint(machine, (request.calls, request.checks, request.token))
+            footprint = with_locks(footprint, entry.locks if type(entry) is Prepare else ())
+        elif type(request) is Clear:
             footprint = Footprint(spans=[(machine.span.start, machine.span.end, True)])
+        else:
+            footprint = Footprint({key: True})
 
         def blockers() -> list[Lock]:
             pending = self.machine(group, key, leading=True).keys.pending
-            return [] if pending is None else pending.blocking_write(footprint, entry[ID_AT])
+            return [] if pending is None else pending.blocking_write(footprint, entry.id)
 
         machine.check_keys(footprint)
-        with self._queue.enter(footprint, age, takes_locks=is_prepare) as place:
+        with self._queue.enter(footprint, age, takes_locks=type(entry) is Prepare) as place:
             await self._queue.wait_turn(place, blockers)
             return await reachable(group).propose(data)
 
@@ -195,9 +203,7 @@ class Replicas:
                 if machine.keys.pending is None:  # some replica may know only the old format
                     await group.propose(encode_operations(now, [["sweep", *some]]))
                 else:
-                    await group.propose(
-                        cbor2.dumps((commands.FORMAT, commands.SWEEP, machine.span.start, now, some))
-                    )
+                    await group.propose(encode(Sweep(machine.span.start, now, some)))
         except (OutcomeUnknown, GroupMerged):
             raise NotHere from None
 

@@ -9,14 +9,18 @@ from typing import Any, Final
 import attrs
 
 from multiraft.cluster.routing.batching import Routed, Waiter
-from multiraft.ranges.model.commands import Call, Check
+from multiraft.ranges.model.commands import (
+    Call,
+    Check,
+    body_of,
+)
 from multiraft.ranges.model.errors import TransactionTooLarge, UnknownFunction
 from multiraft.ranges.model.functions import PUT, AnyFunction, Function
 from multiraft.ranges.model.limits import BYTES_MAX, KEYS_MAX, check_key
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.spans import lower
 from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.model.values import SCALARS, copied, dumps
+from multiraft.ranges.model.values import SCALARS, copied
 
 OVERHEAD_BYTES: Final = 16
 """At most this much is added to a request in an entry."""
@@ -101,8 +105,8 @@ class Request(Routed):
             elif call[0] == PUT:
                 self.body, self.size = call[1:], len(key) + len(call[2] or b"") + OVERHEAD_BYTES
             else:
-                self.body = dumps((calls, (), None))
-                self.size = len(self.body) + OVERHEAD_BYTES
+                self.body = body_of(calls)
+                self.size = len(self.body.data) + OVERHEAD_BYTES
             return
         footprint = keys_of(calls, reads)
         scanned = [key for read in reads if isinstance(read, SeenSpan) for key in read.found]
@@ -111,11 +115,12 @@ class Request(Routed):
             footprint.points[token.anchor] = False
         self.span = footprint.hull()
         self.key = self.span[0]
-        self.body = (calls, [read.encode() for read in reads], token and [*token])
-        self.size = sum(map(len, footprint.points))
+        checks = [read.encode() for read in reads]
         if write:
-            self.body = dumps(self.body)
-            self.size = len(self.body) + OVERHEAD_BYTES
+            self.body = body_of(calls, checks, token)
+            self.size = len(self.body.data) + OVERHEAD_BYTES
+        else:
+            self.body, self.size = (calls, checks, token and [*token]), sum(map(len, footprint.points))
 
 
 def keys_of(calls: Sequence[Call], reads: Sequence[Read]) -> Footprint:

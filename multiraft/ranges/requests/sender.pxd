@@ -21,7 +21,7 @@ cdef class Sender:
 @cython.final
 cdef class _Writes:
     cdef public Sender _sender
-    cdef public list _entry
+    cdef public object _entry
     cdef public Batch _batch
 
     cpdef start(self)

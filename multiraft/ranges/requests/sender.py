@@ -11,7 +11,6 @@ from typing import Any, Final
 
 import trio
 
-from multiraft import native
 from multiraft.cluster.machines import NOT_MINE
 from multiraft.cluster.routing.batching import Batch, Batcher, Order
 from multiraft.cluster.routing.wire import Elsewhere, is_elsewhere
@@ -31,7 +30,11 @@ from multiraft.errors import (
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.poller import Standby
-from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.commands import (
+    Body,
+    Call,
+    encode,
+)
 from multiraft.ranges.model.limits import SKEW_MS
 from multiraft.ranges.model.outcomes import AGAIN, AHEAD, BLOCKED, REPLAYED, SLOW, Rejected, code_of, error_of
 from multiraft.ranges.model.tokens import Token, replayed
@@ -39,7 +42,7 @@ from multiraft.ranges.model.values import Refused, dumps, loads
 from multiraft.ranges.requests.counts import Counts
 from multiraft.ranges.requests.legacy import LegacyClient
 from multiraft.ranges.requests.peers import Peers
-from multiraft.ranges.requests.proposer import ID_AT, PROPOSE, Proposer
+from multiraft.ranges.requests.proposer import PROPOSE, Proposer
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.replica import READ, READ_ONE, NotHere, Replicas, reachable, read_now
 from multiraft.ranges.requests.request import Read, Request
@@ -238,7 +241,7 @@ class _Writes:
         bodies, timed = [], False
         for request in requests:
             bodies.append(request.body)
-            timed |= type(request.body) is bytes  # plain puts do not depend on the time
+            timed |= type(request.body) is Body  # plain puts do not depend on the time
         if batch.ordered:
             numbers: dict[object, int] = {}
             streams = [numbers.setdefault(each.stream or each, len(numbers)) for each in requests]
@@ -257,7 +260,7 @@ class _Writes:
         if first.alone and first.age:
             sender.in_task(batch, self._route)
             return
-        data, group = native.dumps(self._entry), sender.router.local(batch.range, may_write=True)
+        data, group = encode(self._entry), sender.router.local(batch.range, may_write=True)
         if group is None:
             sender.router.start_at(batch.range.group, PROPOSE, [first.key, data, None], self)
             return
@@ -304,7 +307,7 @@ class _Writes:
     def _finish(self, outcomes: Sequence[Any]) -> None:
         # Only a receipt may be dropped. A tombstone must stay, or the entry could still be applied.
         if type(outcomes[0]) is not list or {*map(type, outcomes)} != {list}:
-            self._sender.proposer.drop_later(self._entry[2], self._entry[ID_AT])
+            self._sender.proposer.drop_later(self._entry.key, self._entry.id)
         self._sender.finish(self._batch, outcomes)
 
 

@@ -14,8 +14,14 @@ from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.cluster.standing import is_member, key_range
 from multiraft.errors import OutcomeUnknown, ProposalDropped
 from multiraft.ranges.machine.staging import RESULTS
-from multiraft.ranges.model import commands
-from multiraft.ranges.model.commands import FORMAT, Call, with_locks
+from multiraft.ranges.model.commands import (
+    Body,
+    Call,
+    Prepare,
+    body_of,
+    chunk_of,
+    with_locks,
+)
 from multiraft.ranges.model.errors import Conflict, TransactionTooLarge, UpgradeInProgress
 from multiraft.ranges.model.functions import STAGED
 from multiraft.ranges.model.limits import BYTES_MAX
@@ -82,10 +88,8 @@ class Work:
                 later.locks.append(self.locks.pop())
         return later
 
-    def encode(self, token: Token | None = None, *rest: int) -> bytes:
-        return dumps(
-            ([*self.calls.values()], [read.encode() for read in self.reads], token and [*token], *rest)
-        )
+    def encode(self, token: Token | None = None, max_bytes: int | None = None) -> Body:
+        return body_of([*self.calls.values()], [read.encode() for read in self.reads], token, max_bytes)
 
     def hull(self) -> Span:
         return with_locks(keys_of([*self.calls.values()], self.reads), self.locks).hull()
@@ -168,7 +172,7 @@ class Attempt:
                 work.add(own)
                 continue
             request, spans = own.encode(token, self._max_bytes - self._written_bytes), [*self._spans.values()]
-            size = len(request) + len(dumps(spans)) + self._proposer.drops_max * DROP_BYTES
+            size = len(request.data) + len(dumps(spans)) + self._proposer.drops_max * DROP_BYTES
             if size > self._room(home):
                 if own:
                     work = await self._prepare_all({home: own})
@@ -214,7 +218,7 @@ class Attempt:
         while True:
             request, span = work.encode(), work.hull()
             locks = [[each] if self.shared else each for each in work.locks]
-            size = len(request) + len(span[0]) + len(host.address) + len(dumps(locks))
+            size = len(request.data) + len(span[0]) + len(host.address) + len(dumps(locks))
             if (fits := size <= self._room(range_)) or len(work) == 1:
                 break
             left.add(work.split_off_half())
@@ -236,21 +240,19 @@ class Attempt:
         while sent < len(data):
             range_ = self._ranges.find(key)
             size = max(self._room(range_) - 2 * len(key) - len(self._host.address), HEADER_BYTES)
-            request = dumps(((), (), (position, data[sent : sent + size])))
+            request = chunk_of(position, data[sent : sent + size])
             if await self._send_prepare(range_, (key, key + b"\0"), request, [key]) is not None:
                 sent += size
         return len(data)
 
-    async def _send_prepare(self, range_: Range, span: Span, request: bytes, locks: object) -> Any:
+    async def _send_prepare(self, range_: Range, span: Span, request: Body, locks: Sequence[Any]) -> Any:
         """Returns the results, or None if the request has to be sent again."""
         host = self._host
         earlier = self._spans.get(range_)
         self._spans[range_] = span if earlier is None else Work(locks=[span, earlier]).hull()
-        head = [FORMAT, commands.PREPARE, span[0], host.now_ms(), self.id]
+        entry = Prepare(span[0], host.now_ms(), self.id, self.anchor, host.address, self.age, request, locks)
         try:
-            outcome, *rest = await self._proposer.propose(
-                [*head, self.anchor, host.address, self.age, request, locks], self.age
-            )
+            outcome, *rest = await self._proposer.propose(entry, self.age)
         except (OutcomeUnknown, trio.Cancelled) as error:
             # It could arrive after the Resolve, and a commit record would then apply it a second time.
             self.failed = True

@@ -1,0 +1,15 @@
+import cython
+
+cpdef requests_in(command)
+@cython.locals(fields=list)
+cpdef body_of(calls, checks=*, token=*, max_bytes=*)
+@cython.locals(fields=list)
+cpdef encode(command)
+cpdef decode(data)
+cpdef _decode_request(request)
+cpdef _decode_body(data, bint prepares)
+@cython.locals(at=Py_ssize_t)
+cpdef bint _has_shape(array, tuple shape)
+cpdef bint _are_all(array, test)
+cpdef bint _is_key(value)
+cpdef bint _is_optional_bytes(value)
