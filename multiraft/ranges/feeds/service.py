@@ -19,10 +19,11 @@ from multiraft.ranges.model.commands import (
     Retain,
 )
 from multiraft.ranges.model.errors import Compacted
-from multiraft.ranges.model.outcomes import BARRED, code_of, error_of
+from multiraft.ranges.model.outcomes import error_of
 from multiraft.ranges.model.spans import Span, lower
 from multiraft.ranges.requests.long_polls import LongPolls
 from multiraft.ranges.requests.replica import reachable
+from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import gather
 
@@ -33,7 +34,6 @@ WATCH: Final = "ranges-changes-wait"
 """RPC methods: a page, without waiting; a long poll, without changes, so a slow reader holds no memory."""
 SECONDS_MAX: Final = 100 * 365 * 86_400
 RETRY_S: Final = 0.1
-ATTEMPTS: Final = 10
 
 Watcher = Callable[[bool, list[Piece]], None]
 """Gets whether the span should be read, and its cursor."""
@@ -80,22 +80,14 @@ class Feeds:
 
     async def _retain_in_range(self, key: bytes, end: bytes | None, epoch: bytes, ms: int) -> Any:
         """Returns where the rest of the span starts."""
-        for _ in range(ATTEMPTS):
-            id_ = self._proposer.new_id()
-            try:
-                (outcome,) = await self._proposer.propose(Retain(key, end, id_, epoch, ms))
-            except OutcomeUnknown as unknown:
-                try:  # Applying it twice is harmless, but arriving late it could undo a later call.
-                    await self._proposer.settle(key, id_)
-                except MultiraftError:
-                    raise unknown from None
-                continue
-            if code_of(outcome) is None:
-                return outcome
-            if outcome[0] != BARRED:
-                raise error_of(*outcome)
-            self._proposer.learn(*outcome)
-        raise OutcomeUnknown(f"the range of key {key!r} did not confirm the retention; try again")
+        # Applying it twice is harmless. It is settled because arriving late it could undo a later call.
+        retry = Retry(timed_out=OutcomeUnknown)
+        try:
+            return await self._proposer.until_accepted(lambda id_: Retain(key, end, id_, epoch, ms), retry)
+        except MultiraftError as error:
+            if retry.settled:  # it leaves no receipt, so it may have been applied all the same
+                raise OutcomeUnknown(f"the retention of key {key!r} may be set: {error}") from error
+            raise
 
     # --- pages ------------------------------------------------------------------------------------
 

@@ -18,10 +18,12 @@ from multiraft.groups.group import Group
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.model.commands import (
     Clear,
+    Write,
 )
 from multiraft.ranges.model.limits import FIRST_KEY
-from multiraft.ranges.model.outcomes import REPLAYED, Rejected, code_of, error_of
+from multiraft.ranges.model.outcomes import Rejected
 from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import gather
 from multiraft.ranges.state.rows import SUMS, Row
@@ -139,19 +141,12 @@ class Listing:
         if not self._sender.peers.upgraded:
             return await self._sender.legacy.clear(key)
         proposer = self._sender.proposer
-        age, deadline = proposer.new_id(), trio.current_time() + self._router.host.config.leader_wait_s
-        while True:
-            id_ = proposer.new_id()
-            entry = proposer.write_entry(self._router.ranges.find(key).group, key, 0, id_, [Clear(key)])
-            (outcome,) = await proposer.write(entry, age)
-            if code_of(outcome) is None:
-                proposer.drop_later(key, id_)
-                return loads(outcome)[0]
-            if outcome[0] > REPLAYED:
-                raise error_of(*outcome)
-            if trio.current_time() >= deadline:
-                raise NoLeader(f"the range of key {key!r} did not accept the request in time")
-            proposer.learn(*outcome)
+
+        def entry(id_: bytes) -> Write:
+            return proposer.write_entry(self._router.ranges.find(key).group, key, 0, id_, [Clear(key)])
+
+        (end,) = loads(await proposer.until_accepted(entry, Retry(), proposer.new_id()))
+        return end
 
 
 def _names(keys: Keyspace, now: int, start: int, count: int | None, tag: int | None) -> tuple[int, list[Row]]:

@@ -7,7 +7,7 @@ takes a new id.
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import trio
@@ -33,6 +33,7 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
 from multiraft.ranges.model.outcomes import AHEAD, BARRED, FORGOTTEN, MOVED, code_of
 from multiraft.ranges.model.spans import Span, outside
+from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.tasks import gather
 from multiraft.types import GroupId
 
@@ -104,12 +105,26 @@ class Proposer:
                 entries.append(self.write_entry(group, anchor, 0, self.new_id(), ()))
         return entries
 
-    def learn(self, code: int, detail: Any) -> None:
-        """Take from a rejection what the next attempt needs."""
+    def check_retry(self, retry: Retry, key: bytes, code: int, detail: Any) -> None:
+        """Take from a rejection what the next attempt needs. Raise unless there is to be one."""
         if code == MOVED:
             self.router.ranges.update(Range(*detail))
         elif code == BARRED and detail:
             self._number = max(self._number, int.from_bytes(detail[:8]))
+        retry.check(key, code, detail, trio.current_time(), self._host.config.leader_wait_s)
+
+    async def until_accepted(
+        self, make: Callable[[bytes], Write | Retain], retry: Retry, age: bytes | None = None
+    ) -> Any:
+        """Write `make(id)` with new ids until the range accepts it. Returns its only outcome."""
+        while True:
+            entry = make(self.new_id())
+            (outcome,) = await self.write(entry, age)
+            if code_of(outcome) is None:
+                if isinstance(entry, Write):
+                    self.drop_later(entry.key, entry.id)
+                return outcome
+            self.check_retry(retry, entry.key, *outcome)
 
     async def propose(self, entry: Write | Prepare | Retain, age: bytes | None = None) -> list[Any]:
         """Propose an entry and return its outcomes. With an `age` it waits for locks.
@@ -130,15 +145,15 @@ class Proposer:
                     break
             entry = entry._replace(now=0)
 
-    async def write(self, entry: Write, age: bytes | None = None) -> list[Any]:
-        """`propose` for a WRITE, which settles an unknown outcome."""
+    async def write(self, entry: Write | Retain, age: bytes | None = None) -> list[Any]:
+        """`propose`, and settle an unknown outcome."""
         try:
             return await self.propose(entry, age)
         except OutcomeUnknown as error:
             return await self.find_out(entry, error)
 
-    async def find_out(self, entry: Write, unknown: OutcomeUnknown) -> list[Any]:
-        """The outcomes of a WRITE that ended with `unknown`, which is raised if Settle cannot tell."""
+    async def find_out(self, entry: Write | Retain, unknown: OutcomeUnknown) -> list[Any]:
+        """The outcomes of an entry that ended with `unknown`, which is raised if Settle cannot tell."""
         for _ in range(2):
             was_stranded = self.router.is_stranded(entry.key)
             with trio.move_on_after(self._host.config.leader_wait_s):
@@ -152,7 +167,7 @@ class Proposer:
                         continue
                     if verdict == FORGOTTEN:
                         raise unknown
-                    return outcomes or [[BARRED, None]] * len(entry.requests)
+                    return outcomes or [[BARRED, None]] * (len(entry.requests) if type(entry) is Write else 1)
             # Ask the other replicas only if the time was spent waiting in a local one that lost its leader.
             if was_stranded or not self.router.is_stranded(entry.key):
                 break

@@ -21,6 +21,7 @@ from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.spans import lower
 from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.model.values import SCALARS, copied
+from multiraft.ranges.requests.retry import Retry
 
 OVERHEAD_BYTES: Final = 16
 """At most this much is added to a request in an entry."""
@@ -78,11 +79,11 @@ class Request(Routed):
     Attributes:
         body: How it goes into an entry, or to a replica that reads.
         age: The id of its first attempt, once it has had to wait.
-        deadline: When retries stop; 0 before the first one.
+        retry: None until it is first rejected.
         is_piece: Part of a transaction's reads. If it spans ranges it goes back to the transaction.
     """
 
-    __slots__ = ("age", "body", "calls", "deadline", "is_piece", "reads", "token")
+    __slots__ = ("age", "body", "calls", "is_piece", "reads", "retry", "token")
 
     def __init__(
         self,
@@ -95,7 +96,8 @@ class Request(Routed):
         self.calls, self.reads, self.token, self.write, self.waiter = calls, reads, token, write, waiter
         self.alone = self.is_piece = False
         self.stream = self.span = None
-        self.age, self.deadline = b"", 0.0
+        self.age = b""
+        self.retry: Retry | None = None
         self.body: Any
         if len(calls) == 1 and not reads and token is None:
             call = calls[0]

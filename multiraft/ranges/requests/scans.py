@@ -11,9 +11,10 @@ from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model.item import Pair
 from multiraft.ranges.model.limits import FIRST_KEY, check_bytes
 from multiraft.ranges.model.locks import Footprint
-from multiraft.ranges.model.outcomes import BLOCKED, SLOW, Rejected, error_of
+from multiraft.ranges.model.outcomes import SLOW, Rejected
 from multiraft.ranges.model.spans import lower
 from multiraft.ranges.requests.replica import Replicas
+from multiraft.ranges.requests.retry import Retry
 
 if TYPE_CHECKING:
     from multiraft.ranges.requests.sender import Sender
@@ -55,14 +56,13 @@ async def read_page(
 ) -> Page:
     if sender.peers.older if stale else not await sender.peers.is_upgraded():
         return Page(*await sender.legacy.page(start, end, limit, max_bytes, stale=stale), 0)
-    queued = b""
+    queued, retry = b"", Retry()
     while True:
         arguments = [start, end, limit, max_bytes, tag, stale, queued]
         answer = await sender.router.at_key(start, SCAN, arguments, again=True, stale=stale)
         if len(answer) > 1:
             return Page([*map(tuple, answer[0])], *answer[1:])
-        if answer[0][0] != BLOCKED:
-            raise error_of(*answer[0])
+        sender.proposer.check_retry(retry, start, *answer[0])
         queued = age or sender.proposer.new_id()
 
 

@@ -36,7 +36,7 @@ from multiraft.ranges.model.commands import (
     encode,
 )
 from multiraft.ranges.model.limits import SKEW_MS
-from multiraft.ranges.model.outcomes import AGAIN, AHEAD, BLOCKED, REPLAYED, SLOW, Rejected, code_of, error_of
+from multiraft.ranges.model.outcomes import AHEAD, REPLAYED, Rejected, code_of
 from multiraft.ranges.model.tokens import Token, replayed
 from multiraft.ranges.model.values import Refused, dumps, loads
 from multiraft.ranges.requests.counts import Counts
@@ -46,10 +46,10 @@ from multiraft.ranges.requests.proposer import PROPOSE, Proposer
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.replica import READ, READ_ONE, NotHere, Replicas, reachable, read_now
 from multiraft.ranges.requests.request import Read, Request
+from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.transactions.coordinator import Coordinator, SpansRanges
 
 PUT_RESULTS: Final = (None,)
-RETRY_S_MIN: Final = 1.0
 
 
 class Sender:
@@ -213,20 +213,16 @@ class Sender:
         if code == REPLAYED:
             self.batcher.finish(request, replayed(detail))
             return
-        if code > REPLAYED:
-            self.batcher.fail(request, error_of(code, detail))
+        retry = request.retry = request.retry or Retry(batched=True)
+        try:
+            self.proposer.check_retry(retry, request.key, code, detail)
+        except MultiraftError as error:
+            error.__context__ = None  # a local read's `Rejected` means nothing to the caller
+            self.batcher.fail(request, error.with_traceback(None))
             return
-        self.proposer.learn(code, detail)
-        if code == BLOCKED:
+        if retry.queued:
             request.age = request.age or self.proposer.new_id()
-        request.alone |= code in (BLOCKED, SLOW)
-        if code != AGAIN:  # which follows another request's progress, or its retry
-            now, limit_s = trio.current_time(), max(self.host.config.leader_wait_s, RETRY_S_MIN)
-            request.deadline = request.deadline or now + limit_s
-            if now > request.deadline:
-                reason = f"the range of key {request.key!r} did not accept the request within {limit_s:g} s"
-                self.batcher.fail(request, ProposalDropped(reason))
-                return
+        request.alone |= retry.alone
         self.batcher.retry(request)
 
 

@@ -12,7 +12,7 @@ import trio
 
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.cluster.standing import is_member, key_range
-from multiraft.errors import OutcomeUnknown, ProposalDropped
+from multiraft.errors import OutcomeUnknown
 from multiraft.ranges.machine.staging import RESULTS
 from multiraft.ranges.model.commands import (
     Body,
@@ -25,13 +25,14 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.errors import Conflict, TransactionTooLarge, UpgradeInProgress
 from multiraft.ranges.model.functions import STAGED
 from multiraft.ranges.model.limits import BYTES_MAX
-from multiraft.ranges.model.outcomes import BARRED, BARRED_NOW, BLOCKED, REPLAYED, code_of, error_of
+from multiraft.ranges.model.outcomes import BARRED_NOW, REPLAYED, code_of
 from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.tokens import Token, replayed
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.proposer import DROP_BYTES, Proposer
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import Read, SeenSpan, check_size, keys_of
+from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.tasks import Tasks, gather
 
 HEADER_BYTES: Final = 128
@@ -117,7 +118,7 @@ class Attempt:
         self._committed: bool | None = False
         """None while the outcome of the Commit is unknown."""
         self._unresolved: Sequence[Span] = ()
-        self._deadline = 0.0
+        self._retry = Retry(barred=Restart)
         self._max_bytes = max(BYTES_MAX, self._host.config.max_proposal_bytes)
         self._written_bytes = 0
 
@@ -160,7 +161,7 @@ class Attempt:
         """Return the calls' results. Raises: Restart, and the errors of `Database.batch`."""
         if self.failed:
             raise Restart("a lock request had an unknown outcome")
-        work, queued = Work(dict(enumerate(calls)), [*reads]), False
+        work = Work(dict(enumerate(calls)), [*reads])
         self.anchor = self.anchor or (calls[0][1] if calls else reads[0].key)
         if token is not None and token.results is None:
             token = token._replace(results=self._results)
@@ -187,7 +188,7 @@ class Attempt:
                 home.group, self.anchor, self._host.now_ms(), self.id, [request], spans=spans
             )
             self._committed = None
-            outcome, *rest = await self._proposer.write(entry, self.age if queued else None)
+            outcome, *rest = await self._proposer.write(entry, self.age if self._retry.queued else None)
             self._committed = code_of(outcome) is None
             if self._committed:
                 (self._unresolved,) = rest
@@ -195,8 +196,7 @@ class Attempt:
                 return [results[at] for at in range(len(calls))]
             if outcome[0] == REPLAYED:
                 return replayed(outcome[1])
-            queued |= outcome[0] == BLOCKED
-            self._check_retry(*outcome)
+            self._proposer.check_retry(self._retry, self.anchor, *outcome)
 
     def _room(self, range_: Range) -> int:
         group = self._host.groups.get(range_.group)
@@ -260,20 +260,8 @@ class Attempt:
                 raise
             raise Restart(str(error)) from None
         if code_of(outcome) is not None:
-            self._check_retry(*outcome)
+            self._proposer.check_retry(self._retry, entry.key, *outcome)
             return None
-        self._deadline = 0.0
+        self._retry.progress()
         self._written_bytes += rest[0]
         return loads(outcome)
-
-    def _check_retry(self, code: int, detail: Any) -> None:
-        """Raise unless a rejected entry can be sent again with the same id."""
-        self._proposer.learn(code, detail)
-        if code == BARRED:
-            raise Restart("another request has aborted the transaction")
-        if code > REPLAYED:
-            raise error_of(code, detail)
-        now = trio.current_time()
-        self._deadline = self._deadline or now + self._host.config.leader_wait_s
-        if now > self._deadline:
-            raise ProposalDropped("a range did not accept the transaction within leader_wait_s")
