@@ -17,7 +17,7 @@ from multiraft.cluster.overseer import COPIES, Overseer, Overview
 from multiraft.cluster.range_list import RangeList
 from multiraft.cluster.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, propose
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.routing.verbs import PROGRAM_VERBS, VERBS, propose_in_order
+from multiraft.cluster.routing.verbs import PROGRAM_VERBS, READING, VERBS, propose_in_order
 from multiraft.cluster.routing.wire import plain
 from multiraft.cluster.settings import PROTOCOLS, Settings
 from multiraft.cluster.splitter import Splitter
@@ -67,9 +67,9 @@ class Cluster(Joining):
         self.range_list = RangeList(self.router, self.splitter)
         self.uniter = Uniter(self.router, self.splitter)
         self.overseer = Overseer(self.router, self.reconciler, self.uniter, self.splitter)
-        self.router.verbs.update(VERBS | {"forget": self.reconciler.forget})
-        self.router.verbs.update(PROGRAM_VERBS if runs == PROGRAM else {})
-        self.router.reading.add("query")
+        self.router.register("forget", self.reconciler.forget)
+        for name, method in (VERBS | (PROGRAM_VERBS if runs == PROGRAM else {})).items():
+            self.router.register(name, method, reads=name in READING)
         host.keep(self)
 
     # --- what programs call -----------------------------------------------------------------------

@@ -147,7 +147,7 @@ class Overseer:
         """As of the last report."""
         self._wakes, self._late_s = 0, 0.0
         """How often a task was woken since the last report, and by how much too late in all."""
-        router.verbs[LEAD] = _lead
+        router.register(LEAD, _lead)
         self._host.answer(COPIES, self._copies)
         self._host.answer(REPORT, self._reported)
         self._host.answer(OVERVIEW, self._asked)

@@ -20,10 +20,10 @@ from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.functions import AnyFunction, by_name
 from multiraft.ranges.requests.housekeeping import Housekeeping
 from multiraft.ranges.requests.peers import Peers
-from multiraft.ranges.requests.proposer import QUEUE, Proposer
+from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.requests.recovery import Recovery
-from multiraft.ranges.requests.replica import READ_ONE, Replicas
+from multiraft.ranges.requests.replica import Replicas
 from multiraft.ranges.requests.scans import SCAN, serve_page
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import Tasks
@@ -126,8 +126,7 @@ async def running(
         recovery = Recovery(proposer, tasks)
         queue = LockQueue(machines, recovery, host.config.leader_wait_s)
         replicas = Replicas(router, queue, tasks)
-        replicas.register(SCAN, partial(serve_page, replicas))
-        router.relayed |= {QUEUE, READ_ONE, SCAN}
+        replicas.register(SCAN, partial(serve_page, replicas), relayed=True)
         sender = Sender(proposer, replicas, peers, recovery)
         if may_be_older:
             legacy.register(sender)

@@ -68,9 +68,7 @@ class Router(Routes):
     def __init__(self, host: Host, key_ranges: Callable[[Group], KeyRange | None]) -> None:
         super().__init__(host, key_ranges)
         self._expected: Mapping[GroupId, KeyRange] = {}
-        self.relayed: set[str] = set()
-        """Verbs that may need the leader's host. Another replica passes them on if that is out of reach."""
-        self.verbs[RELAY] = self._relay
+        self.register(RELAY, self._relay)
         self._patience_s = WHERE_S
         host.keys_taken, host.replaced = self._keys_taken, self._replaced
         host.answer(WHERE, self._where)
@@ -170,7 +168,7 @@ class Router(Routes):
                     break
                 try:
                     asked = self._latest(row)
-                    relay = verb in self.relayed and (pause > PAUSE_S_MIN or self._has_silent_host(asked))
+                    relay = verb in self._relayed and (pause > PAUSE_S_MIN or self._has_silent_host(asked))
                     value = await self._try(asked, key, verb, arguments, again, stale, relay)
                 except _InVain as error:
                     if key is None and not again and error.row is not None and error.row.id != row.id:
@@ -247,7 +245,7 @@ class Router(Routes):
         """Serve another host's request or pass it to the leader. It is not relayed a second time."""
         key, verb, arguments, again = request
         keys = self.key_ranges(group) or KeyRange()
-        if verb in self.relayed and key in keys and not is_stranded(group):
+        if verb in self._relayed and key in keys and not is_stranded(group):
             with suppress(_InVain):
                 return await self._try(self.row_of(group, keys), key, verb, arguments, again, False, False)
         return NOT_MINE
@@ -268,7 +266,7 @@ class Router(Routes):
             group.check_running()  # members are managed by hand: report a failed or removed one
         failed = {self.host.address: failure_of(None if group is None else group.failed)}
         full: dict[str, str | None] = {}
-        if group is not None and self.serves(group, stale=stale, may_write=verb not in self.reading):
+        if group is not None and self.serves(group, stale=stale, may_write=verb not in self._reading):
             try:
                 value = await self.verbs[verb](group, arguments)
             except GroupMerged:

@@ -7,7 +7,7 @@ cdef class Routes:
     cdef public RangeMap ranges
     cdef public bint starting
     cdef public dict verbs, _learned, _leaders, _direct
-    cdef public object host, _groups, reading, leaving, key_ranges
+    cdef public object host, _groups, _reading, _relayed, leaving, key_ranges
 
     @cython.locals(group=Replica)
     cpdef local(self, range_, bint may_write)

@@ -67,8 +67,8 @@ class Routes:
         self.host = host
         self._groups = host.groups
         self.verbs: dict[str, Verb] = {}
-        self.reading: set[str] = {BARRIER}
-        """Those of the verbs that write nothing."""
+        self._reading: set[str] = set()
+        self._relayed: set[str] = set()
         self.leaving: set[GroupId] = set()
         """Groups that are still here, as followers, and are to go. What is written to them is sent to their
         leaders: a member that is removed would not hear what became of it."""
@@ -82,6 +82,19 @@ class Routes:
         """Where leaders answered themselves when they were last asked. What others say of them may be old: a
         host may have moved."""
         host.answer(CALL, self._asked)
+
+    def register(self, name: str, method: Verb, *, reads: bool = False, relayed: bool = False) -> None:
+        """Serve an RPC method with this host's replicas.
+
+        Args:
+            reads: It writes nothing, so a replica whose disk is full leaves it to the leader.
+            relayed: It may need the leader's host. Another replica passes it on if that is unreachable.
+        """
+        self.verbs[name] = method
+        if reads:
+            self._reading.add(name)
+        if relayed:
+            self._relayed.add(name)
 
     @property
     def directory(self) -> Directory | None:
@@ -270,7 +283,7 @@ class Routes:
         if (
             group is None
             or is_early
-            or not self.serves(group, stale=False, may_write=verb not in self.reading)
+            or not self.serves(group, stale=False, may_write=verb not in self._reading)
         ):
             failure = None if group is None else group.failed
             answer.later.resolve(encode_elsewhere(self._now(group_id), failure))

@@ -126,3 +126,4 @@ async def _barrier(group: Group, _: object) -> None:
 VERBS: Final[dict[str, Verb]] = {"split": _split, "merge": _merge, BARRIER: _barrier}
 PROGRAM_VERBS: Final[dict[str, Verb]] = {"propose": _propose, "propose_many": _propose_many, "query": _query}
 """Only for machines behind `Guarded`: others could not read these proposals, and would stop."""
+READING: Final = (BARRIER, "query")

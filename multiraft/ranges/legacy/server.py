@@ -28,7 +28,7 @@ ELSEWHERE: Final = (NotHere, GroupMerged)
 
 
 def register(sender: Sender) -> None:
-    sender.router.verbs[client.WRITE] = _write
+    sender.router.register(client.WRITE, _write)
     sender.replicas.register(client.READ, partial(_read, sender))
     sender.replicas.register(client.ASK, partial(_ask, sender))
     sender.replicas.register(client.SCAN, partial(_scan, sender))

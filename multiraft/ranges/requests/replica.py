@@ -125,12 +125,19 @@ class Replicas:
         self.tasks = tasks
         self.pause = Pause()
         self._queue = queue
-        router.verbs |= {PROPOSE: self._propose, READ: self._read}
-        router.reading.add(READ)
-        self.register(QUEUE, self._propose_in_turn, reads=False)
-        self.register(READ_ONE, self._read_one)
+        router.register(PROPOSE, self._propose)
+        router.register(READ, self._read, reads=True)
+        self.register(QUEUE, self._propose_in_turn, reads=False, relayed=True)
+        self.register(READ_ONE, self._read_one, relayed=True)
 
-    def register(self, name: str, method: Callable[..., Awaitable[object]], *, reads: bool = True) -> None:
+    def register(
+        self,
+        name: str,
+        method: Callable[..., Awaitable[object]],
+        *,
+        reads: bool = True,
+        relayed: bool = False,
+    ) -> None:
         """Serve `method(group, *arguments)`. If it raises `Rejected`, that outcome is answered in a list."""
 
         async def verb(group: Group, arguments: Any) -> object:
@@ -141,9 +148,7 @@ class Replicas:
             except Rejected as rejected:
                 return [rejected.outcome]
 
-        self.router.verbs[name] = verb
-        if reads:
-            self.router.reading.add(name)
+        self.router.register(name, verb, reads=reads, relayed=relayed)
 
     def machine(self, group: Group, key: bytes, *, leading: bool = False) -> RangeMachine:
         """Raises: NotHere unless the group has the key; with `leading`, also if another host leads it."""
