@@ -34,6 +34,7 @@ from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.waiting import Waiting
 from multiraft.ranges.state.rows import SUMS
+from multiraft.ranges.transactions.coordinator import Coordinator
 from multiraft.ranges.transactions.transaction import Transaction
 
 R = TypeVar("R")
@@ -74,10 +75,17 @@ class Database:
         node: Tells whether this host is ready and healthy.
     """
 
-    def __init__(self, node: Node, sender: Sender, recovery: Recovery, housekeeping: Housekeeping) -> None:
+    def __init__(
+        self,
+        node: Node,
+        sender: Sender,
+        coordinator: Coordinator,
+        recovery: Recovery,
+        housekeeping: Housekeeping,
+    ) -> None:
         self.node, self.cluster = node, node.cluster
         self._sender, self._recovery, self._housekeeping = sender, recovery, housekeeping
-        self._peers = sender.peers
+        self._peers, self._coordinator = sender.peers, coordinator
         self._pins, self._backups = Pins(sender.replicas), Backups(sender.router, sender.tasks)
         self._listing = Listing(sender)
         polls = LongPolls(sender.replicas)
@@ -195,7 +203,7 @@ class Database:
         token = None
         if idempotency_key is not None:
             token = self._token(idempotency_key, None, digest_of(body, args))
-        result: R = await self._sender.coordinator.transact(lambda tx: body(tx, *args), token)
+        result: R = await self._coordinator.transact(lambda tx: body(tx, *args), token)
         return result
 
     async def watch(self, key: bytes) -> Seen:
@@ -344,7 +352,7 @@ class Database:
         return self._peers.older is None
 
     def statistics(self) -> DatabaseStatistics:
-        coordinator, watched = self._sender.coordinator, self._housekeeping
+        coordinator, watched = self._coordinator, self._housekeeping
         return DatabaseStatistics(
             coordinator.commits,
             coordinator.conflicts,

@@ -19,6 +19,7 @@ from multiraft.ranges.legacy import server as legacy
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.functions import AnyFunction, by_name
 from multiraft.ranges.requests.housekeeping import Housekeeping
+from multiraft.ranges.requests.legacy import LegacyClient
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.queue import LockQueue
@@ -29,6 +30,7 @@ from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.shared import open_directory
+from multiraft.ranges.transactions.coordinator import Coordinator
 from multiraft.threads import require_trio, run_in_thread
 
 KIND: Final = "a database of multiraft.ranges"
@@ -127,11 +129,16 @@ async def running(
         queue = LockQueue(machines, recovery, host.config.leader_wait_s)
         replicas = Replicas(router, queue, tasks)
         replicas.register(SCAN, partial(serve_page, replicas), relayed=True)
-        sender = Sender(proposer, replicas, peers, recovery)
+        # Each needs the other: the coordinator sends its reads and small commits through the sender.
+        coordinator: Coordinator
+        sender = Sender(
+            proposer, replicas, peers, LegacyClient(router, peers), lambda request: coordinator.run(request)
+        )
+        coordinator = Coordinator(sender, recovery)
         if may_be_older:
             legacy.register(sender)
         housekeeping = Housekeeping(sender, machines, queue, recovery)
-        database = Database(node, sender, recovery, housekeeping)
+        database = Database(node, sender, coordinator, recovery, housekeeping)
         for job in (sender.run, peers.run, housekeeping.watch_requests, housekeeping.watch_expiry):
             nursery.start_soon(job)
         nursery.start_soon(housekeeping.watch_history)

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from multiraft.errors import ProposalDropped
 from multiraft.groups.group import Group
 from multiraft.ranges.machine.claims import CLAIM_BYTES
+from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model.legacy import FOUND_PROTOCOL, encode_claim, encode_found
 from multiraft.ranges.model.values import Refused
-
-if TYPE_CHECKING:
-    from multiraft.ranges.machine.machine import RangeMachine
 
 
 def _record(machine: RangeMachine) -> bytes:

@@ -87,9 +87,7 @@ class Service:
                 return self.sessions.use(name).scope.cancel()
             case ["tx-read" | "tx-scan" | "tx-end" as method, bytes(name), token, *rest] if len(name) <= 16:
                 if token is not None:
-                    self.sessions.begin(
-                        name, partial(db._sender.coordinator.transact, token=self._token(token))
-                    )
+                    self.sessions.begin(name, partial(db._coordinator.transact, token=self._token(token)))
                 return await self._step(self.sessions.use(name), [method, *rest])
         raise TypeError("the request has an unknown method, or an argument of the wrong type")
 

@@ -9,12 +9,13 @@ import zlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
 from multiraft.cluster.routing.batching import Batch
 from multiraft.cluster.routing.range_map import UNKNOWN, Range
+from multiraft.cluster.routing.router import Router
 from multiraft.errors import (
     GroupMerged,
     MultiraftError,
@@ -31,24 +32,25 @@ from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.item import Item, Pair
 from multiraft.ranges.model.legacy import LOCKED, OPERATIONS, READS, TWO_GROUPS, Moved, loads
 from multiraft.ranges.model.limits import FIRST_KEY
-from multiraft.ranges.model.outcomes import BARRED
+from multiraft.ranges.model.outcomes import BARRED, Rejected
 from multiraft.ranges.model.spans import lower
 from multiraft.ranges.model.values import Refused, copied
+from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.request import Request
 from multiraft.ranges.state.rows import HASH, SUM_BYTES
-
-if TYPE_CHECKING:
-    from multiraft.ranges.requests.sender import Sender
 
 WRITE, READ, ASK, SCAN, NAMES, COUNT = "kv-write", "kv-read", "kv-ask", "kv-scan", "kv-names", "kv-count"
 DONE, FAILED, MAYBE, TOO_LARGE, FULL = range(5)
 """The outcome of one command of a WRITE."""
 RETRY_S: Final = 0.02
 
+Answer = list[Any] | Exception
+"""A request's results, its error, or `Rejected` if it can be sent again."""
+
 
 class LegacyClient:
-    def __init__(self, sender: Sender) -> None:
-        self._sender, self._router, self._peers = sender, sender.router, sender.peers
+    def __init__(self, router: Router, peers: Peers) -> None:
+        self._router, self._peers = router, peers
 
     async def relocate(self, key: bytes, wrong: Range) -> None:
         """Correct the range map, if this host or another one knows better by now."""
@@ -102,7 +104,7 @@ class LegacyClient:
             raise self._peers.not_upgraded("a scan in a transaction")
         return [(key, max(version, 0)) for key, version, *_ in checks]
 
-    async def write(self, batch: Batch) -> None:
+    async def write(self, batch: Batch) -> list[Answer]:
         await self._router.locate(key := batch.requests[0].key)
         range_, entries, refused = self._router.ranges.find(key), list[bytes](), dict[Request, Any]()
         for request in batch.requests:
@@ -120,23 +122,18 @@ class LegacyClient:
             # Other requests of the batch are applied, so an error here must not fail it as a whole.
             with suppress(MultiraftError):
                 await self.relocate(moved[0].key, range_)
-        for request, outcome in outcomes.items():
-            self._finish(request, outcome)
+        return [self._answer(request, outcome) for request, outcome in outcomes.items()]
 
-    def _finish(self, request: Request, outcome: Any) -> None:
-        batcher = self._sender.batcher
+    def _answer(self, request: Request, outcome: Any) -> Answer:
         if type(outcome) is Moved:
-            self._sender.rejected(request, BARRED, None)
-        elif isinstance(outcome, Exception):
-            batcher.fail(request, outcome)
-        elif outcome == TWO_GROUPS:
-            batcher.fail(request, self._peers.not_upgraded("an atomic write to several ranges"))
-        elif outcome is None:
-            batcher.fail(request, WatchConflict("a watched key has changed"))
-        else:
-            batcher.finish(
-                request, [*map(_result, request.calls, [None] if type(outcome) is int else outcome)]
-            )
+            return Rejected(BARRED)
+        if isinstance(outcome, Exception):
+            return outcome
+        if outcome == TWO_GROUPS:
+            return self._peers.not_upgraded("an atomic write to several ranges")
+        if outcome is None:
+            return WatchConflict("a watched key has changed")
+        return [*map(_result, request.calls, [None] if type(outcome) is int else outcome)]
 
     def check_clear(self) -> None:
         for group in self._router.host.groups.values():
@@ -156,19 +153,19 @@ class LegacyClient:
 
     # --- reads ------------------------------------------------------------------------------------
 
-    async def read(self, batch: Batch) -> None:
+    async def read(self, batch: Batch) -> list[Answer]:
         await self._router.locate(key := batch.requests[0].key)
         range_, plans = self._router.ranges.find(key), [*map(_read_plan, batch.requests)]
         self._router.local(range_, may_write=False)  # corrects the map for the next batch
         operations = [each for plan in plans for each in plan]
         results = iter(await self._ask(range_, READ, operations) if operations else ())
+        answers: list[Answer] = []
         for request, plan in zip(batch.requests, plans, strict=True):
             try:
-                found = self._read_results(request, [*islice(results, len(plan))])
+                answers.append(self._read_results(request, [*islice(results, len(plan))]))
             except Exception as error:
-                self._sender.batcher.fail(request, error)
-            else:
-                self._sender.batcher.finish(request, found)
+                answers.append(error)
+        return answers
 
     def _read_results(self, request: Request, found: list[Any]) -> list[Any]:
         if request.token is not None:

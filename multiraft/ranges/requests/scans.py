@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from multiraft.groups.group import Group
 from multiraft.ranges.machine.keyspace import PURGE_KEYS, Keyspace
@@ -15,9 +15,7 @@ from multiraft.ranges.model.outcomes import SLOW, Rejected
 from multiraft.ranges.model.spans import lower
 from multiraft.ranges.requests.replica import Replicas
 from multiraft.ranges.requests.retry import Retry
-
-if TYPE_CHECKING:
-    from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.requests.sender import Sender
 
 SCAN: Final = "ranges-scan"
 PAGE_ITEMS: Final = 1000

@@ -9,7 +9,7 @@ cdef class Sender:
     cdef dict __dict__  # lets the simulator hold a call of `request`
     cdef public Batcher batcher
     cdef public Routes router
-    cdef public object proposer, replicas, peers, host, tasks, small_bytes, counts, coordinator
+    cdef public object proposer, replicas, peers, host, tasks, small_bytes, counts, _coordinator
     cdef public object legacy, _flusher
 
     cpdef submit(self, Request request, Order order=*)

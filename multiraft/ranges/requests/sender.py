@@ -40,22 +40,35 @@ from multiraft.ranges.model.outcomes import AHEAD, REPLAYED, Rejected, code_of
 from multiraft.ranges.model.tokens import Token, replayed
 from multiraft.ranges.model.values import Refused, dumps, loads
 from multiraft.ranges.requests.counts import Counts
-from multiraft.ranges.requests.legacy import LegacyClient
+from multiraft.ranges.requests.legacy import Answer, LegacyClient
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.proposer import PROPOSE, Proposer
-from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.replica import READ, READ_ONE, NotHere, Replicas, reachable, read_now
 from multiraft.ranges.requests.request import Read, Request
 from multiraft.ranges.requests.retry import Retry
-from multiraft.ranges.transactions.coordinator import Coordinator, SpansRanges
 
 PUT_RESULTS: Final = (None,)
 
 
-class Sender:
-    """The way from this host's callers to all ranges."""
+class SpansRanges(MultiraftError):
+    """Reads that were grouped for one range have to be grouped again."""
 
-    def __init__(self, proposer: Proposer, replicas: Replicas, peers: Peers, recovery: Recovery) -> None:
+
+class Sender:
+    """The way from this host's callers to all ranges.
+
+    Args:
+        coordinator: Runs a request that does not fit one entry of one range, and returns its results.
+    """
+
+    def __init__(
+        self,
+        proposer: Proposer,
+        replicas: Replicas,
+        peers: Peers,
+        legacy: LegacyClient,
+        coordinator: Callable[[Request], Awaitable[Any]],
+    ) -> None:
         self.proposer = proposer
         self.replicas = replicas
         self.peers = peers
@@ -66,8 +79,8 @@ class Sender:
         """Requests up to this size can share an entry with others, and with drops."""
         self.batcher = Batcher(self.router.ranges, self, self.small_bytes)
         self.counts = Counts(replicas)
-        self.coordinator = Coordinator(self, recovery)
-        self.legacy = LegacyClient(self)
+        self._coordinator = coordinator
+        self.legacy = legacy
         self._flusher = Standby(self.flush)
 
     def submit(self, request: Request, order: Order | None = None) -> None:
@@ -146,9 +159,9 @@ class Sender:
         if upgraded:
             self.send(batch)
         elif batch.write:
-            await self.legacy.write(batch)
+            self.finish_legacy(batch, await self.legacy.write(batch))
         elif first.span is None or batch.range.covers(*first.span):
-            await self.legacy.read(batch)
+            self.finish_legacy(batch, await self.legacy.read(batch))
         else:
             await self._coordinate(first)
 
@@ -158,7 +171,7 @@ class Sender:
     async def _coordinate(self, request: Request) -> None:
         if request.is_piece:
             raise SpansRanges
-        self.batcher.finish(request, await self.coordinator.run(request))
+        self.batcher.finish(request, await self._coordinator(request))
 
     def in_task(self, batch: Batch, job: Callable[[], Awaitable[None]]) -> None:
         """Run a job that either ends every request of the batch, or raises before it has ended any."""
@@ -208,6 +221,15 @@ class Sender:
                 self.batcher.finish(request, loads(outcome))
             else:
                 self.rejected(request, *outcome)
+
+    def finish_legacy(self, batch: Batch, answers: Sequence[Answer]) -> None:
+        for request, answer in zip(batch.requests, answers, strict=True):
+            if isinstance(answer, Rejected):
+                self.rejected(request, answer.code, answer.detail)
+            elif isinstance(answer, Exception):
+                self.batcher.fail(request, answer)
+            else:
+                self.batcher.finish(request, answer)
 
     def rejected(self, request: Request, code: int, detail: Any) -> None:
         if code == REPLAYED:
@@ -293,7 +315,7 @@ class _Writes:
             if sender.proposer.large_values and first.calls:
                 await sender._coordinate(first)
             elif sender.legacy.fits(first, error.limit):
-                await sender.legacy.write(self._batch)
+                sender.finish_legacy(self._batch, await sender.legacy.write(self._batch))
             else:
                 raise
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, ProposalDropped
+from multiraft.errors import HostClosed, OutcomeUnknown
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, WatchConflict
 from multiraft.ranges.model.limits import BYTES_MAX, KEYS_MAX
@@ -14,22 +14,16 @@ from multiraft.ranges.model.tokens import Replayed, Token
 from multiraft.ranges.model.values import copied
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, check_size
-from multiraft.ranges.requests.tasks import gather
+from multiraft.ranges.requests.sender import Sender, SpansRanges
 from multiraft.ranges.transactions.attempt import Attempt, Restart, Work
+from multiraft.ranges.transactions.reads import read_ranges
 from multiraft.ranges.transactions.transaction import HostTransaction, Transaction
-
-if TYPE_CHECKING:
-    from multiraft.ranges.requests.sender import Sender
 
 ATTEMPTS_MAX: Final = 100
 OPTIMISTIC_ATTEMPTS: Final = 3
 """Later attempts lock what they read, so the oldest transaction always finishes."""
 
 Body = Callable[[Transaction], Awaitable[Any]]
-
-
-class SpansRanges(MultiraftError):
-    """Reads that were grouped for one range have to be grouped again."""
 
 
 class ReadOnly:
@@ -164,32 +158,9 @@ class Coordinator:
                 raise Restart("another request has aborted the transaction")
         elif tx._read_requests > (0 if tx._calls else 1):
             try:
-                await self.read(Work(reads=tx._reads()), tx._age)
+                await read_ranges(self._sender, Work(reads=tx._reads()), tx._age)
             except WatchConflict as error:
                 raise Restart(str(error)) from None
-
-    async def read(self, work: Work, age: bytes) -> tuple[dict[int, Any], int]:
-        """Read from several ranges in parallel. Returns the results, and how many requests that took."""
-        results: dict[int, Any] = {}
-
-        async def read_part(part: Work) -> bool:
-            calls = [*part.calls.values()]
-            try:
-                found = await self._sender.request(calls, False, part.reads, age=age, is_piece=True)
-            except SpansRanges:
-                work.add(part)
-                await self._sender.router.locate(part.hull()[0])
-                return False
-            results.update(zip(part.calls, found, strict=True))
-            return True
-
-        requests = 0
-        for _ in range(ATTEMPTS_MAX):
-            parts, work = work.by_range(self._sender.router.ranges), Work()
-            requests += sum(await gather(read_part, [*parts.values()]))
-            if not work:
-                return results, requests
-        raise ProposalDropped("the ranges kept changing during the read; retry")
 
 
 async def _read_batch(request: Request, tx: Transaction) -> list[Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, TypeVarTuple
+from typing import Any, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
@@ -27,10 +27,9 @@ from multiraft.ranges.requests.request import (
     check_size,
 )
 from multiraft.ranges.requests.scans import Page, check_span, read_page
+from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Attempt, Work
-
-if TYPE_CHECKING:
-    from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.transactions.reads import read_ranges
 
 Ts = TypeVarTuple("Ts")
 R = TypeVar("R")
@@ -229,7 +228,7 @@ class HostTransaction(Transaction):
 
     async def _read(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         work = Work(dict(enumerate([*((VERSION, key) for key in keys), *calls])))
-        results, requests = await self._sender.coordinator.read(work, self._age)
+        results, requests = await read_ranges(self._sender, work, self._age)
         self._read_requests += requests
         self._versions |= {Seen(key, results[at]): None for at, key in enumerate(keys)}
         for at, call in enumerate(calls, len(keys)):

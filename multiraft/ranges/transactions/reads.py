@@ -1,0 +1,36 @@
+"""Reads of a transaction that span ranges."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from multiraft.errors import ProposalDropped
+from multiraft.ranges.requests.sender import Sender, SpansRanges
+from multiraft.ranges.requests.tasks import gather
+from multiraft.ranges.transactions.attempt import Work
+
+ROUNDS_MAX: Final = 100
+
+
+async def read_ranges(sender: Sender, work: Work, age: bytes) -> tuple[dict[int, Any], int]:
+    """Read from several ranges in parallel. Returns the results, and how many requests that took."""
+    results: dict[int, Any] = {}
+
+    async def read_part(part: Work) -> bool:
+        calls = [*part.calls.values()]
+        try:
+            found = await sender.request(calls, False, part.reads, age=age, is_piece=True)
+        except SpansRanges:
+            work.add(part)
+            await sender.router.locate(part.hull()[0])
+            return False
+        results.update(zip(part.calls, found, strict=True))
+        return True
+
+    requests = 0
+    for _ in range(ROUNDS_MAX):
+        parts, work = work.by_range(sender.router.ranges), Work()
+        requests += sum(await gather(read_part, [*parts.values()]))
+        if not work:
+            return results, requests
+    raise ProposalDropped("the ranges kept changing during the read; retry")
