@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections import namedtuple
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
@@ -26,6 +27,7 @@ from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
 from multiraft.messages import Envelope, Hello, Lane
 from multiraft.ranges.machine import apply
+from multiraft.ranges.model import commands
 from multiraft.types import Member
 from tests.host.helpers import until
 from tests.kv.hosts import config, free_addresses, open_one, three_hosts, wait_ready
@@ -204,7 +206,9 @@ async def test_a_command_of_a_later_version_stops_its_group_until_that_runs_here
     async with open_one(tmp_path) as (served, _):
         with trio.fail_after(30), pytest.raises(StateMachineFailed, match="later version"):
             await served.host.group(1).propose(later)  # nothing behind the first one is applied
-    monkeypatch.setitem(apply.KINDS, 99, lambda machine, _, *write: machine.keys.put(*write))
+    kind = namedtuple("Later", "key value")
+    monkeypatch.setitem(commands._KINDS, 99, commands._kind(kind, value=commands._is_bytes))
+    monkeypatch.setitem(apply.KINDS, kind, lambda machine, _, write: machine.keys.put(*write))
     async with open_one(tmp_path) as (_, client):
         await wait_ready(client)
         assert (await client.get("/kv/a")).content == b"later"

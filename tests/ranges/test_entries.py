@@ -1,0 +1,124 @@
+"""The entry codec, and what a replica does with entries that it cannot apply."""
+
+import lzma
+import struct
+from contextlib import closing
+from pathlib import Path
+
+import cbor2
+import pytest
+
+from multiraft import StateMachineFailed
+from multiraft.ranges import Refused, open_database
+from multiraft.ranges.machine import apply
+from multiraft.ranges.model import commands as c
+from multiraft.ranges.model.outcomes import FAILED
+from multiraft.ranges.model.values import dumps
+from multiraft.types import Entry
+from tests.ranges.hosts import config
+from tests.ranges.random_log import RandomLog
+from tests.ranges.replay import KEYS, facts, open_machines, replay
+
+pytestmark = pytest.mark.slow
+WRONG = [None, True, -1, 1 << 64, 0.5, "", b"", b"a", [], [[]], [b"a"], [b"b", b"a"], {}]
+
+
+@pytest.fixture
+def machines(tmp_path):
+    with closing(open_machines(tmp_path)) as made:
+        yield made
+
+
+def test_logs_of_a_release_replay_to_the_same_results_and_state(machines):
+    logs = cbor2.loads(lzma.decompress(Path(__file__).with_name("log-2.cbor.xz").read_bytes()))
+    kinds = set()
+    for group, (log, recorded) in enumerate(logs, 1):
+        for data, found, expected in zip(log, replay(machines(group), log), recorded, strict=True):
+            try:
+                command = c.decode(data)
+            except c.MalformedCheck as error:
+                command, expected[0] = error.command, False
+            assert found == expected, command
+            assert c.encode(command) == data
+            kinds.add(type(command))
+    assert kinds == apply.KINDS.keys()
+
+
+def damaged(value, random):
+    """Replace, remove or add one element at any depth, also inside an encoded request."""
+    if isinstance(value, bytes) and value[:2] >= b"\x83\x80" and random.random() < 0.9:
+        return cbor2.dumps(damaged(cbor2.loads(value), random))
+    if not isinstance(value, list) or not value or random.random() < 0.1:
+        return random.choice(WRONG)
+    (at,) = random.choices(range(len(value)), [len(cbor2.dumps(each)) for each in value])
+    instead = random.choice([[], [value[at]] * 2, *[[damaged(value[at], random)]] * 10])
+    return [*value[:at], *instead, *value[at + 1 :]]
+
+
+def test_a_damaged_entry_is_valid_or_changes_nothing(machines):
+    refused = 0
+    for seed in range(1, 201):
+        log = RandomLog(seed, machine := machines(seed))
+        for _ in range(seed % 40):
+            machine.apply([Entry(machine.seen + 1, 1, c.encode(log.draw()))])
+        before = [facts(machine, key) for key in KEYS]
+        for command in [log.draw() for _ in range(15)]:
+            if isinstance(command, c.Prepare) and command.body.chunk:
+                command = command._replace(body=c.chunk_of(0, b"chunk"))
+            data = cbor2.dumps(damaged(cbor2.loads(c.encode(command)), log.random))
+            takes = machine.makes_room(data)
+            try:
+                (result,) = machine.apply([Entry(machine.seen + 1, 1, data)])
+            except c.UnknownCommand:
+                break
+            after = [facts(machine, key) for key in KEYS]
+            if isinstance(result, Refused):
+                refused += 1
+                assert not takes
+                if after != before:
+                    with pytest.raises(c.MalformedCheck):
+                        c.decode(data)
+            before = after
+    assert refused > 1000
+
+
+@pytest.mark.parametrize(
+    "data", [b"\x9f", dumps(5), dumps((".put", b"a")), dumps((".put", b"unlocked", b""))]
+)
+def test_a_staged_call_is_validated_when_it_is_whole(machines, data):
+    log = [
+        c.Prepare(b"a", 0, b"1", b"a", "", b"1", c.chunk_of(0, data), [b"a"]),
+        c.Write(b"a", 0, b"1", [], [c.body_of([(".staged", b"a", 0, len(data))])]),
+    ]
+    machine = machines(1)
+    _, ((code, _),) = machine.apply([Entry(at, 1, c.encode(each)) for at, each in enumerate(log, 1)])
+    assert (code, machine.keys.count) == (FAILED, 0)
+
+
+@pytest.mark.parametrize("bug", [TypeError, ValueError, KeyError, IndexError, AttributeError, struct.error])
+def test_a_bug_during_apply_is_raised_and_stores_nothing(machines, monkeypatch, bug):
+    def write(*arguments):
+        apply.write(*arguments)
+        raise bug
+
+    monkeypatch.setitem(apply.KINDS, c.Write, write)
+    with pytest.raises(bug):
+        machines(1).apply([Entry(1, 1, c.encode(c.Write(b"a", 0, b"1", [], [(b"a", b"1")])))])
+    machines(2).apply([Entry(1, 1, c.encode(c.Settle(b"a", b"1")))])  # it shares the write batch
+    assert (machines(1).applied_index, machines(1).keys.head(b"a")) == (0, None)
+
+
+async def test_a_bug_during_apply_stops_one_range_until_a_restart_with_the_fix(tmp_path, monkeypatch):
+    settings = config(tmp_path, boundaries=[b"m"])
+    async with open_database(settings) as db:
+        await db.put(b"a", b"1")
+        group = db.cluster.host.group(db.range_of(b"a"))
+        with monkeypatch.context() as patch:
+            patch.setitem(apply.KINDS, c.Write, lambda *_: [].pop())
+            with pytest.raises(StateMachineFailed, match="IndexError"):
+                await group.propose(c.encode(c.Write(b"a", 0, b"1", [], [(b"a", b"2")])))
+        with pytest.raises(StateMachineFailed):
+            await db.get(b"a")
+        await db.put(b"z", b"1")
+    async with open_database(settings) as db:
+        assert [pair async for pair in db.scan()] == [(b"a", b"2"), (b"z", b"1")]
