@@ -9,8 +9,8 @@ import trio
 
 from multiraft import HostConfig, MultiraftError, errors
 from multiraft.host.calls import Later
-from multiraft.ranges import errors as database_errors
 from multiraft.ranges.backup.restore import stage
+from multiraft.ranges.model import errors as database_errors
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.network import FleetNetwork
 from multiraft.testing.simulator.node import simulated_threads, without_real_resources

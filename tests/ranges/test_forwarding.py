@@ -87,7 +87,7 @@ class Script:
         await fleet.place(1, *hosts[:3])
         for host in hosts:
             intercept(host, "cluster-at", lambda send: self._hop("link", send))
-            host.node.router.relayed.add("propose")
+            host.node.router.register("propose", verbs.PROGRAM_VERBS["propose"], relayed=True)
         self.local, self.remote = hosts[0].node, hosts[3].node
         return self
 
