@@ -339,6 +339,8 @@ class Client:
             return answer
         if path == BATCH and answer.status_code == 404:
             raise _KeyRefused(f"{host} does not serve {BATCH}; upgrade it")
+        if answer.status_code in (408, 429) and "error" not in told:  # a proxy may have forwarded it first
+            raise OutcomeUnknown(f"{host}: HTTP {answer.status_code}")
         if answer.status_code < 500 and "error" not in told:
             raise _NotApplied(f"{host} is not a host of the store (HTTP {answer.status_code})")
         reason = f"{host}: {told.get('reason', f'HTTP {answer.status_code}')}"
@@ -399,7 +401,7 @@ def _told(answer: httpx.Response) -> dict[str, Any]:
         told = (
             cbor2.loads(answer.content) if CBOR in answer.headers.get("content-type", "") else answer.json()
         )
-    except ValueError:
+    except (ValueError, cbor2.CBORDecodeError):
         return {}
     return told if isinstance(told, dict) else {}
 

@@ -45,7 +45,8 @@ CLOSED, RESET, HANGS = b"", "TCP reset", "no reply"
 DENIED, DROPPED = problem(401, "unauthorized", "no"), told(errors.ProposalDropped("injected"))
 BROKEN = [
     *(CLOSED, RESET, b"not HTTP\r\n\r\n", reply(200, b"cut short", "application/cbor")[:-1]),
-    *map(reply, (500, 501, 502, 503, 504, 507, 599)),
+    reply(502, b"\x82", "application/cbor"),
+    *map(reply, (408, 429, 500, 501, 502, 503, 504, 507, 599)),
 ]
 NUMBERS = count()
 

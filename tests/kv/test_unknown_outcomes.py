@@ -107,6 +107,12 @@ async def test_http_says_maybe(store):
             assert (told["applied"], store.applied) == ("maybe", 1), (method, path, error)
 
 
+async def test_an_internal_error_says_maybe(store):
+    await store.fail_with(MemoryError())
+    answer = await store.http2.put("/kv/a", content=b"1")
+    assert (answer.status_code, answer.json()["applied"], store.applied) == (500, "maybe", 1)
+
+
 async def test_an_http_timeout_says_maybe(tmp_path, monkeypatch):
     def unanswered(real):
         return lambda *arguments, **options: real(*arguments[:-1], waiter, **options)

@@ -438,7 +438,7 @@ async def _http_error(error: HTTPException) -> Answer:
         reason = f"there is nothing at {request.path}; keys are at /kv/<key>"
     elif status == 405:
         reason = f"{request.path} does not take {request.method}"
-    answer = _failed(Failure(status, code, reason, "no"))
+    answer = _failed(Failure(status, code, reason, "maybe" if status >= 500 else "no"))
     for name, value in error.get_headers():
         if name.lower() == "allow":
             answer.headers[name] = value
