@@ -212,7 +212,7 @@ async def test_a_connected_write_survives_the_loss_of_any_request(served, write,
 async def test_which_replies_leave_a_connected_write_in_doubt(served):
     run = partial(attempt, served, connected, call)
     damaged = [reply(200, body, wire.MEDIA_TYPE) for body in (b"", b"\xff", b"\x01", b"\x82\x01\x01")]
-    foreign = [*map(reply, (200, 202, 299, 408, 429)), reply(204, b"")]
+    foreign = [*map(reply, (200, 202, 299)), reply(204, b"")]
     for fault in [*BROKEN, *damaged, *foreign, *map(told, UNKNOWN)]:
         assert await run([fault], "at once", DENIED) == "unknown", fault
     for fault in [*map(reply, (301, 400, 401, 403, 404, 413, 415)), told(errors.NoLeader())]:

@@ -2,14 +2,15 @@
 
 import lzma
 import struct
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import cbor2
 import pytest
 
-from multiraft import StateMachineFailed
-from multiraft.ranges import Refused, open_database
+from multiraft import StateMachineFailed, StorageFailed
+from multiraft.ranges import Refused, function, open_database
 from multiraft.ranges.machine import apply
 from multiraft.ranges.model import commands as c
 from multiraft.ranges.model.outcomes import FAILED
@@ -122,3 +123,20 @@ async def test_a_bug_during_apply_stops_one_range_until_a_restart_with_the_fix(t
         await db.put(b"z", b"1")
     async with open_database(settings) as db:
         assert [pair async for pair in db.scan()] == [(b"a", b"2"), (b"z", b"1")]
+
+
+@pytest.mark.parametrize("method", ["get", "scan"])
+def test_a_function_cannot_hide_a_storage_error_of_one_replica(machines, method):
+    def broken(*_):
+        raise StorageFailed("injected")
+
+    @function("careless")
+    def careless(item):
+        item._stored.rows = SimpleNamespace(find=broken, iterate_fields=broken)
+        with suppress(Exception):
+            getattr(item.fields, method)(b"f")
+
+    machines.functions["careless"] = careless
+    requests = [c.body_of([("field", b"a", b"f", b"")]), c.body_of([("careless", b"a")])]
+    with pytest.raises(StorageFailed):
+        machines(1).apply([Entry(1, 1, c.encode(c.Write(b"a", 0, b"1", [], requests)))])

@@ -9,25 +9,30 @@ import pytest
 import trio
 
 from multiraft.errors import (
+    GroupMerged,
     HostClosed,
     MemberRemoved,
     MultiraftError,
     NoLeader,
     OutcomeUnknown,
     ProposalDropped,
+    ProposalTooLarge,
     StorageFull,
     outcome_unknown,
 )
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
+from multiraft.ranges.legacy import server as legacy
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import Prepare, Retain, Write
 from multiraft.ranges.model.outcomes import BLOCKED
 from multiraft.ranges.requests import housekeeping
+from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.transactions import coordinator
+from tests.ranges.hosts import one_host
 from tests.sim import fleet
-from tests.sim.database_clients import add, append
+from tests.sim.database_clients import add, append, read
 from tests.sim.database_scenes import DROPPED_S
 from tests.sim.database_stage import play
 
@@ -165,8 +170,10 @@ class Pipelined(Counters):
                 assert await result == [1]
             except MultiraftError as error:
                 errors.append(error)
+                if not isinstance(error, OutcomeUnknown):
+                    assert await db.get(self.keys[results.index(result)]) is None
         if errors:
-            raise errors[0] if len(errors) == len(results) else UNKNOWN
+            raise UNKNOWN
 
 
 class Clearing:
@@ -241,7 +248,7 @@ async def try_once(stage, injector, write, step, fault, outage):
         assert applied in ({0}, {1}) if write.atomic else applied <= {0, 1}, case
     else:
         assert applied == {outcome is None}, case
-    if not outage and (when == "split" or isinstance(error, OutcomeUnknown)):
+    if db.upgraded and not outage and (when == "split" or isinstance(error, OutcomeUnknown)):
         assert outcome is None, case
     if write.once:
         await write.run(db)
@@ -303,3 +310,60 @@ def test_a_write_that_is_always_rejected_ends_after_leader_wait_s(name, error):
         assert trio.current_time() > began + 2
 
     play_quickly(scene)
+
+
+@pytest.mark.parametrize("name", ["call", "pipeline", "clear"])
+def test_outcomes_are_exact_during_a_rolling_upgrade_too(name, monkeypatch):
+    async def scene(stage):
+        legacy.register(stage.db._sender)
+        stage.db._peers.functions["get"] = read
+        injector = Injector(stage)
+        # Without receipts nothing bars a late entry.
+        faults = [each for each in FAULTS if each[0] != "late"]
+        faults += [("before", ProposalTooLarge(2, 1)), ("before", GroupMerged(1, 1))]
+        faults.append(("before", handed_back := MemberRemoved("injected")))
+        handed_back.proposal = b"not appended"
+        for fault, step in product(faults, range(2)):
+            await try_once(stage, injector, WRITES[name], step, fault, None)
+        assert not stage.db.upgraded
+
+    monkeypatch.setattr(Peers, "_older_peer", lambda _: "old:1")
+    play_quickly(scene)
+
+
+@pytest.mark.parametrize("error", [StorageFull("injected"), ProposalTooLarge(2, 1)])
+def test_requests_of_a_refused_entry_are_tried_one_by_one(error):
+    async def scene(stage):
+        def start_proposal(group, data, waiter):
+            if len(commands.decode(data).requests) > 1:
+                raise error
+            start(group, data, waiter)
+
+        start = Group.start_proposal
+        stage.patch.setattr(Group, "start_proposal", start_proposal)
+        await WRITES["pipeline"].run(stage.db)
+        assert await WRITES["pipeline"].applied(stage.db) == [1, 1]
+
+    play_quickly(scene)
+
+
+@pytest.mark.parametrize("keys", [[HOME], [HOME, FAR]])
+async def test_a_write_that_is_applied_while_the_database_closes_is_unknown(tmp_path, monkeypatch, keys):
+    async with one_host(tmp_path) as db:
+        start, applied, waiters = Group.start_proposal, Later(), []
+
+        def withhold_reply(group, data, waiter):
+            waiters.append(waiter)
+            start(group, data, applied if len(waiters) == 1 else Later())
+
+        await db.put(HOME, b"0")
+        monkeypatch.setattr(Group, "start_proposal", withhold_reply)
+        db.pipeline().put_many([(key, b"1") for key in keys], result := Later())
+        await applied
+        assert await db.get(HOME) == b"1"
+        waiters[0].fail(UNKNOWN)
+    with pytest.raises(OutcomeUnknown):
+        await result
+    with pytest.raises(HostClosed) as raised:
+        await db.put(HOME, b"2")
+    assert not isinstance(raised.value, OutcomeUnknown)

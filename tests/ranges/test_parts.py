@@ -13,11 +13,13 @@ from multiraft.ranges.model.values import dumps
 from multiraft.ranges.state import parts
 from multiraft.ranges.state.parts import Parts
 from multiraft.ranges.state.rows import DELETED, Space, after
+from multiraft.ranges.state.sizes import SIZE_KEYS
 from multiraft.types import Entry, KeyRange
 from tests.ranges.machines import (
     ask,
     encode_clear,
     encode_delete,
+    encode_multi,
     encode_operations,
     encode_put,
     expiring,
@@ -246,3 +248,13 @@ def test_any_number_of_splits_and_unions_keeps_every_key(
         )
     )
     machines.close()
+
+
+def test_a_half_that_is_not_counted_yet_estimates_its_size_and_middle(machines):
+    left, right, count = machines(1), machines(2), 4 * SIZE_KEYS
+    left.key_range = KeyRange()
+    apply(left, encode_multi([(b"%08d" % number, bytes(983)) for number in range(2 * count)]))
+    split(machines, left, right, b"%08d" % count)
+    for number, half in enumerate((left, right)):
+        size, middle = half.measure()()
+        assert (size / count / 1000, int(middle) / count - number) == pytest.approx((1, 0.5), abs=0.2)

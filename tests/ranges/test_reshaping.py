@@ -8,12 +8,15 @@ from threading import Event
 import cbor2
 import pytest
 
+from multiraft.errors import LaterVersion, SnapshotInvalid
 from multiraft.ranges.model import commands as c
+from multiraft.ranges.state import stream
 from multiraft.types import Entry, KeyRange
 from tests.ranges.random_log import RandomLog
 from tests.ranges.replay import KEYS, SPAN, facts, open_machines, records
 
 pytestmark = pytest.mark.slow
+LATER = stream.MAGIC_RECEIPTS[:-1] + b"\xff"
 
 
 class Disturbed:
@@ -170,3 +173,20 @@ def test_a_disturbed_replica_answers_like_one_that_was_left_alone(tmp_path, seed
                 host.join(KEYS)
             for key in KEYS:
                 check_same(facts(host.owner(key), key), facts(alone, key))
+
+
+def test_a_damaged_snapshot_changes_nothing(tmp_path):
+    with closing(open_machines(tmp_path)) as machines:
+        log = RandomLog(1, machine := machines(1))
+        for index in range(1, 100):
+            machine.apply([Entry(index, 1, c.encode(log.draw()))])
+        before, chunks = [facts(machine, key) for key in KEYS], [*machine.snapshot()]
+        head, first, second, *rest = chunks
+        damaged = [[*chunks[:at], *chunks[at + 1 :]] for at in range(len(chunks))]
+        damaged += [[head, second, first, *rest], [head.replace(stream.MAGIC_RECEIPTS, LATER), *chunks[1:]]]
+        for flat in ([b"k"], [b"k", 1], [b"k", b""] * 2):
+            damaged.append([head, stream.encode_block(flat), stream.stream_end(len(flat) // 2)])
+        for each in damaged:
+            with pytest.raises(LaterVersion if each[0].startswith(LATER) else SnapshotInvalid):
+                machine.restore(each)
+            assert [facts(machines(1), key) for key in KEYS] == before
