@@ -65,7 +65,7 @@ def test_a_damaged_entry_is_valid_or_changes_nothing(machines):
         before = [facts(machine, key) for key in KEYS]
         for command in [log.draw() for _ in range(15)]:
             if isinstance(command, c.Prepare) and command.body.chunk:
-                command = command._replace(body=c.chunk_of(0, b"chunk"))
+                command.body = c.chunk_of(0, b"chunk")
             data = cbor2.dumps(damaged(cbor2.loads(c.encode(command)), log.random))
             takes = machine.makes_room(data)
             try:

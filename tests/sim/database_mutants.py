@@ -1,5 +1,6 @@
 """Wrong variants of the commit protocol, which the simulated database must expose."""
 
+from dataclasses import replace
 from functools import partial
 
 import attrs
@@ -271,7 +272,7 @@ def requests_overtake_a_blocked_one_of_their_pipeline(patch):
     patch.setitem(
         apply.KINDS,
         Write,
-        lambda machine, pending, entry: apply.write(machine, pending, entry._replace(streams=None)),
+        lambda machine, pending, entry: apply.write(machine, pending, replace(entry, streams=None)),
     )
 
 

@@ -13,6 +13,7 @@ have `key` answers `NOT_MINE`. A `now` of 0 leaves the range's time alone. Forma
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 import cbor2
@@ -84,7 +85,8 @@ class Body(NamedTuple):
     chunk: Sequence[Any]
 
 
-class Write(NamedTuple):
+@dataclass
+class Write:
     """Applies independent requests, and keeps their outcomes in a receipt whose anchor is `key`.
 
     Attributes:
@@ -102,7 +104,8 @@ class Write(NamedTuple):
     spans: Sequence[Span] | None = None
 
 
-class Prepare(NamedTuple):
+@dataclass
+class Prepare:
     """Locks the keys of `body` and `locks` (see `with_locks`), and keeps the calls' effects as intents."""
 
     key: bytes
@@ -243,12 +246,21 @@ def chunk_of(position: int, data: bytes) -> Body:
 
 
 def encode(command: Command) -> bytes:
-    fields: list[Any] = [FORMAT, _NUMBERS[type(command)], *command]
-    if type(command) is Write:
-        fields[_REQUESTS_AT] = [each.data if type(each) is Body else each for each in command.requests]
-    elif type(command) is Prepare:
-        fields[_BODY_AT] = command.body.data
-    return native.dumps(fields)
+    if isinstance(command, Write):
+        return _encode_write(command)
+    if isinstance(command, Prepare):
+        attempt = command.id, command.anchor, command.coordinator, command.age
+        return native.dumps(
+            (FORMAT, PREPARE, command.key, command.now, *attempt, command.body.data, command.locks)
+        )
+    return native.dumps((FORMAT, _NUMBERS[type(command)], *command))
+
+
+def _encode_write(write: Write) -> bytes:
+    requests = [each.data if type(each) is Body else each for each in write.requests]
+    return native.dumps(
+        (FORMAT, WRITE, write.key, write.now, write.id, write.drops, requests, write.streams, write.spans)
+    )
 
 
 # --- decoding -------------------------------------------------------------------------------------
@@ -266,22 +278,46 @@ def decode(data: bytes) -> Command | None:
         raise UnknownCommand(f"format {entry[0]}")
     if entry[0] != FORMAT or len(entry) < 3 or type(entry[1]) is not int or type(entry[2]) is not bytes:
         return None
+    if entry[1] == WRITE:
+        return _decode_write(entry)
+    if entry[1] == PREPARE:
+        return _decode_prepare(entry[2:])
     if entry[1] not in _KINDS:
         raise UnknownCommand(f"kind {entry[1]} of format {FORMAT}")
     kind, shape = _KINDS[entry[1]]
-    if not _has_shape(entry[2:], shape):
-        raise Malformed(f"a field of {kind.__name__} is missing or has the wrong type")
-    if kind is Write:
-        entry[_REQUESTS_AT] = [_decode_request(each) for each in entry[_REQUESTS_AT]]
-    elif kind is Prepare:
-        entry[_BODY_AT] = _decode_body(entry[_BODY_AT], True)
+    _require(_has_shape(entry[2:], shape))
     command: Command = _make(kind, entry[2:])
-    if type(command) is Write and command.streams and len(command.streams) != len(command.requests):
-        raise Malformed("the streams do not match the requests")
-    for request in requests_in(command):
-        if type(request) is Body and not _are_all(request.checks, _is_check):
-            raise MalformedCheck(command)
     return command
+
+
+def _require(is_valid: bool) -> None:
+    if not is_valid:
+        raise Malformed("a field is missing or has the wrong type")
+
+
+def _decode_write(entry: list[Any]) -> Write:
+    """Without a table of tests, whose indirect calls are a measurable part of a put."""
+    _require(len(entry) == 9)
+    _, _, key, now, id_, drops, requests, streams, spans = entry
+    _require(_is_time(now) and type(id_) is bytes and type(drops) is list and type(requests) is list)
+    for each in drops:
+        _require(type(each) is bytes)
+    _require(streams is None or (_are_all(streams, _is_int) and len(streams) == len(requests)))
+    _require(spans is None or _are_all(spans, _is_span))
+    write = Write(key, now, id_, drops, [_decode_request(each) for each in requests], streams, spans)
+    for request in write.requests:
+        if type(request) is Body and not _are_all(request.checks, _is_check):
+            raise MalformedCheck(write)
+    return write
+
+
+def _decode_prepare(fields: list[Any]) -> Prepare:
+    _require(_has_shape(fields, _PREPARE))
+    key, now, id_, anchor, coordinator, age, body, locks = fields
+    prepare = Prepare(key, now, id_, anchor, coordinator, age, _decode_body(body, True), locks)
+    if not _are_all(prepare.body.checks, _is_check):
+        raise MalformedCheck(prepare)
+    return prepare
 
 
 def _decode_request(request: Any) -> Put | Clear | Body:
@@ -386,10 +422,19 @@ def _is_lock(lock: Any) -> bool:
     return _is_key(locked) or _is_span(locked)
 
 
-_are_ids = _list_of(_is_bytes)
 _is_token = _array(_is_key, _is_bytes, _is_bytes, _is_time, _is_time, _is_any)
 _BODY: Final = (_list_of(is_call), _is_list, _optional(_is_token))
 _COMMITTED_BODY: Final = (*_BODY, _is_int)
+_PREPARE: Final = (
+    _is_bytes,
+    _is_time,
+    _is_bytes,
+    _is_bytes,
+    _is_str,
+    _is_bytes,
+    _is_bytes,
+    _list_of(_is_lock),
+)
 _PREPARED_BODY: Final = (_list_of(is_call), _is_list, _optional(_array(_is_int, _is_bytes)))
 
 
@@ -399,30 +444,13 @@ def _kind(kind: Any, **tests: _Test) -> tuple[Any, tuple[_Test, ...]]:
 
 
 _KINDS: Final = {
-    WRITE: _kind(
-        Write,
-        drops=_are_ids,
-        requests=_is_list,
-        streams=_optional(_list_of(_is_int)),
-        spans=_optional(_list_of(_is_span)),
-    ),
-    PREPARE: _kind(
-        Prepare,
-        anchor=_is_bytes,
-        coordinator=_is_str,
-        age=_is_bytes,
-        body=_is_bytes,
-        locks=_list_of(_is_lock),
-    ),
     SETTLE: _kind(Settle),
     RESOLVE: _kind(Resolve, committed=_is_bool),
     CLOSE: _kind(Close),
-    EXPIRE: _kind(Expire, ids=_are_ids, tokens=_list_of(_array(_is_bytes, _is_bytes))),
+    EXPIRE: _kind(Expire, ids=_list_of(_is_bytes), tokens=_list_of(_array(_is_bytes, _is_bytes))),
     REWIND: _kind(Rewind),
     SWEEP: _kind(Sweep, keys=_list_of(_is_key)),
     RETAIN: _kind(Retain, end=_is_optional_bytes, epoch=_is_bytes, ms=_is_time),
     TRIM: _kind(Trim, mark=_is_int),
 }
 _NUMBERS: Final = {kind: number for number, (kind, _) in _KINDS.items()}
-_REQUESTS_AT: Final = 2 + Write._fields.index("requests")
-_BODY_AT: Final = 2 + Prepare._fields.index("body")

@@ -143,7 +143,7 @@ class Proposer:
             while outcomes[0][1] > (now := self._host.now_ms()) + SKEW_MS:
                 if await self.repeatable(Rewind(key, now)):
                     break
-            entry = entry._replace(now=0)
+            entry.now = 0
 
     async def write(self, entry: Write | Retain, age: bytes | None = None) -> list[Any]:
         """`propose`, and settle an unknown outcome."""

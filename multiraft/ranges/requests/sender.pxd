@@ -2,6 +2,7 @@ import cython
 
 from multiraft.cluster.routing.batching cimport Batch, Batcher, Order
 from multiraft.cluster.routing.routes cimport Routes
+from multiraft.ranges.model.commands cimport Write, encode
 from multiraft.ranges.requests.request cimport Request
 
 @cython.final
@@ -21,7 +22,7 @@ cdef class Sender:
 @cython.final
 cdef class _Writes:
     cdef public Sender _sender
-    cdef public object _entry
+    cdef public Write _entry
     cdef public Batch _batch
 
     cpdef start(self)
