@@ -9,7 +9,7 @@ import trio
 from multiraft import MultiraftError, OutcomeUnknown
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
-from multiraft.ranges import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict
+from multiraft.ranges import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict, function
 from multiraft.ranges.machine import keyspace
 from multiraft.ranges.model.limits import BYTES_MAX, KEYS_MAX
 from multiraft.ranges.requests import queue
@@ -21,8 +21,13 @@ from tests.ranges.simulated_cluster import outcome_of, simulated
 pytestmark = pytest.mark.slow
 
 
+@function("complain", read_only=True)
+def complain(item):
+    raise ValueError((item.value or b"").decode())
+
+
 async def start(fleet):
-    return (await fleet.start(1, (b"g", b"p"), functions=FUNCTIONS))[0].server
+    return (await fleet.start(1, (b"g", b"p"), functions=[*FUNCTIONS, complain]))[0].server
 
 
 async def read(tx, how, key):
@@ -32,11 +37,15 @@ async def read(tx, how, key):
         with pytest.raises(Abort) as raised:
             await tx.preview(add, key, -10)
         return {10: None, 9: b"1", 8: b"2"}[raised.value.value["missing"]]
+    if how == "failure":
+        with pytest.raises(FunctionFailed) as failed:
+            await tx.query(complain, key)
+        return str(failed.value).partition("ValueError: ")[2].encode() or None
     return await tx.get(key)
 
 
 @pytest.mark.parametrize("locking", [False, True])
-@pytest.mark.parametrize("how", ["get", "scan", "abort"])
+@pytest.mark.parametrize("how", ["get", "scan", "abort", "failure"])
 @simulated
 async def test_no_ending_of_a_body_shows_reads_of_different_moments(fleet, monkeypatch, locking, how):
     async def set_both(second, value):

@@ -3,6 +3,7 @@
 import lzma
 import struct
 from contextlib import closing, suppress
+from itertools import count, product
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -11,10 +12,11 @@ import pytest
 
 from multiraft import StateMachineFailed, StorageFailed
 from multiraft.ranges import Refused, function, open_database
-from multiraft.ranges.machine import apply
+from multiraft.ranges.machine import apply, deletions
+from multiraft.ranges.machine.execution import validate
 from multiraft.ranges.model import commands as c
-from multiraft.ranges.model.outcomes import FAILED
-from multiraft.ranges.model.values import dumps
+from multiraft.ranges.model.outcomes import FAILED, Rejected
+from multiraft.ranges.model.values import dumps, loads
 from multiraft.types import Entry
 from tests.ranges.hosts import config
 from tests.ranges.random_log import RandomLog
@@ -140,3 +142,57 @@ def test_a_function_cannot_hide_a_storage_error_of_one_replica(machines, method)
     requests = [c.body_of([("field", b"a", b"f", b"")]), c.body_of([("careless", b"a")])]
     with pytest.raises(StorageFailed):
         machines(1).apply([Entry(1, 1, c.encode(c.Write(b"a", 0, b"1", [], requests)))])
+
+
+def test_calls_do_the_same_in_several_prepares_as_in_one_request(machines):
+    def run(machine, *entries):
+        return machine.apply(
+            [Entry(at, 1, c.encode(each)) for at, each in enumerate(entries, machine.seen + 1)]
+        )
+
+    changes = [
+        (".put", None),
+        (".put", b"1"),
+        ("field", b"f", None),
+        ("field", b"g", b"2"),
+        ("set", "tag", 3),
+    ]
+    whole, parts, ids = machines(1), machines(2), (number.to_bytes(2) for number in count(1))
+    for names in product(changes, repeat=3):
+        key, id_ = next(ids), next(ids)
+        for machine in (whole, parts):
+            run(machine, c.Write(key, 0, key, [], [c.body_of([("field", key, b"f", b"old")])]))
+        calls = [(name, key, *arguments) for name, *arguments in names]
+        ((expected,),) = run(whole, c.Write(key, 0, id_, [], [c.body_of(calls)]))
+        prepared = run(
+            parts, *(c.Prepare(key, 0, id_, key, "", id_, c.body_of([each]), []) for each in calls)
+        )
+        run(parts, c.Resolve(key, id_, True))
+        assert [loads(results)[0] for results, _ in prepared] == loads(expected), names
+        one, other = (
+            (i.value, i.tag, len(i.fields), i.fields.scan())
+            for i in (whole.keys.load(key), parts.keys.load(key))
+        )
+        assert one == other, names
+
+
+@pytest.mark.parametrize("buckets", [1, deletions.BUCKETS])
+def test_no_check_passes_if_its_keys_have_changed_in_between(machines, monkeypatch, buckets):
+    monkeypatch.setattr(deletions, "BUCKETS", buckets)
+    monkeypatch.setattr(deletions, "BUCKET_KEYS", 2)
+    for seed in range(1, 21):
+        log, checks, outdated = RandomLog(seed, machine := machines(seed)), {key: [] for key in KEYS}, {}
+        for index in range(1, 100):
+            keys = machine.keys
+            before = {key: keys.version(key) for key in KEYS}
+            for key, version in before.items():
+                checks[key] = [(key, version or -1 - keys.mark), (key, key + b"\0", keys.mark, version > 0)]
+                checks[key] += [] if version else [(key, 0, keys.mark)]
+                validate(keys, checks[key], lock_free=True)
+            machine.apply([Entry(index, 1, c.encode(log.draw()))])
+            for key in KEYS:
+                if keys.version(key) != before[key]:
+                    outdated[key] = [*outdated.get(key, [])[-5:], *checks[key]]
+                for check in outdated.get(key, ()):
+                    with pytest.raises(Rejected):
+                        validate(keys, [check], lock_free=True)

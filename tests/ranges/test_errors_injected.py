@@ -29,8 +29,10 @@ from multiraft.ranges.model.commands import Prepare, Retain, Write
 from multiraft.ranges.model.outcomes import BLOCKED
 from multiraft.ranges.requests import housekeeping
 from multiraft.ranges.requests.peers import Peers
+from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.transactions import coordinator
 from tests.ranges.hosts import one_host
+from tests.ranges.simulated_cluster import DEFINITE, outcome_of
 from tests.sim import fleet
 from tests.sim.database_clients import add, append, read
 from tests.sim.database_scenes import DROPPED_S
@@ -325,7 +327,11 @@ def test_outcomes_are_exact_during_a_rolling_upgrade_too(name, monkeypatch):
         handed_back.proposal = b"not appended"
         for fault, step in product(faults, range(2)):
             await try_once(stage, injector, WRITES[name], step, fault, None)
-        assert not stage.db.upgraded
+        await WRITES["call"].reset(stage.db)
+        monkeypatch.setattr("multiraft.ranges.machine.legacy.RESULT_BYTES_MAX", 0)
+        with pytest.raises(OutcomeUnknown, match="reply is too large"):
+            await WRITES["call"].run(stage.db)
+        assert await WRITES["call"].applied(stage.db) == [1]
 
     monkeypatch.setattr(Peers, "_older_peer", lambda _: "old:1")
     play_quickly(scene)
@@ -343,6 +349,26 @@ def test_requests_of_a_refused_entry_are_tried_one_by_one(error):
         stage.patch.setattr(Group, "start_proposal", start_proposal)
         await WRITES["pipeline"].run(stage.db)
         assert await WRITES["pipeline"].applied(stage.db) == [1, 1]
+
+    play_quickly(scene)
+
+
+@pytest.mark.parametrize("name", ["call", "three ranges", "retain one range"])
+def test_no_error_of_settle_makes_an_unknown_outcome_definite(name):
+    async def scene(stage):
+        async def settle(*arguments):
+            if injector.fault:
+                raise error
+            return await real(*arguments)
+
+        injector, real, write = Injector(stage), Proposer.settle, WRITES[name]
+        stage.patch.setattr(Proposer, "settle", settle)
+        for error in DEFINITE:
+            await write.reset(stage.db)
+            injector.arm(2 if name == "three ranges" else 0, ("after", UNKNOWN), None)
+            assert isinstance(await outcome_of(write.run(stage.db)), OutcomeUnknown), error
+            injector.arm(None, None, None)
+            assert {*await write.applied(stage.db)} == {1}
 
     play_quickly(scene)
 

@@ -2,18 +2,21 @@
 
 from functools import partial
 from itertools import combinations_with_replacement
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from multiraft import MultiraftError, NoLeader, OutcomeUnknown
+from multiraft.cluster.routing.range_map import Range
 from multiraft.cluster.standing import leads
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.ranges import Seen, UnknownFunction, WatchConflict, function
+from multiraft.ranges.feeds import pages
 from multiraft.ranges.requests import housekeeping, replica
 from multiraft.ranges.requests.proposer import Proposer
-from tests.ranges.hosts import FUNCTIONS, add, lease, listed, push
+from tests.ranges.hosts import FUNCTIONS, add, lease, listed, push, until
 from tests.ranges.simulated_cluster import intercept, outcome_of, simulated
 
 pytestmark = pytest.mark.slow
@@ -39,6 +42,9 @@ async def found(how, db):
             return (await db.watch(KEY)).version > 0
         case "scan":
             return KEY in [key async for key, _ in db.scan(b"l", KEY + b"\0")]
+        case "scan with others":
+            await db.put(b"z", b"")
+            return KEY in dict((await db.scan_page(KEY, None)).items)
         case "list_keys":
             return KEY in (await db.list_keys())[1]
         case "tx.query":
@@ -141,7 +147,7 @@ async def test_an_item_expires_at_its_millisecond_and_stays_expired_for_a_slower
     (db,) = await start(fleet, 1)
     now = db.now_ms()
     db.cluster.host.now_ms = lambda: now
-    for how in BY_CLOCK:
+    for how in [*BY_CLOCK, "scan with others"]:
         now += 1000
         await db.call(lease, KEY, b"", 10)
         for step, expected in ((9, True), (1, False), (-5, False)):
@@ -239,3 +245,55 @@ async def test_pages_of_any_size_have_each_key_of_their_span_once(fleet):
                 assert len(page) <= 1
                 items += page
             assert items == expected
+
+
+@simulated
+async def test_a_pipelined_read_does_not_overtake_one_that_is_sent_again(fleet, monkeypatch):
+    monkeypatch.setattr(replica, "INLINE_FIELDS", 1)
+    for db in await start(fleet, 2):
+        await db.call(push, KEY, b"1", b"2")
+        pipeline, results = db.pipeline(), []
+        for limit in (1, 2, 0):
+            pipeline.batch([(listed, KEY, limit)], SimpleNamespace(resolve=results.extend))
+        await trio.sleep(1)
+        assert results == [[b"1"], [b"1", b"2"], []]
+
+
+@simulated
+async def test_a_replica_does_not_answer_for_keys_that_it_has_split_off(fleet):
+    hosts = await start(fleet, 2)
+    group = hosts[0].range_of(KEY)
+    await hosts[0].put(b"x", b"")
+    right = await hosts[0].cluster.split(b"x")
+    await until(lambda: all(right in db.cluster.router.table.groups for db in hosts))
+    await fleet.place(right, fleet.hosts[1])
+    for db in hosts:
+        db.cluster.router.ranges.update(Range(group, KEY, None))
+        pipeline, results = db.pipeline(), {KEY: Later(), b"x": Later()}
+        for key, result in results.items():
+            pipeline.batch([(exists, key)], result)
+        assert [await each for each in results.values()] == [[False], [True]]
+
+
+@pytest.mark.parametrize("follow", [False, True])
+@simulated
+async def test_a_feed_of_one_key_misses_nothing_at_any_limit(fleet, monkeypatch, follow):
+    for limit in ("PAGE_BYTES", "SKIPPED_MAX", "GAP_ROWS"):
+        monkeypatch.setattr(pages, limit, 2)
+    (db,) = await start(fleet, 1)
+    fields, cursor, feed = {}, None, None
+    for others in range(5):
+        for _ in range(others):
+            await db.put(b"z", b"")
+        count = await db.call(push, KEY, b"1", b"2", b"3")
+        if feed is None or not follow:
+            feed = db.changes(KEY, KEY + b"\0", after=cursor, follow=follow)
+        with trio.move_on_after(1):
+            async for page in feed:
+                cursor = page.cursor
+                for change in page.changes:
+                    assert not fields.keys() & change.fields
+                    fields |= change.fields
+                if follow and len(fields) == count:
+                    break
+        assert len(fields) == count

@@ -199,3 +199,18 @@ def test_a_damaged_file_is_named_with_the_remedy(tmp_path, read):
         with pytest.raises(StorageFailed, match=f"{file.name}.*other replicas"):
             read(database)
         assert file.name in str(database.damage)
+
+
+def test_a_write_during_a_flush_needs_the_next_one(tmp_path):
+    def flush_then_write(flush):
+        del database._with_room
+        flush()
+        database.write({b"during": b""})
+
+    with closing(Database(str(tmp_path), cache_bytes=0)) as database:
+        database.write({b"before": b""})
+        database._with_room = flush_then_write
+        database.flush()
+        assert not database.files_between(b"d", b"e")
+        database.flush()
+        assert database.files_between(b"d", b"e")
