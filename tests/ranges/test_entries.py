@@ -176,23 +176,24 @@ def test_calls_do_the_same_in_several_prepares_as_in_one_request(machines):
         assert one == other, names
 
 
-@pytest.mark.parametrize("buckets", [1, deletions.BUCKETS])
-def test_no_check_passes_if_its_keys_have_changed_in_between(machines, monkeypatch, buckets):
-    monkeypatch.setattr(deletions, "BUCKETS", buckets)
+def test_no_check_passes_if_its_key_has_changed_in_between(machines, monkeypatch):
+    """After every sequence of four changes. All keys share one small bucket of deleted versions."""
+    monkeypatch.setattr(deletions, "BUCKETS", 1)
     monkeypatch.setattr(deletions, "BUCKET_KEYS", 2)
-    for seed in range(1, 21):
-        log, checks, outdated = RandomLog(seed, machine := machines(seed)), {key: [] for key in KEYS}, {}
-        for index in range(1, 100):
-            keys = machine.keys
-            before = {key: keys.version(key) for key in KEYS}
-            for key, version in before.items():
-                checks[key] = [(key, version or -1 - keys.mark), (key, key + b"\0", keys.mark, version > 0)]
-                checks[key] += [] if version else [(key, 0, keys.mark)]
-                validate(keys, checks[key], lock_free=True)
-            machine.apply([Entry(index, 1, c.encode(log.draw()))])
-            for key in KEYS:
-                if keys.version(key) != before[key]:
-                    outdated[key] = [*outdated.get(key, [])[-5:], *checks[key]]
-                for check in outdated.get(key, ()):
-                    with pytest.raises(Rejected):
-                        validate(keys, [check], lock_free=True)
+    others = [(key, value) for key in (b"b", b"c") for value in (b"", None)]
+    lease = c.body_of([(".put", b"a", b""), ("set", b"a", "expires_ms", 3)])
+    changes = [[(b"a", b"")], [(b"a", None)], [lease], [c.Clear(b"a")], others, []]
+    for group, sequence in enumerate(product(changes, repeat=4), 1):
+        keys, current, outdated = (machine := machines(group)).keys, [], []
+        for now, requests in enumerate(sequence, 1):
+            version = keys.version(b"a")
+            checks = [(b"a", version or -1 - keys.mark), (b"a", b"b", keys.mark, version > 0)]
+            checks += [] if version else [(b"a", 0, keys.mark)]
+            validate(keys, checks, lock_free=True)
+            current += checks
+            machine.apply([Entry(now, 1, c.encode(c.Write(b"a", now, bytes([now]), [], requests)))])
+            if keys.version(b"a") != version:
+                outdated = [*current]
+            for check in outdated:
+                with pytest.raises(Rejected):
+                    validate(keys, [check], lock_free=True)
