@@ -138,7 +138,13 @@ async def test_idempotency_keys(db):
     async def pay(tx, _not_cbor, amounts):
         return [await tx.preview(add, key, amount) for key, amount in amounts.items()]
 
+    async def swap(tx):
+        before = await tx.get(b"b")
+        tx.put(b"b", b"new")
+        return before
+
     for _ in range(2):
+        assert await db.transact(swap, idempotency_key="swap") is None
         assert await db.call(add, b"a", 1, idempotency_key=UUID(int=1)) == 1
         assert await db.transact(pay, object(), {b"a": 1, b"z": 5}, idempotency_key="pay") == [2, 5]
     with pytest.raises(IdempotencyError):

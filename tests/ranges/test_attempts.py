@@ -68,13 +68,13 @@ async def test_no_ending_of_a_body_shows_reads_of_different_moments(fleet, monke
     db = await start(fleet)
     endings = {"returns": list, "writes": list, "raises": Abort, "aborts": Abort, "fails": FunctionFailed}
     for ending, second, (old, new) in product(
-        endings, (b"b", b"z"), [(None, b"1"), (b"1", b"2"), (b"1", None)]
+        endings, (b"a", b"b", b"z"), [(None, b"1"), (b"1", b"2"), (b"1", None)]
     ):
         await set_both(second, old)
         attempts = []
         assert type(await outcome_of(db.transact(body))) is endings[ending]
         assert attempts == [[old, new], [new, new]], ending
-    assert await db.get(b"h") == b"6"
+    assert await db.get(b"h") == b"9"
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
@@ -181,3 +181,18 @@ async def test_finished_writes_leave_no_records(fleet):
     await trio.sleep(2)
     assert [(each.receipts, each.locks) for each in pending(db)] == [({}, None)] * 2
     assert (await db.count(), db._recovery.running) == (15, set())
+
+
+@simulated
+async def test_an_abort_that_one_outdated_read_has_caused_is_not_passed_on(fleet):
+    async def withdraw_all(tx):
+        balance = int(await tx.get(b"h"))
+        if balance == 5:
+            await db.batch([(add, b"h", -2), (add, b"z", -2)])
+        tx.put(b"h", b"0")
+        tx.call(add, b"z", -balance)
+        return balance
+
+    db = await start(fleet)
+    await db.batch([(add, b"h", 5), (add, b"z", 5)])
+    assert await db.transact(withdraw_all) == 3

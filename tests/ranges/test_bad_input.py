@@ -1,12 +1,13 @@
 """A caller's mistake fails its request, and the host keeps running."""
 
 import asyncio
+from contextlib import suppress
 from email.mime.text import MIMEText
 
 import cbor2
 import pytest
 
-from multiraft import MultiraftError
+from multiraft import MultiraftError, OutcomeUnknown
 from multiraft.host.calls import Later
 from multiraft.ranges import FunctionFailed, Seen, function, open_database
 from tests.ranges.hosts import add, config
@@ -31,8 +32,13 @@ async def test_any_failure_of_a_function_is_rolled_back(tmp_path):
         for how in ("unprintable", "base exception", "cycle"):
             with pytest.raises(FunctionFailed):
                 await db.call(fail, b"a", how)
+        db.pipeline().put(b"beside", b"1", beside := Later())
+        db.pipeline().batch([(fail, b"a", "mail")], failed := Later())
         with pytest.raises(MultiraftError, match="not a CBOR value"):
-            await db.call(fail, b"a", "mail")
+            await failed
+        with suppress(OutcomeUnknown):
+            await beside
+        assert await db.get(b"beside") == b"1"
         assert await db.get(b"a") is None
 
 

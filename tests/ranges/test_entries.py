@@ -167,6 +167,7 @@ def test_calls_do_the_same_in_several_prepares_as_in_one_request(machines):
         prepared = run(
             parts, *(c.Prepare(key, 0, id_, key, "", id_, c.body_of([each]), []) for each in calls)
         )
+        parts = machines(2)  # the intents come from their rows
         run(parts, c.Resolve(key, id_, True))
         assert [loads(results)[0] for results, _ in prepared] == loads(expected), names
         one, other = (

@@ -25,12 +25,14 @@ from multiraft.host.calls import Later
 from multiraft.ranges.legacy import server as legacy
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model import commands
-from multiraft.ranges.model.commands import Prepare, Retain, Write
+from multiraft.ranges.model.commands import Prepare, Retain, Sweep, Write
 from multiraft.ranges.model.outcomes import BLOCKED
 from multiraft.ranges.requests import housekeeping
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.transactions import coordinator
+from multiraft.ranges.transactions.attempt import Attempt
+from multiraft.ranges.transactions.steps import Steps
 from tests.ranges.hosts import one_host
 from tests.ranges.simulated_cluster import DEFINITE, outcome_of
 from tests.sim import fleet
@@ -220,6 +222,7 @@ WRITES = {
     "one range": Counters(batch, HOME, BESIDE, once=True),
     "three ranges": Counters(batch, *KEYS),
     "large batch": Counters(large_batch, HOME, LOW, HIGH, MIDDLE, size=ENTRY_BYTES // 2),
+    "descending batch": Counters(large_batch, HOME, MIDDLE, HIGH, LOW, b"\x48", size=ENTRY_BYTES // 3),
     "staged call": Counters(large_batch, MIDDLE, size=ENTRY_BYTES),
     "staged result": Counters(transact, HOME, FAR, size=ENTRY_BYTES, once=True),
     "transaction": Counters(transact, HOME, LOW, HIGH),
@@ -393,3 +396,48 @@ async def test_a_write_that_is_applied_while_the_database_closes_is_unknown(tmp_
     with pytest.raises(HostClosed) as raised:
         await db.put(HOME, b"2")
     assert not isinstance(raised.value, OutcomeUnknown)
+
+
+@pytest.mark.parametrize("name", ["call", "three ranges"])
+def test_a_write_that_has_to_rewind_its_range_is_applied_once(name):
+    class Ahead(Counters):
+        async def reset(self, db):
+            await super().reset(db)
+            await db.cluster.host.group(db.range_of(HOME)).propose(
+                commands.encode(Sweep(HOME, db.now_ms() + 10**6, []))
+            )
+
+    async def scene(stage):
+        injector, write = Injector(stage), Ahead(batch, *WRITES[name].keys)
+        for step in range(6):
+            await try_once(stage, injector, write, step, ("after", UNKNOWN), None)
+
+    play_quickly(scene)
+
+
+def test_an_abandoned_commit_record_is_closed_only_when_all_its_locks_are_resolved():
+    async def scene(stage):
+        stage.patch.setattr(Attempt, "_release", lambda _: Later())
+        await WRITES["three ranges"].run(stage.db)
+        await stage.hold(commands.CLOSE).reached.wait()
+        assert [await stage.db.get(key, stale=True) for key in KEYS] == [b"1"] * len(KEYS)
+
+    play_quickly(scene)
+
+
+def test_a_transaction_of_another_thread_or_process_that_is_interrupted_is_unknown():
+    async def scene(stage):
+        steps, commit = Steps(), stage.hold(commands.WRITE)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(steps.run, stage.db.transact)
+            tx = await steps.attempt()
+            tx.put(HOME, b"1")
+            tx.put(FAR, b"1")
+            result = stage.start(steps.report, None, None)
+            await commit.reached.wait()
+            await commit.deliver()
+            nursery.cancel_scope.cancel()
+        assert issubclass(await result, OutcomeUnknown)
+        assert await stage.db.get(FAR) == b"1"
+
+    play_quickly(scene)

@@ -87,7 +87,8 @@ async def use_old_features(a, b):
     assert await b.get(b"hash") == b""
     for _ in range(2):
         assert await b.transact(replace) == 2
-    assert (await b.scan_page(b"", None, limit=1))[:2] == ([(b"a", b"2")], b"a\0")
+    for limits in ({"limit": 1}, {"max_bytes": 1}):
+        assert (await b.scan_page(b"", None, **limits))[:2] == ([(b"a", b"2")], b"a\0")
     reads = [["exists", b"a", b"b", b"c"], ["get", b"z"]]  # as an old host sends them, unaware of the split
     assert commands.loads(await b.cluster.router.at_group(1, "kv-read", reads, again=True)) == [2, b"5"]
     await reshape(a.cluster.split, b"t")
@@ -161,3 +162,9 @@ def test_the_stored_format_rises_with_the_first_rows_that_need_it(machines, tmp_
         split(machines, left, None, b"m")
         receiver(1).restore(left.snapshot())
         assert format_of(machines) == format_of(receiver) == FORMAT_RECEIPTS
+
+
+def test_the_limit_on_a_reply_skips_no_write(machines, monkeypatch):
+    monkeypatch.setattr("multiraft.ranges.machine.legacy.RESULT_BYTES_MAX", 0)
+    result = apply(machines(1), commands.encode_operations(0, [["add", b"a", 1]] * 3))
+    assert (result.reason.split()[0], machines(1).keys.load(b"a").value) == ("UNKNOWN", b"3")

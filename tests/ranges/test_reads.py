@@ -45,12 +45,20 @@ async def found(how, db):
         case "scan with others":
             await db.put(b"z", b"")
             return KEY in dict((await db.scan_page(KEY, None)).items)
+        case "after a large read":
+            return (await db.batch([(listed, b"x"), (exists, KEY)]))[1]
+        case "write between puts":
+            pipeline, result = db.pipeline(), Later()
+            pipeline.put(b"z", b"", Later())
+            pipeline.batch([(exists, KEY), (add, b"n", 1)], result)
+            pipeline.put(b"z", b"", Later())
+            return (await result)[0]
         case "list_keys":
             return KEY in (await db.list_keys())[1]
         case "tx.query":
             return await db.transact(lambda tx: tx.query(exists, KEY))
         case "tx.scan":
-            return bool(await db.transact(lambda tx: tx.scan(KEY, None)))
+            return bool(await db.transact(lambda tx: tx.scan(KEY, b"n")))
         case "check":
             return isinstance(await outcome_of(db.batch([], watch=[Seen(KEY, 0)])), WatchConflict)
         case "count":
@@ -145,9 +153,10 @@ async def test_a_read_fails_with_its_barrier(fleet, monkeypatch, tmp_path):
 async def test_an_item_expires_at_its_millisecond_and_stays_expired_for_a_slower_clock(fleet, monkeypatch):
     monkeypatch.setattr(housekeeping, "INTERVAL_S", 1000)
     (db,) = await start(fleet, 1)
+    await db.call(push, b"x", *[b""] * (replica.INLINE_FIELDS + 1))
     now = db.now_ms()
     db.cluster.host.now_ms = lambda: now
-    for how in [*BY_CLOCK, "scan with others"]:
+    for how in [*BY_CLOCK, "scan with others", "after a large read", "write between puts"]:
         now += 1000
         await db.call(lease, KEY, b"", 10)
         for step, expected in ((9, True), (1, False), (-5, False)):
@@ -297,3 +306,73 @@ async def test_a_feed_of_one_key_misses_nothing_at_any_limit(fleet, monkeypatch,
                 if follow and len(fields) == count:
                     break
         assert len(fields) == count
+
+
+@pytest.mark.parametrize("change", ["split", "merge"])
+@simulated
+async def test_a_feed_that_ends_waits_for_intents_behind_a_boundary_that_it_does_not_know(
+    fleet, monkeypatch, change
+):
+    async def late(*arguments):
+        await trio.sleep(1.5)
+        await resolve(*arguments)
+
+    async def catch_up(*arguments):
+        await real(*arguments)
+        monkeypatch.setattr(replica.Replicas, "catch_up", real)
+        await db.cluster.merge(b"x")
+
+    (db,) = await start(fleet, 1)
+    cursor = (await anext(db.changes(KEY, follow=False))).cursor
+    feed, resolve, real = (
+        db.changes(KEY, after=cursor, follow=False),
+        Proposer.resolve,
+        replica.Replicas.catch_up,
+    )
+    await db.cluster.split(b"x")
+    for _ in range(9):  # its mark gets ahead of the left range's
+        await db.delete(b"y")
+    await trio.sleep(3)
+    monkeypatch.setattr(Proposer, "resolve", late)
+    await db.batch([(add, b"a", 1), (add, b"z", 1)])
+    if change == "merge":
+        monkeypatch.setattr(replica.Replicas, "catch_up", catch_up)
+    assert [each.key async for page in feed for each in page.changes] == [b"z"]
+
+
+@simulated
+async def test_a_waiting_feed_gets_the_changes_that_arrive_in_a_snapshot(fleet):
+    async def read():
+        async for page in db.changes(KEY):
+            keys.extend(each.key for each in page.changes)
+
+    (db,), keys = await start(fleet, 1), []
+    fleet.nursery.start_soon(read)
+    await trio.sleep(3)
+    machine = db.cluster.host.group(db.range_of(KEY)).machine
+    machine.restore([*machine.snapshot()])
+    await db.put(KEY, b"")  # the poll watches the replaced state, which does not see this
+    await trio.sleep(3)
+    assert keys == [KEY]
+
+
+@simulated
+async def test_an_initial_scan_does_not_overtake_the_history(fleet, monkeypatch):
+    monkeypatch.setattr(pages, "PAGE_BYTES", 2)
+    monkeypatch.setattr(pages, "SKIPPED_MAX", 2)
+    (db,) = await start(fleet, 1)
+    await db.put(b"b", b"0")
+    feed = db.changes(b"a", KEY, follow=False)
+    assert [each.key for each in (await anext(feed)).changes] == [b"a"]
+    for _ in range(5):
+        await db.call(add, b"b", 1)
+    cursor, values = None, []
+    async for page in feed:
+        cursor = page.cursor
+        values += [each.value for each in page.changes]
+    values += [
+        each.value
+        async for page in db.changes(b"a", KEY, after=cursor, follow=False)
+        for each in page.changes
+    ]
+    assert values == [b"5"]

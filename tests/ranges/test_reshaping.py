@@ -1,7 +1,7 @@
 """A replica that is restarted, restored, split and merged at any point answers like one left alone."""
 
 from contextlib import closing
-from itertools import count
+from itertools import combinations, compress, count, product, starmap
 from random import Random
 from threading import Event
 
@@ -10,7 +10,11 @@ import pytest
 
 from multiraft.errors import LaterVersion, SnapshotInvalid
 from multiraft.ranges.model import commands as c
+from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.state import stream
+from multiraft.ranges.state.parts import Parts
+from multiraft.ranges.state.rows import Space
+from multiraft.ranges.state.shares import deleted_share, read_deleted
 from multiraft.types import Entry, KeyRange
 from tests.ranges.random_log import RandomLog
 from tests.ranges.replay import KEYS, SPAN, facts, open_machines, records
@@ -47,6 +51,8 @@ class Disturbed:
         self.machines.state.cleaner._add((cleaned := Event()).set)
         assert cleaned.wait(60)
         for machine in self.ranges:
+            pinned = machine.keys.pinned()
+            assert [*map(pinned.is_locked, KEYS)] == [*map(machine.keys.is_locked, KEYS)]
             assert not any(records(machine, key) for key in KEYS if key not in machine.span)
             assert not machine.keys.counted or machine.keys.count == len([*machine.keys.heads(b"", None)])
         found, host = {key: facts(self.owner(key), key) for key in KEYS}, self.machines
@@ -81,9 +87,10 @@ class Disturbed:
         """Over a state that differs. The snapshot is read only after that has changed."""
         machine = self.owner(key)
         chunks, index, id_ = machine.snapshot(), machine.seen, b"\xff"
+        once = c.body_of([], (), Token(key, id_, id_, 0, 1))
         stray = [
             c.Retain(key, None, id_, id_, 1),
-            c.Write(key, machine.keys.time + 1, id_, [], [(key, b"stray"), (key, None)]),
+            c.Write(key, machine.keys.time + 1, id_, [], [(key, b"stray"), (key, None), once]),
             c.Prepare(key, 0, id_, key, "", id_, c.body_of([]), [key]),
         ]
         machine.apply([Entry(at, 1, c.encode(each)) for at, each in enumerate(stray, index + 1)])
@@ -190,3 +197,54 @@ def test_a_damaged_snapshot_changes_nothing(tmp_path):
             with pytest.raises(LaterVersion if each[0].startswith(LATER) else SnapshotInvalid):
                 machine.restore(each)
             assert [facts(machines(1), key) for key in KEYS] == before
+
+
+def three_ranges(host):
+    """Each key has an item and an idempotency row that are about to expire."""
+    for key in KEYS:
+        calls = [(".put", key, key), ("set", key, "expires_ms", 5)]
+        host.mark += 1
+        host.apply(
+            host.owner(key), c.Write(key, 1, key, [], [c.body_of(calls, (), Token(key, key, key, 1, 5))])
+        )
+    host.split(KEYS[2])
+    host.split(KEYS[4])
+
+
+@pytest.mark.parametrize("restored", [*product([False, True], repeat=3)])
+@pytest.mark.parametrize("order", [(2, 4), (4, 2)])
+def test_ranges_merge_in_any_order_wherever_their_rows_are(tmp_path, restored, order):
+    with closing(Disturbed(tmp_path, Random(0))) as host:
+        three_ranges(host)
+        before = host.state()
+        for key in compress(KEYS[::2], restored):
+            host.restore(key)
+        for at in order:
+            host.merge(KEYS[at])
+            assert host.state() == before
+
+
+def test_an_entry_that_a_split_has_overtaken_leaves_the_other_ranges_alone(tmp_path):
+    with closing(Disturbed(tmp_path, Random(0))) as host:
+        three_ranges(host)
+        before, own = host.state(), KEYS[2]
+        for command in (
+            c.Expire(own, 9, KEYS, [(key, key) for key in KEYS]),
+            c.Sweep(own, 9, KEYS),
+            c.Rewind(own, 1),
+            c.Retain(own, None, b"\xf0", b"epoch", 1),
+            c.Prepare(own, 0, b"\xf1", own, "", b"", c.body_of([]), KEYS),
+            c.Write(own, 0, b"\xf2", KEYS, [*((key, b"") for key in KEYS), c.Clear(own)]),
+        ):
+            host.mark += 1
+            host.apply(host.owner(own), command)
+            assert [key for key, now in host.state().items() if now != before[key]] == KEYS[2:4], command
+
+
+def test_records_in_rows_decode_to_what_was_encoded():
+    for fields in product([0, 1, 1 << 62], [0, 1], [False, True], [0, 1, 2], [None, 0, 1]):
+        assert stream.Standing.decode(stream.Standing(*fields).encode()) == stream.Standing(*fields)
+    for span in starmap(KeyRange, combinations([*KEYS, None], 2)):
+        assert read_deleted(*deleted_share(Space.of(1), span))[1] == span
+        parts = Parts((Space.of(1), Space.of(2)), (span.start + b"\0",), shared=True, own=span)
+        assert Parts.decode(parts.encode()) == parts
