@@ -222,7 +222,7 @@ WRITES = {
     "one range": Counters(batch, HOME, BESIDE, once=True),
     "three ranges": Counters(batch, *KEYS),
     "large batch": Counters(large_batch, HOME, LOW, HIGH, MIDDLE, size=ENTRY_BYTES // 2),
-    "descending batch": Counters(large_batch, HOME, MIDDLE, HIGH, LOW, b"\x48", size=ENTRY_BYTES // 3),
+    "descending batch": Counters(large_batch, HOME, LOW, HIGH, b"\x48", b"\x44", size=ENTRY_BYTES // 3),
     "staged call": Counters(large_batch, MIDDLE, size=ENTRY_BYTES),
     "staged result": Counters(transact, HOME, FAR, size=ENTRY_BYTES, once=True),
     "transaction": Counters(transact, HOME, LOW, HIGH),

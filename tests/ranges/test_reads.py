@@ -15,6 +15,7 @@ from multiraft.host.calls import Later
 from multiraft.ranges import Seen, UnknownFunction, WatchConflict, function
 from multiraft.ranges.feeds import pages
 from multiraft.ranges.requests import housekeeping, replica
+from multiraft.ranges.requests.long_polls import CHECK_S
 from multiraft.ranges.requests.proposer import Proposer
 from tests.ranges.hosts import FUNCTIONS, add, lease, listed, push, until
 from tests.ranges.simulated_cluster import intercept, outcome_of, simulated
@@ -348,7 +349,7 @@ async def test_a_waiting_feed_gets_the_changes_that_arrive_in_a_snapshot(fleet):
 
     (db,), keys = await start(fleet, 1), []
     fleet.nursery.start_soon(read)
-    await trio.sleep(3)
+    await trio.sleep(2.5 * CHECK_S)
     machine = db.cluster.host.group(db.range_of(KEY)).machine
     machine.restore([*machine.snapshot()])
     await db.put(KEY, b"")  # the poll watches the replaced state, which does not see this
