@@ -368,10 +368,11 @@ class Reconciler:
         if before is None or trio.current_time() - before.at < election_s:
             return "its replicas must stay caught up for an election timeout"
         # The table here may be old, and another target stand in it by now.
-        asked_at = trio.current_time()
-        await self._host.group(DIRECTORY).read_barrier()
-        if trio.current_time() - asked_at > ANSWER_S:  # a barrier covers only what preceded its start
+        for _ in range(2):  # a barrier covers only what preceded its start, so a slow one is repeated
+            asked_at = trio.current_time()
             await self._host.group(DIRECTORY).read_barrier()
+            if trio.current_time() - asked_at <= ANSWER_S:
+                break
         if self._router.table.groups.get(row.id) != row:
             return None
         # That may have taken long. Only members that are heard now count.
