@@ -54,7 +54,7 @@ def first_host(zones: str) -> Any:
     )
     directory = Directory()
     directory.table = table
-    return SimpleNamespace(host=host, table=table, directory=directory, leaving=set(), verbs={})
+    return SimpleNamespace(host=host, table=table, directory=directory, leaving=set(), register={}.setdefault)
 
 
 def planner_of(router: Any, plans: list[Plan], monkeypatch: pytest.MonkeyPatch) -> overseer.Overseer:

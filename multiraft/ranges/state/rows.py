@@ -10,7 +10,7 @@ unite, and be received anew without a row being written again: that changes "p" 
       "a" group                    how far the group has applied, its time, whether it is mixed, and by how
                                    much it is ahead of its log, if it is; then how many items it has, if
                                    that is known. Earlier releases drop that number when they write
-      "o" group                    its retained spans and their history (feeds/history.py)
+      "o" group                    its retained spans and their history (machine/history.py)
       "p" group                    the space where the group's keys are; then SHARED if others may be there,
                                    and, as CBOR, its first key, its end, and further first keys and the spaces
                                    from there on (parts.py)
@@ -26,7 +26,7 @@ unite, and be received anew without a row being written again: that changes "p" 
                                    a field of a hash; key' is `ended(key)`
       "g" key' birth               nothing: a hash that is no more, whose fields are still to be deleted
       "y" anchor' key              an idempotency key: when it expires, and its result (idempotency.py)
-      "z" position key             a change (feeds/history.py)
+      "z" position key             a change (machine/history.py)
 
 What the entry at index i writes is marked with i plus the number by which the group is *ahead* of its log: it
 took in another one that had written higher marks, and no key ever gets a mark twice.
