@@ -49,11 +49,13 @@ def cluster(groups: int) -> WorkCluster:
     return cluster_of(groups)
 
 
+@cache
 def idle(groups: int) -> tuple[Counts, list[Counts]]:
     """Some heartbeat intervals in which nothing happens."""
+    own = cluster_of(groups)  # periodic work depends on a cluster's age, and so on the tests that ran before
     # By now whoever had something to do is at rest, and nobody asks for a leadership that was given away.
-    cluster(groups).tick(20 * TICKS)
-    return cluster(groups).counted(lambda: cluster(groups).tick(TICKS))
+    own.tick(20 * TICKS)
+    return own.counted(lambda: own.tick(TICKS))
 
 
 def check(found: Cost, bound: Cost) -> None:
