@@ -60,8 +60,9 @@ class Hosts:
         command += (
             ["--peers", ",".join(self.raft[:3]), "--groups", "4"] if n < 3 else ["--join", self.raft[0]]
         )
+        old = {"MULTIRAFT_BUILD": "python"} if source else {}  # the history has no binaries
         self.processes[n] = subprocess.Popen(
-            command, cwd=self.folder, env=os.environ | {"PYTHONPATH": str(source)}
+            command, cwd=self.folder, env=os.environ | old | {"PYTHONPATH": str(source)}
         )
 
     def wait_ready(self):
