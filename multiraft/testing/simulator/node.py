@@ -78,7 +78,10 @@ class NodeProcess(Process):
                 )
                 try:
                     host = self._host(scheduler, nursery)
-                    async with self._running(host, config) as self.node:
+                    async with self._running(host, config) as node:
+                        # A process that was killed meanwhile must not make its successor look ready.
+                        await trio.lowlevel.checkpoint_if_cancelled()
+                        self.node = node
                         self.world.log(self.name, "in the cluster")
                         async with trio.open_nursery() as self.tasks:
                             await trio.sleep_forever()
