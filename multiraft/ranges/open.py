@@ -124,7 +124,7 @@ async def running(
     host, router = node.cluster.host, node.cluster.router
     async with trio.open_nursery() as nursery:
         peers = Peers(router, machines, may_be_older=may_be_older)
-        tasks, proposer = Tasks(nursery), Proposer(router, large_values=large_values)
+        tasks, proposer = Tasks(nursery), Proposer(router, peers, large_values=large_values)
         recovery = Recovery(proposer, tasks)
         queue = LockQueue(machines, recovery, host.config.leader_wait_s)
         replicas = Replicas(router, queue, tasks)

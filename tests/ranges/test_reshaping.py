@@ -20,7 +20,7 @@ from tests.ranges.random_log import RandomLog
 from tests.ranges.replay import KEYS, SPAN, facts, open_machines, records
 
 pytestmark = pytest.mark.slow
-LATER = stream.MAGIC_RECEIPTS[:-1] + b"\xff"
+LATER = stream.MAGIC_EFFECTS[:-1] + b"\xff"
 
 
 class Disturbed:

@@ -7,7 +7,7 @@ from multiraft.ranges.state.shared cimport SharedState
 cdef class Keyspace:
     cdef public Pending pending
     cdef public SharedState state
-    cdef public bint mixed, counted
+    cdef public bint mixed, counted, switched
     cdef public object rows, group, side, history, _pinned_locks, mark, deleted, time, _births
     cdef public object next_moment, next_token_expiry, parts, space, count
 

@@ -91,7 +91,8 @@ class Keyspace:
     Attributes:
         parts: Where its items are.
         side: Where its idempotency rows are. They outlive `clear`, which replaces `parts`.
-        pending: None until the range has applied an entry of the current format.
+        pending: None until the range has applied an entry of format 2 or 3.
+        switched: It has applied an entry of format 3, so all its replicas follow the rules of that format.
         history: None unless it has a retained span.
         mark: Of the latest entry. It grows for every key, also through splits and merges.
         deleted: No item was deleted after this mark. In memory only, so it starts at `mark`.
@@ -118,6 +119,7 @@ class Keyspace:
         "side",
         "space",
         "state",
+        "switched",
         "time",
     )
 
@@ -132,7 +134,7 @@ class Keyspace:
         self._pinned_locks: tuple[Footprint, ...] = ()
         self.mark = self.deleted = mark
         self.time = time
-        self.mixed = False
+        self.mixed = self.switched = False
         self.count, self.counted = 0, parts is NO_PARTS
         self._births = self.next_moment = self.next_token_expiry = 0
 

@@ -1,7 +1,7 @@
 import cython
 
 from multiraft.ranges.machine.keyspace cimport Keyspace
-from multiraft.ranges.model.commands cimport decode
+from multiraft.ranges.model.commands cimport decode, switches
 from multiraft.ranges.state.shared cimport SharedState
 
 @cython.locals(keys=Keyspace, state=SharedState)

@@ -28,6 +28,7 @@ from multiraft.ranges.model.commands import (
     MalformedCheck,
     UnknownCommand,
     decode,
+    switches,
 )
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.locks import Footprint
@@ -38,6 +39,7 @@ from multiraft.ranges.state.parts import NOWHERE, Parts
 from multiraft.ranges.state.rows import (
     CHANGES,
     DELETED,
+    FORMAT_EFFECTS,
     FORMAT_RECEIPTS,
     FORMAT_SHARED,
     IDEMPOTENCY,
@@ -83,7 +85,7 @@ class RangeMachines:
         retaining: Ranges that may have retained spans.
         uncounted: Ranges that may not know how many items they have.
         requests: For each range with recent writes, how many more requests than entries it applied.
-        upgraded: All hosts read the current formats.
+        unswitched: Ranges whose log may have calls that a restart would run again.
     """
 
     def __init__(self, open_state: Callable[[], SharedState], functions: Mapping[str, AnyFunction]) -> None:
@@ -94,7 +96,7 @@ class RangeMachines:
         self.retaining: dict[GroupId, RangeMachine] = {}
         self.uncounted: dict[GroupId, RangeMachine] = {}
         self.requests = defaultdict[GroupId, int](int)
-        self.upgraded = False
+        self.unswitched: dict[GroupId, RangeMachine] = {}
 
     @cached_property
     def state(self) -> SharedState:
@@ -154,6 +156,7 @@ class RangeMachine(Divisible):
         if row is not None and database.get(prefix + NUMBER.pack(HORIZONS_SLOT)) is not None:
             slots = database.iterate(prefix, prefix + NUMBER.pack(deletions.FIRST_SLOT))
             keys.pending = Pending(state, group, slots)
+            keys.switched = keys.pending.torn is not None
             if (side := database.get(side_row(group))) is not None:
                 keys.side = Parts.decode(side)
             if (history := database.get(history_row(group))) is not None:
@@ -168,6 +171,8 @@ class RangeMachine(Divisible):
     def _register(self) -> None:
         """Tell the housekeeping about a state that did not come from `apply`."""
         keys = self.keys
+        if not keys.switched and keys.parts is not NO_PARTS:
+            self.machines.unswitched[self.group] = self
         if not keys.counted:
             self.machines.uncounted[self.group] = self
         if keys.mixed or keys.side is not NO_PARTS:
@@ -204,6 +209,12 @@ class RangeMachine(Divisible):
             keys.pending = Pending(keys.state, self.group)
             keys.pending.raise_horizons()
         return keys.pending
+
+    def switch(self, torn: int) -> None:
+        """Follow the rules of format 3 from here on. Entries up to the mark `torn` have not kept them."""
+        self.keys.state.require_format(FORMAT_EFFECTS)
+        self._pending().tear(torn)
+        self.keys.switched = True
 
     def set_count(self, count: int) -> None:
         self.keys.count, self.keys.counted = count, True
@@ -243,7 +254,7 @@ class RangeMachine(Divisible):
             pending = ((bytes(NUMBER.size) + PENDING + row[len(prefix) :], value) for row, value in slots)
             history = () if keys.history is None else keys.history.snapshot()
             sections.append(in_blocks(chain(keys.side.by_anchor(keys.state.iterate), history, pending)))
-        return write_stream(standing, chain.from_iterable(sections), receipts=True)
+        return write_stream(standing, chain.from_iterable(sections), receipts=True, switched=keys.switched)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state by a snapshot's, atomically: its rows go to new spaces, which then take over.
@@ -269,10 +280,12 @@ class RangeMachine(Divisible):
         try:
             for section, some in groupby(blocks, _section):
                 if section == _PENDING:
-                    state.require_format(FORMAT_RECEIPTS)
-                    changes |= {
-                        pending_rows(group) + row[len(PENDING) :]: value for row, value in rows_of(some)
-                    }
+                    rows = [
+                        (pending_rows(group) + row[len(PENDING) :], value) for row, value in rows_of(some)
+                    ]
+                    switched = Pending(state, group, rows[:1]).torn is not None
+                    state.require_format(FORMAT_EFFECTS if switched else FORMAT_RECEIPTS)
+                    changes.update(rows)
                 elif section == _HISTORY:
                     changes[history_row(group)] = receive_history(
                         rows_of(some), lambda rows: store(in_blocks(rows, 0))
@@ -296,6 +309,7 @@ class RangeMachine(Divisible):
         self.machines.expiring.pop(self.group, None)
         self.machines.unresolved.pop(self.group, None)
         self.machines.retaining.pop(self.group, None)
+        self.machines.unswitched.pop(self.group, None)
         stored = None if keys.history is None else state.database.get(history_row(self.group))
         history, delete_history = state.spaces.leave(history_parts(stored))
         items, delete_items = state.spaces.leave(keys.parts)
@@ -356,6 +370,8 @@ class RangeMachine(Divisible):
             return
         right._ahead, right.keys.time, right.keys.mixed = self._ahead, keys.time, keys.mixed
         right.keys.counted = keys.counted
+        if keys.switched:
+            right.switch(self.mark)
         right._reshape(entry, given, given_side)
         keys.state.stage(self, right)
 
@@ -433,6 +449,11 @@ class RangeMachine(Divisible):
         other.side = NO_PARTS
         state.writes[part_row(right.group)] = state.writes[side_row(right.group)] = None
         self.machines.expiring.pop(right.group, None)
+        if self.machines.unswitched.pop(right.group, None):
+            self.machines.unswitched[self.group] = self
+        if keys.switched or other.switched:
+            # The new items have versions of another log, which a guard could mistake for this one's.
+            self.switch(entry.index + self._ahead)
         self._reshape(entry, parts, side)
         state.stage(self)
 
@@ -460,6 +481,8 @@ def _apply_all(machine: RangeMachine, entries: Sequence[Entry]) -> list[object]:
         raise
     if keys.mixed:
         machine.machines.expiring[machine.group] = machine
+    if not keys.switched:
+        machine.machines.unswitched[machine.group] = machine
     return results
 
 
@@ -467,11 +490,15 @@ def _apply(machine: RangeMachine, keys: Keyspace, entry: Entry) -> object:
     keys.begin(entry.index + machine._ahead)
     try:
         command = decode(entry.data)
-    except MalformedCheck as error:
-        return legacy.apply_unchecked(machine, error.command)
     except Malformed as error:
+        if isinstance(error, MalformedCheck) and not (keys.switched or switches(entry.data)):
+            return legacy.apply_unchecked(machine, error.command)
         return Refused(f"malformed command: {error}")
-    return legacy.apply(machine, entry) if command is None else apply(machine, command)
+    if command is None:
+        return legacy.apply(machine, entry)
+    if not keys.switched and switches(entry.data):
+        machine.switch(keys.mark - 1)
+    return apply(machine, command)
 
 
 def _note_keys(machine: RangeMachine, state: SharedState) -> None:

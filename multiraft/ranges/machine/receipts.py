@@ -44,16 +44,29 @@ class Pending:
     Attributes:
         horizon: The highest request id that has expired. Ids up to it are refused.
         uuid_horizon: The same for the timestamps of UUIDv7 idempotency keys.
+        torn: The mark of the last entry whose writes a forecast may have got wrong (guards.py). None until
+            the range has switched.
         locks: None while there are none, which keeps the check out of the write path.
     """
 
-    __slots__ = ("_free", "_prefix", "_slots", "_state", "horizon", "locks", "receipts", "uuid_horizon")
+    __slots__ = (
+        "_free",
+        "_prefix",
+        "_slots",
+        "_state",
+        "horizon",
+        "locks",
+        "receipts",
+        "torn",
+        "uuid_horizon",
+    )
 
     def __init__(self, state: SharedState, group: GroupId, rows: Iterable[Row] = ()) -> None:
         self._state = state
         self._prefix = pending_rows(group)
         self.horizon = b""
         self.uuid_horizon = 0
+        self.torn: int | None = None
         self.receipts: dict[bytes, Receipt] = {}
         self.locks: ConflictIndex[Lock] | None = None
         used = {HORIZONS_SLOT}
@@ -62,7 +75,7 @@ class Pending:
             used.add(slot)
             kind, *record = native.loads(value)
             if kind == HORIZONS:
-                self.horizon, self.uuid_horizon = record
+                self.horizon, self.uuid_horizon, self.torn = [*record, None][:3]
             elif kind == RECEIPT:
                 self.receipts[record[0]] = Receipt(slot, *record[1:4])
             else:
@@ -84,8 +97,13 @@ class Pending:
 
     def raise_horizons(self, horizon: bytes = b"", uuid_horizon: int = 0) -> None:
         self.horizon, self.uuid_horizon = max(self.horizon, horizon), max(self.uuid_horizon, uuid_horizon)
-        record = native.dumps((HORIZONS, self.horizon, self.uuid_horizon))
+        torn = () if self.torn is None else (self.torn,)
+        record = native.dumps((HORIZONS, self.horizon, self.uuid_horizon, *torn))
         self._state.writes[self._prefix + NUMBER.pack(HORIZONS_SLOT)] = record
+
+    def tear(self, mark: int) -> None:
+        self.torn = mark
+        self.raise_horizons()
 
     # --- receipts ---------------------------------------------------------------------------------
 

@@ -1,7 +1,7 @@
 """The log entries of a range, and their codec. docs/ranges-protocol.md explains the protocol.
 
-An entry is the CBOR array `[2, kind, key, ...]`, with the fields of its class in order. A range that does not
-have `key` answers `NOT_MINE`. A `now` of 0 leaves the range's time alone. Format 1 is in legacy.py.
+An entry is the CBOR array `[format, kind, key, ...]`, with the fields of its class in order. A range that
+lacks `key` answers `NOT_MINE`. A `now` of 0 leaves the range's time alone. Format 1 is in legacy.py.
 
 1. Only this module knows the positions of these fields.
 2. `decode` validates all of an entry before any of it is applied. Replicas trust what it returns.
@@ -28,6 +28,8 @@ from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.model.values import dumps, loads
 
 FORMAT: Final = 2
+FORMAT_EFFECTS: Final = 3
+"""A range *switches* to the rules of this format at its first such entry."""
 WRITE, PREPARE, SETTLE, RESOLVE, CLOSE, EXPIRE, REWIND, SWEEP, RETAIN, TRIM = range(10)
 
 Call = Sequence[Any]
@@ -245,21 +247,21 @@ def chunk_of(position: int, data: bytes) -> Body:
     return Body(dumps(((), (), (position, data))), (), (), None, None, (position, data))
 
 
-def encode(command: Command) -> bytes:
+def encode(command: Command, format_: int = FORMAT) -> bytes:
     if isinstance(command, Write):
-        return _encode_write(command)
+        return _encode_write(command, format_)
     if isinstance(command, Prepare):
         attempt = command.id, command.anchor, command.coordinator, command.age
         return native.dumps(
-            (FORMAT, PREPARE, command.key, command.now, *attempt, command.body.data, command.locks)
+            (format_, PREPARE, command.key, command.now, *attempt, command.body.data, command.locks)
         )
-    return native.dumps((FORMAT, _NUMBERS[type(command)], *command))
+    return native.dumps((format_, _NUMBERS[type(command)], *command))
 
 
-def _encode_write(write: Write) -> bytes:
+def _encode_write(write: Write, format_: int) -> bytes:
     requests = [each.data if type(each) is Body else each for each in write.requests]
     return native.dumps(
-        (FORMAT, WRITE, write.key, write.now, write.id, write.drops, requests, write.streams, write.spans)
+        (format_, WRITE, write.key, write.now, write.id, write.drops, requests, write.streams, write.spans)
     )
 
 
@@ -267,27 +269,32 @@ def _encode_write(write: Write) -> bytes:
 
 
 def decode(data: bytes) -> Command | None:
-    """Return None unless the entry is of this format. Raises: Malformed, UnknownCommand."""
+    """Return None unless the entry is of format 2 or 3. Raises: Malformed, UnknownCommand."""
     try:
         entry = native.loads(data)
     except cbor2.CBORDecodeError:
         return None
     if type(entry) is not list or not entry or type(entry[0]) is not int:
         return None
-    if entry[0] > FORMAT:
+    if entry[0] > FORMAT_EFFECTS:
         raise UnknownCommand(f"format {entry[0]}")
-    if entry[0] != FORMAT or len(entry) < 3 or type(entry[1]) is not int or type(entry[2]) is not bytes:
+    if entry[0] < FORMAT or len(entry) < 3 or type(entry[1]) is not int or type(entry[2]) is not bytes:
         return None
     if entry[1] == WRITE:
         return _decode_write(entry)
     if entry[1] == PREPARE:
         return _decode_prepare(entry[2:])
     if entry[1] not in _KINDS:
-        raise UnknownCommand(f"kind {entry[1]} of format {FORMAT}")
+        raise UnknownCommand(f"kind {entry[1]} of format {entry[0]}")
     kind, shape = _KINDS[entry[1]]
     _require(_has_shape(entry[2:], shape))
     command: Command = _make(kind, entry[2:])
     return command
+
+
+def switches(data: bytes) -> bool:
+    """Whether an entry that `decode` accepts is of format 3."""
+    return data[1] == FORMAT_EFFECTS
 
 
 def _require(is_valid: bool) -> None:

@@ -9,6 +9,7 @@ from math import inf
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
 from multiraft.errors import ConfigError
+from multiraft.ranges.model.effects import redo
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.limits import FIELDS_MAX
 
@@ -19,6 +20,7 @@ GET: Final = ".get"
 PUT: Final = ".put"
 VERSION: Final = ".version"
 STAGED: Final = ".staged"
+EFFECT: Final = ".effect"
 """Names of the built-in functions. Names that start with a dot are reserved."""
 
 
@@ -102,6 +104,7 @@ BUILT_IN: Final[tuple[AnyFunction, ...]] = (
     Function(GET, _get, read_only=True),
     Function(VERSION, _version, read_only=True),
     Function(PUT, _put),
+    Function(EFFECT, redo),
     Function(STAGED, _put),  # declares a write; the staged call replaces it before it runs
 )
 

@@ -20,18 +20,23 @@ from multiraft.cluster.table import HostState
 from multiraft.errors import MultiraftError, NoLeader
 from multiraft.host.calls import Later
 from multiraft.ranges.machine.machine import RangeMachines
+from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import UpgradeInProgress
+from multiraft.ranges.model.functions import EFFECT
 from multiraft.ranges.requests.request import Invocation, make_call
 from multiraft.ranges.requests.tasks import gather
-from multiraft.ranges.state.rows import FORMAT_RECEIPTS
+from multiraft.ranges.state.rows import FORMAT_EFFECTS, FORMAT_RECEIPTS
 
 FUNCTIONS: Final = "ranges-functions"
+OUTDATED: Final = "ranges-outdated"
 ANSWER_S: Final = 1.0
 REFRESH_S: Final = 1.0
 RETRY_S: Final = 0.02
 PROTOCOL: Final = 8
 """The first wire protocol whose hosts apply entries of format 2."""
+EFFECTS_PROTOCOL: Final = 9
+"""The same for format 3."""
 GROUPS_SAMPLED: Final = 16
 """Without a directory all groups have the same hosts, unless members were changed by hand."""
 
@@ -41,8 +46,10 @@ class Peers:
 
     Attributes:
         may_be_older: The application also ran on protocol 7.
-        upgraded: All hosts apply the current entries, and this one has compared its clock. It stays true.
+        upgraded: All hosts apply entries of format 2, and this one has compared its clock. It stays true.
         older: Until then, a host that is known not to.
+        current: All hosts also apply entries of format 3. It stays true.
+        format: Of the entries that this host proposes.
     """
 
     def __init__(self, router: Router, machines: RangeMachines, *, may_be_older: bool = False) -> None:
@@ -50,6 +57,7 @@ class Peers:
         self.functions = machines.functions
         self.may_be_older, self.upgraded = may_be_older, False
         self.older: str | None = None
+        self.current, self.format = False, commands.FORMAT
         self._missing: dict[str, list[str]] = {}
         """For each host that has answered, the functions that it lacks."""
         self._lacking: dict[str, str] = {}
@@ -58,6 +66,7 @@ class Peers:
         self._peer_upgraded = False
         self._refreshing = trio.Lock()
         self._host.answer(FUNCTIONS, self._answer)
+        self._host.answer(OUTDATED, lambda _: Later.of(cbor2.dumps(self._outdated_peer())))
 
     def make_call(self, invocation: Invocation) -> Call:
         return make_call(invocation, self.functions, self._lacking)
@@ -76,6 +85,26 @@ class Peers:
         if self.upgraded or not self.may_be_older or not groups or self._has_new_format():
             return None
         return next(filter(None, (group.older_host(PROTOCOL) for group in groups)), None)
+
+    def _outdated_peer(self) -> str | None:
+        """A host that would stop at an entry of format 3, unless there is one already."""
+        groups = self._host.groups.values()
+        if self.current or self._has_switched():
+            return None
+        return next(filter(None, (group.older_host(EFFECTS_PROTOCOL) for group in groups)), None)
+
+    def _has_switched(self) -> bool:
+        return bool(self._host.groups) and self._machines.state.format >= FORMAT_EFFECTS
+
+    async def _objects(self, address: str) -> bool:
+        """Whether a host is outdated, or knows of one that may have been down since this host started."""
+        if EFFECT in self._missing.get(address, ()):
+            return True
+        if address in self._missing:
+            with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
+                known = cbor2.loads(await self._host.call(address, OUTDATED, b""))
+                return known not in (None, self._host.address)
+        return False
 
     def _has_new_format(self) -> bool:
         return self._machines.state.format >= FORMAT_RECEIPTS
@@ -112,6 +141,10 @@ class Peers:
             self._reported.clear()
             if asked := [each for each in addresses if each not in self._missing or not self.upgraded]:
                 await gather(self._exchange, asked)
+            # Decided together with `upgraded`, or a new cluster's first calls would run on every replica.
+            objections = not (self.current or self._has_switched()) and any(
+                await gather(self._objects, addresses)
+            )
             if not self.upgraded:
                 self.older = self._older_peer() or min(self._reported - {self._host.address}, default=None)
                 is_known = (
@@ -119,7 +152,9 @@ class Peers:
                     or self._peer_upgraded
                     or (self._missing and (not self.may_be_older or self._has_new_format()))
                 )
-                self.upgraded = self._machines.upgraded = bool(is_known) and self.older is None
+                self.upgraded = bool(is_known) and self.older is None
+            if self.upgraded and not objections and self._outdated_peer() is None:
+                self.current, self.format = True, commands.FORMAT_EFFECTS
 
     async def _exchange(self, address: str) -> None:
         own = cbor2.dumps([self._host.address, [*self.functions]])

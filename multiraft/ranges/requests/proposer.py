@@ -33,6 +33,7 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
 from multiraft.ranges.model.outcomes import AHEAD, BARRED, FORGOTTEN, MOVED, code_of
 from multiraft.ranges.model.spans import Span, outside
+from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.tasks import gather
 from multiraft.types import GroupId
@@ -51,9 +52,9 @@ DROPPING_MAX: Final = 1 << 16
 class Proposer:
     """The ids and receipts of one host."""
 
-    def __init__(self, router: Router, *, large_values: bool = True) -> None:
+    def __init__(self, router: Router, peers: Peers, *, large_values: bool = True) -> None:
         self.large_values = large_values
-        self.router = router
+        self.router, self.peers = router, peers
         self._host = router.host
         self._number = 0
         self.drops_max = min(DROPS_MAX, self._host.config.max_proposal_bytes // (8 * DROP_BYTES) + 1)
@@ -134,7 +135,7 @@ class Proposer:
         """
         key = entry.key
         while True:
-            arguments = [key, encode(entry), age]
+            arguments = [key, encode(entry, self.peers.format), age]
             verb = PROPOSE if age is None else QUEUE
             outcomes: list[Any] = await self.router.at_key(key, verb, arguments, again=False)
             if isinstance(entry, Retain) or not outcomes or code_of(outcomes[0]) != AHEAD:
@@ -192,7 +193,7 @@ class Proposer:
     async def repeatable(self, entry: Settle | Resolve | Close | Expire | Rewind | Trim) -> Any:
         """Propose an entry that may be applied more than once."""
         key = entry.key or FIRST_KEY
-        arguments = [key, encode(entry if entry.key else entry._replace(key=key)), None]
+        arguments = [key, encode(entry if entry.key else entry._replace(key=key), self.peers.format), None]
         deadline = trio.current_time() + self._host.config.leader_wait_s
         while True:
             try:

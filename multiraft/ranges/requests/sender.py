@@ -278,7 +278,8 @@ class _Writes:
         if first.alone and first.age:
             sender.in_task(batch, self._route)
             return
-        data, group = encode(self._entry), sender.router.local(batch.range, may_write=True)
+        data = encode(self._entry, sender.peers.format)
+        group = sender.router.local(batch.range, may_write=True)
         if group is None:
             sender.router.start_at(batch.range.group, PROPOSE, [first.key, data, None], self)
             return

@@ -52,6 +52,8 @@ FORMAT_SHARED: Final = b"multiraft kv 5"
 """Since groups have divided or united: they may share spaces, have several, and be ahead of their logs."""
 FORMAT_RECEIPTS: Final = b"multiraft kv 6"
 """Of databases: with the kind ITEM, and "o", "q", "r", "y" and "z" rows."""
+FORMAT_EFFECTS: Final = b"multiraft kv 7"
+"""With ranges that have switched to entries of format 3: their horizons row has a torn mark."""
 FORMATS: Final = (FORMAT, b"multiraft kv 3", b"multiraft kv 4", FORMAT_SHARED)
 """3 and 4 have `SHARED_UNSAID`."""
 

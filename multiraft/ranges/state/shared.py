@@ -23,6 +23,7 @@ from multiraft.ranges.state.parts import Parts
 from multiraft.ranges.state.rocks import Database, storage_errors
 from multiraft.ranges.state.rows import (
     FORMAT,
+    FORMAT_EFFECTS,
     FORMAT_RECEIPTS,
     FORMAT_ROW,
     FORMATS,
@@ -96,9 +97,9 @@ class SharedState:
         if found is None:
             database.write({FORMAT_ROW: FORMAT, SPACES_ROW: NUMBER.pack(0)})
             database.flush()
-        elif found not in (*FORMATS, FORMAT_RECEIPTS):
+        elif found not in (*FORMATS, FORMAT_RECEIPTS, FORMAT_EFFECTS):
             raise StorageFailed(
-                f"{database.path} has format {found!r}; this version reads {FORMAT_RECEIPTS!r}"
+                f"{database.path} has format {found!r}; this version reads {FORMAT_EFFECTS!r}"
             )
         self.format: bytes = found or FORMAT
         self.database = database

@@ -35,6 +35,8 @@ MAGIC: Final = b"multiraft kv 2\r\n"
 MAGIC_AHEAD: Final = b"multiraft kv 3\r\n"
 MAGIC_RECEIPTS: Final = b"multiraft kv 4\r\n"
 """Of databases: like 3, with the rows of format 6. The receiver rebuilds the tables "h" and "x"."""
+MAGIC_EFFECTS: Final = b"multiraft kv 5\r\n"
+"""Like 4, with the rows of format 7."""
 _COUNTED: Final = struct.Struct(STANDING.format + "Qq")
 _LENGTH: Final = struct.Struct(">I")
 
@@ -70,8 +72,10 @@ def pack_standing(applied: Index, time: int, mixed: bool, ahead: int, count: int
     return STANDING.pack(applied, time, mixed) + (NUMBER.pack(ahead) if ahead else b"")
 
 
-def write_stream(standing: Standing, blocks: Iterable[Block], *, receipts: bool) -> Iterator[bytes]:
-    yield stream_header(standing, receipts=receipts)
+def write_stream(
+    standing: Standing, blocks: Iterable[Block], *, receipts: bool, switched: bool = False
+) -> Iterator[bytes]:
+    yield stream_header(standing, receipts=receipts, switched=switched)
     total = 0
     for rows, values in blocks:
         flat = rows + values
@@ -99,9 +103,10 @@ def rows_of(blocks: Iterable[Block]) -> Iterator[Row]:
     return chain.from_iterable(starmap(zip, blocks))
 
 
-def stream_header(standing: Standing, *, receipts: bool) -> bytes:
+def stream_header(standing: Standing, *, receipts: bool, switched: bool = False) -> bytes:
     if receipts:
-        return MAGIC_RECEIPTS + standing.encode().ljust(STANDING.size + NUMBER.size, b"\0")
+        magic = MAGIC_EFFECTS if switched else MAGIC_RECEIPTS
+        return magic + standing.encode().ljust(STANDING.size + NUMBER.size, b"\0")
     return (MAGIC_AHEAD if standing.ahead else MAGIC) + standing.encode()
 
 
@@ -128,9 +133,9 @@ def read_stream(chunks: Iterable[bytes]) -> tuple[Standing, Iterator[Block]]:
     """
     source = _Source(chunks)
     magic = source.take(len(MAGIC))
-    if magic.startswith(MAGIC[:-3]) and magic > MAGIC_RECEIPTS:
+    if magic.startswith(MAGIC[:-3]) and magic > MAGIC_EFFECTS:
         raise LaterVersion(f"a snapshot that begins with {magic!r}")
-    if magic not in (MAGIC, MAGIC_AHEAD, MAGIC_RECEIPTS):
+    if magic not in (MAGIC, MAGIC_AHEAD, MAGIC_RECEIPTS, MAGIC_EFFECTS):
         raise SnapshotInvalid("not a snapshot of a key-value group")
     size = STANDING.size + (NUMBER.size if magic != MAGIC else 0)
     return Standing.decode(source.take(size)), _read_blocks(source)

@@ -1,0 +1,188 @@
+"""Effects as entries and messages carry them, and as a layer over stored items. No I/O.
+
+A *packed* effect is `[key, value, tag, expires_ms, field count, replaced, field names, field values]`. In an
+evaluated request, a large value can be a *splice* of the item's old value: `[prefix length, suffix length,
+the bytes between them, CRC-32 of the result]`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Iterator, Sequence
+from heapq import merge
+from typing import Any, Final
+from zlib import crc32
+
+from multiraft.ranges.model.item import Effect, Item, Pair, StoredFields
+from multiraft.ranges.model.limits import TIME_MAX
+
+Packed = Sequence[Any]
+
+SPLICE_BYTES: Final = 1024
+"""Smaller values are always logged whole."""
+
+_make: Final = tuple.__new__
+
+
+def pack(effect: Effect) -> list[Any]:
+    key, value, tag, expires, count, replaced, fields = effect
+    return [key, value, tag, expires, count, replaced, [*fields], [*fields.values()]]
+
+
+def unpack(packed: Packed) -> Effect:
+    """The value must not be a splice."""
+    key, value, tag, expires, count, replaced, names, values = packed
+    fields = dict(zip(names, values, strict=True)) if names else {}
+    return _make(Effect, (key, value, tag, expires, count, replaced, fields))
+
+
+def put_effect(key: bytes, value: bytes | None) -> Effect:
+    return _make(Effect, (key, value, 0, 0, 0, True, {}))
+
+
+def is_packed(packed: Any, may_splice: bool = False) -> bool:
+    """Whether a replica can store it."""
+    if type(packed) is not list or len(packed) != 8:
+        return False
+    key, value, tag, expires, count, replaced, names, values = packed
+    if type(names) is not list or type(values) is not list or len(names) != len(values):
+        return False
+    for each in names:
+        if type(each) is not bytes:
+            return False
+    for each in values:
+        if each is not None and type(each) is not bytes:
+            return False
+    return (
+        type(key) is bytes
+        and len(key) > 0
+        and (value is None or type(value) is bytes or (may_splice and _is_splice(value)))
+        and _is_up_to(tag, 255)
+        and _is_up_to(expires, TIME_MAX)
+        and _is_up_to(count, TIME_MAX)
+        and type(replaced) is bool
+    )
+
+
+def _is_up_to(number: Any, highest: int) -> bool:
+    return type(number) is int and 0 <= number <= highest
+
+
+def _is_splice(value: Any) -> bool:
+    return type(value) is list and [*map(type, value)] == [int, int, bytes, int]
+
+
+def redo(item: Item, _frees_space: bool, *rest: Any) -> None:
+    """The built-in function `.effect`. `rest` is a packed effect without its key."""
+    effect = unpack((item.key, *rest))
+    if effect.replaced:
+        item.delete()
+    _, item._value, item._tag, item._expires_ms, item._count, _, fields = effect
+    item._changes.update(fields)
+    item._written_bytes += field_bytes(effect)[0]
+    item._writes += 1
+
+
+def field_bytes(effect: Effect) -> tuple[int, int]:
+    """The size of the fields that it writes, and of the names that it deletes."""
+    written = deleted = 0
+    for name, value in effect.fields.items():
+        if value is None:
+            deleted += len(name)
+        else:
+            written += len(name) + len(value)
+    return written, deleted
+
+
+def splice(old: bytes, new: bytes) -> list[Any]:
+    view, most = memoryview(new), min(len(old), len(new))
+    prefix = bisect_left(range(most), True, key=lambda n: not old.startswith(view[: n + 1]))
+    suffix = bisect_left(range(most - prefix), True, key=lambda n: not old.endswith(view[-n - 1 :]))
+    return [prefix, suffix, new[prefix : len(new) - suffix], crc32(new)]
+
+
+def unpack_spliced(packed: Packed, old: bytes) -> Effect | None:
+    """None if it is a splice of another value than `old`."""
+    prefix, suffix, between, crc = packed[1]
+    value = b"".join((old[:prefix], between, old[len(old) - suffix :]))
+    return unpack((packed[0], value, *packed[2:])) if crc32(value) == crc else None
+
+
+class Layer:
+    """Consecutive effects on one item that are not stored yet.
+
+    Attributes:
+        last: The latest of them, which has the value, tag, expiry and field count.
+        version: For its owner's use.
+    """
+
+    __slots__ = ("_below", "_hidden", "_sorted", "fields", "last", "replaced", "version")
+
+    def __init__(self, effect: Effect) -> None:
+        self.last, self.replaced, self.fields, self.version = effect, effect.replaced, dict(effect.fields), 0
+        self._below: StoredFields | None = None
+        self._sorted: list[bytes] | None = None
+        """The names of `fields` that are not deleted, once a scan has needed them."""
+        self._hidden: dict[tuple[bytes, bytes | None, bool], bytes] | None = None
+        """For a scan, the name up to which `fields` hides all stored ones. It keeps a loop of pops linear."""
+
+    def add(self, effect: Effect) -> None:
+        self.last = effect
+        if effect.replaced:
+            self.replaced, self.fields, self._sorted = True, {}, None
+        if self._sorted is not None and len(effect.fields) < 64:
+            for name, value in effect.fields.items():
+                if self.fields.get(name) is not None:
+                    del self._sorted[bisect_left(self._sorted, name)]
+                if value is not None:
+                    insort(self._sorted, name)
+        else:
+            self._sorted = None
+        self.fields.update(effect.fields)
+
+    def total(self) -> Effect:
+        """One effect that does what all of them do."""
+        return self.last._replace(replaced=self.replaced, fields=self.fields)
+
+    def cover(self, item: Item, is_fixed: bool = False) -> Item:
+        """Make a freshly loaded item show these effects, as if they were stored.
+
+        Args:
+            is_fixed: The stored item is the same as in all earlier calls.
+        """
+        _, item._value, item._tag, item._expires_ms, item._count, _, _ = self.last
+        self._below = None if self.replaced else item._stored
+        item._replaced = item._value is None
+        item._stored = self if item._count else None
+        if is_fixed and (self._hidden is None or len(self._hidden) > 64):
+            self._hidden = {}
+        return item
+
+    def uncover(self) -> None:
+        """Let go of the stored fields, which may pin files."""
+        self._below = None
+
+    def get(self, name: bytes) -> bytes | None:
+        if name in self.fields:
+            return self.fields[name]
+        return None if self._below is None else self._below.get(name)
+
+    def scan(self, start: bytes, end: bytes | None, reverse: bool) -> Iterator[Pair]:
+        if self._sorted is None:
+            self._sorted = sorted([name for name, value in self.fields.items() if value is not None])
+        names = self._sorted
+        found = range(bisect_left(names, start), len(names) if end is None else bisect_left(names, end))
+        own = ((names[at], self.fields[names[at]] or b"") for at in (found[::-1] if reverse else found))
+        stored = self._scan_below(start, end, reverse)
+        return iter(merge(own, stored, reverse=reverse)) if found else stored
+
+    def _scan_below(self, start: bytes, end: bytes | None, reverse: bool) -> Iterator[Pair]:
+        hidden, scan = self._hidden, (start, end, reverse)
+        if hidden and scan in hidden:
+            start, end = (start, hidden[scan]) if reverse else (hidden[scan], end)
+        for pair in () if self._below is None else self._below.scan(start, end, reverse):
+            if pair[0] not in self.fields:
+                hidden = None
+                yield pair
+            elif hidden is not None:
+                hidden[scan] = pair[0]
