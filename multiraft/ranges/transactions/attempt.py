@@ -22,7 +22,13 @@ from multiraft.ranges.model.commands import (
     chunk_of,
     with_locks,
 )
-from multiraft.ranges.model.errors import Conflict, TransactionTooLarge, UpgradeInProgress
+from multiraft.ranges.model.errors import (
+    Abort,
+    Conflict,
+    FunctionFailed,
+    TransactionTooLarge,
+    UpgradeInProgress,
+)
 from multiraft.ranges.model.functions import STAGED
 from multiraft.ranges.model.limits import BYTES_MAX
 from multiraft.ranges.model.outcomes import BARRED_NOW, REPLAYED, code_of
@@ -37,6 +43,8 @@ from multiraft.ranges.requests.tasks import Tasks, gather
 
 HEADER_BYTES: Final = 128
 """An entry without its keys, addresses and requests."""
+CALL_ERRORS: Final = (Abort, FunctionFailed, TransactionTooLarge)
+"""How a call fails. A request ends with the error of its first call that does."""
 
 
 class Restart(Conflict):
@@ -79,7 +87,7 @@ class Work:
 
     def split_off_half(self) -> Work:
         """Remove the later half and return it."""
-        later = Work()
+        later, self.calls = Work(), dict(sorted(self.calls.items()))
         for _ in range(len(self) // 2):
             if self.calls:
                 later.calls.update([self.calls.popitem()])
@@ -121,6 +129,8 @@ class Attempt:
         self._retry = Retry(barred=Restart)
         self._max_bytes = max(BYTES_MAX, self._host.config.max_proposal_bytes)
         self._written_bytes = 0
+        self._has_prepared = False
+        self._held: bool | None = None
 
     def __enter__(self) -> Attempt:
         self._recovery.running.add(self.id)
@@ -148,14 +158,18 @@ class Attempt:
         work = Work(locks=[*locks])
         self.anchor = self.anchor or work.hull()[0]
         while work:
-            work = await self._prepare_all(work.by_range(self._ranges))
+            work = await self._prepare_all(work.by_range(self._ranges), Work())
 
     async def held_its_locks(self) -> bool:
         """Abort the attempt, and return whether nobody had done so before: then its reads were consistent."""
-        if self.failed or not self._spans:
+        if self.failed or not self._has_prepared:
             return not self.failed
-        verdict, _ = await self._proposer.settle(self.anchor, self.id)
-        return verdict == BARRED_NOW
+        if self._held is None:
+            try:
+                self._held = (await self._proposer.settle(self.anchor, self.id))[0] == BARRED_NOW
+            except OutcomeUnknown:
+                self._held = False
+        return self._held
 
     async def commit(self, calls: Sequence[Call], reads: Sequence[Read], token: Token | None) -> list[Any]:
         """Return the calls' results. Raises: Restart, and the errors of `Database.batch`."""
@@ -169,14 +183,13 @@ class Attempt:
             home, parts = self._ranges.find(self.anchor), work.by_range(self._ranges)
             own = parts.pop(home, Work())
             if parts:
-                work = await self._prepare_all(parts)
-                work.add(own)
+                work = await self._prepare_all(parts, own)
                 continue
             request, spans = own.encode(token, self._max_bytes - self._written_bytes), [*self._spans.values()]
             size = len(request.data) + len(dumps(spans)) + self._proposer.drops_max * DROP_BYTES
             if size > self._room(home):
                 if own:
-                    work = await self._prepare_all({home: own})
+                    work = await self._prepare_all({home: own}, Work())
                 elif token and type(token.results) is not int and self._proposer.large_values:
                     token = token._replace(results=await self._stage(self.anchor, RESULTS, token.results))
                 else:
@@ -207,13 +220,35 @@ class Attempt:
             )
         return self._proposer.entry_bytes(range_.group) - HEADER_BYTES - len(self.anchor)
 
-    async def _prepare_all(self, parts: dict[Range, Work]) -> Work:
-        """Send each range one Prepare. Returns the work that is left."""
-        left = Work()
-        await gather(partial(self._prepare, left), [*parts.items()])
+    async def _prepare_all(self, parts: dict[Range, Work], left: Work) -> Work:
+        """Send each range one Prepare. `left` is the rest of the request; returns what remains to be done."""
+        if any(await gather(partial(self._prepare, left), [*parts.items()])):
+            await self._prepare_in_order(left)
+            return Work()
         return left
 
-    async def _prepare(self, left: Work, part: tuple[Range, Work]) -> None:
+    async def _prepare_in_order(self, failed: Work) -> None:
+        """Raise the first error by bisection, or prepare everything if the data has changed meanwhile.
+
+        An error counts only if all reads and earlier calls were prepared before its Prepare was sent.
+        """
+        later = failed.split_off_half()
+        for work in (failed, later):
+            left = work
+            while left:
+                parts, left = left.by_range(self._ranges), Work()
+                errors = [*filter(None, await gather(partial(self._prepare, left), [*parts.items()]))]
+                if errors and len(parts) > 1:
+                    await self._prepare_in_order(left)
+                    break
+                if errors:
+                    # An aborted attempt has lost its intents, so the call may have missed an earlier write.
+                    if not await self.held_its_locks():
+                        raise Restart("another request has aborted the transaction")
+                    raise errors[0]
+
+    async def _prepare(self, left: Work, part: tuple[Range, Work]) -> Exception | None:
+        """Add to `left` what is not prepared. Returns the error of a call that failed."""
         (range_, work), host = part, self._host
         while True:
             request, span = work.encode(), work.hull()
@@ -226,12 +261,17 @@ class Attempt:
             ((at, call),) = work.calls.items()
             if call[0] != STAGED:
                 left.calls[at] = (STAGED, call[1], at, await self._stage(call[1], at, call))
-                return
-        results = await self._send_prepare(range_, span, request, locks)
+                return None
+        try:
+            results = await self._send_prepare(range_, span, request, locks)
+        except CALL_ERRORS as error:
+            left.add(work)
+            return error
         if results is None:
             left.add(work)
         else:
             self._results.update(zip(work.calls, results, strict=True))
+        return None
 
     async def _stage(self, key: bytes, position: int, value: object) -> int:
         """Send a value to the key's range in chunks (staging.py). Returns its size."""
@@ -263,5 +303,6 @@ class Attempt:
             self._proposer.check_retry(self._retry, entry.key, *outcome)
             return None
         self._retry.progress()
+        self._has_prepared = True
         self._written_bytes += rest[0]
         return loads(outcome)

@@ -1,0 +1,73 @@
+"""A request fails as its calls would in order on one range. On a simulated host."""
+
+from itertools import permutations
+
+import pytest
+
+from multiraft.groups.group import Group
+from multiraft.ranges import Abort, WatchConflict, function
+from multiraft.ranges.model.commands import Prepare
+from multiraft.ranges.requests.proposer import Proposer
+from tests.ranges.hosts import FUNCTIONS, add, push
+from tests.ranges.simulated_cluster import outcome_of, simulated
+
+pytestmark = pytest.mark.slow
+
+
+@function("check", read_only=True)
+def check(_item, error):
+    if error:
+        raise Abort(error)
+
+
+async def start(fleet):
+    return (await fleet.start(1, (b"g", b"p"), functions=[*FUNCTIONS, check]))[0].server
+
+
+@pytest.mark.parametrize("writes", [[], [(add, b"b", 1)]])
+@simulated
+async def test_the_first_failing_call_gives_the_error(fleet, writes):
+    db = await start(fleet)
+    for keys in permutations([b"a", b"h", b"z"]):
+        for first in range(1, 7):
+            calls = [(check, key, at >= first and at) for at, key in enumerate(keys * 2, 1)] + writes
+            assert (await outcome_of(db.batch(calls))).value == first
+            assert (await outcome_of(db.transact(lambda tx, c: tx.preview_many(c), calls))).value == first
+    assert await db.count() == 0
+
+
+@simulated
+async def test_a_changed_watch_comes_before_any_call(fleet):
+    db = await start(fleet)
+    for home, watched, failing in permutations([b"a", b"h", b"z"]):
+        for key in (home, watched):
+            seen = await db.watch(key)
+            await db.put(key, b"0")
+            with pytest.raises(WatchConflict):
+                await db.batch([(add, home, 1), (add, failing, -1)], watch=[seen])
+
+
+@simulated
+async def test_finding_the_first_error_takes_few_entries(fleet):
+    db = await start(fleet)
+    calls = [(add, b"%c%d" % (b"ahz"[at % 3], at), -at * (at > 700)) for at in range(1000)]
+    before = (await db.watch(b"z")).mark
+    assert (await outcome_of(db.batch(calls))).value == {"missing": 701}
+    assert (await db.watch(b"z")).mark - before < 25
+
+
+@simulated
+async def test_a_batch_that_has_lost_its_first_write_runs_again(fleet, monkeypatch):
+    async def abort_once(self, entry, age=None):
+        outcomes = await propose(self, entry, age)
+        if type(entry) is Prepare and not aborted:
+            aborted.append(entry.id)
+            await db._recovery.recover(entry.anchor, entry.id, [(b"p", None)])
+        return outcomes
+
+    db, propose, aborted = await start(fleet), Proposer.propose, []
+    monkeypatch.setattr(Group, "largest_proposal", 4000)
+    monkeypatch.setattr(Proposer, "propose", abort_once)
+    filler = [(push, b"y%d" % at, bytes(900)) for at in range(8)]
+    assert await db.batch([(add, b"a", 1), (add, b"z", 5), *filler, (add, b"z", -3)]) == [1, 5, *[1] * 8, 2]
+    assert db.statistics().conflicts == 1
