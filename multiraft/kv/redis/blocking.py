@@ -1,12 +1,13 @@
 """Blocking pops. One task watches each key that clients wait for, and serves them in order of arrival.
 
-Waiting writes nothing to the log. A pop is never cancelled, because its element would be lost.
+Waiting writes nothing to the log. A pop is never cancelled, because its element would be lost. It watches the
+keys that its command names earlier, so that it takes from the first key that has elements.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from itertools import islice
+from collections.abc import Callable, Sequence
+from itertools import islice, takewhile
 from typing import Any, Final
 
 import attrs
@@ -16,7 +17,8 @@ from multiraft.errors import MultiraftError, fresh
 from multiraft.kv.redis.commands.plan import Blocking, Plan
 from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
 from multiraft.kv.types import keys, lists, sorted_sets
-from multiraft.ranges import Database, Pipeline, Refused, Seen
+from multiraft.kv.types.tags import WRONG_TYPE
+from multiraft.ranges import Database, Pipeline, Refused, Seen, WatchConflict
 
 _LENGTH: Final = {"list": lists.length, "zset": sorted_sets.length}
 POPS_AT_ONCE: Final = 64
@@ -34,6 +36,9 @@ class Blocked:
     pop: _Pop | None = None
     """The pop in flight."""
 
+    def keys_before(self, key: bytes) -> list[bytes]:
+        return self.plan.keys[: self.plan.keys.index(key)]
+
     def unblock(self, outcome: Reply = NULL_ARRAY) -> None:
         """End the wait. A pop in flight can still replace the outcome."""
         if not self.over.is_set():
@@ -47,10 +52,10 @@ class _Pop:
         self.done = trio.Event()
         client.pop = self
 
-    async def start(self, db: Database, pipeline: Pipeline) -> None:
+    async def start(self, db: Database, pipeline: Pipeline, earlier: Sequence[Seen]) -> None:
         try:
             if isinstance(self._plan, Plan):
-                pipeline.batch(self._plan.calls, self)
+                pipeline.batch(self._plan.calls, self, watch=earlier)
             else:
                 self._end(await db.transact(self._plan.run))
         except MultiraftError as error:
@@ -58,7 +63,11 @@ class _Pop:
 
     def resolve(self, results: Any) -> None:
         assert isinstance(self._plan, Plan)
-        self._end(self._plan.reply(results))
+        # The key has changed its type since it was read. The next read decides whether that is an error.
+        self._end(None if results[0] == WRONG_TYPE else self._plan.reply(results))
+
+    def fail(self, error: Exception) -> None:
+        self._end(None if isinstance(error, WatchConflict) else error)
 
     def _end(self, outcome: Reply) -> None:
         if outcome is not None:
@@ -66,8 +75,6 @@ class _Pop:
             self._client.over.set()
         self._client.pop = None
         self.done.set()
-
-    fail = _end
 
 
 @attrs.define
@@ -87,19 +94,26 @@ class BlockedClients:
     async def run(self, client: Blocked) -> Reply:
         deadline = trio.current_time() + client.plan.timeout_s
         names = [(key, client.plan.kind) for key in dict.fromkeys(client.plan.keys)]
-        lengths = await self._db.batch([(_LENGTH[kind], key) for key, kind in names])
-        for name, length in zip(names, lengths, strict=True):
+        while not client.over.is_set():
+            lengths = await self._db.batch([(_LENGTH[kind], key) for key, kind in names])
+            found = [(name, length) for name, length in zip(names, lengths, strict=True) if length != 0]
+            if all(self._is_reserved(*each) for each in found):
+                await self._wait(client, names, deadline)
+                break
+            name, length = found[0]
             if isinstance(length, Refused):
                 return length
-            if length > (len(self._queues[name].clients) if name in self._queues else 0):
-                await self._serve(name[0], [client])
-            if client.over.is_set():
-                break
-        else:
-            await self._wait(client, names, deadline)
+            if self._is_reserved(name, length):  # a later key has something for this client
+                await self._serve_queue(name[0], self._queues[name], length)
+            else:
+                await self._serve(name[0], [client], {})
         if isinstance(client.outcome, Exception):
             raise client.outcome
         return client.outcome
+
+    def _is_reserved(self, name: tuple[bytes, str], length: int | Refused) -> bool:
+        """Whether the clients that already wait will take all of a key's elements."""
+        return isinstance(length, int) and name in self._queues and length <= len(self._queues[name].clients)
 
     async def _wait(self, client: Blocked, names: list[tuple[bytes, str]], deadline: float) -> None:
         for name in names:
@@ -125,7 +139,7 @@ class BlockedClients:
                 try:
                     version, length = await self._db.batch([(keys.version, key), (_LENGTH[kind], key)])
                     if isinstance(length, int) and length:
-                        await self._serve(key, [*islice(queue.clients, min(length, POPS_AT_ONCE))])
+                        await self._serve_queue(key, queue, length)
                     else:
                         await self._db.wait([Seen(key, version)])
                 except MultiraftError as error:
@@ -133,13 +147,25 @@ class BlockedClients:
                         client.unblock(fresh(error))
                     await trio.lowlevel.checkpoint()
 
-    async def _serve(self, key: bytes, clients: list[Blocked]) -> None:
+    async def _serve_queue(self, key: bytes, queue: _Queue, length: int) -> None:
+        """Serve the first clients of a key, unless a key that they prefer has elements too."""
+        if not (clients := [*islice(queue.clients, min(length, POPS_AT_ONCE))]):
+            return
+        earlier = dict.fromkeys(clients[0].keys_before(key))
+        clients = [*takewhile(lambda each: earlier.keys() >= {*each.keys_before(key)}, clients)]
+        found = await self._db.batch([(read, each) for each in earlier for read in (keys.kind, keys.version)])
+        if clients[0].plan.kind not in found[::2]:
+            await self._serve(key, clients, dict(zip(earlier, found[1::2], strict=True)))
+
+    async def _serve(self, key: bytes, clients: list[Blocked], versions: dict[bytes, int]) -> None:
+        """Pop for each client if its earlier keys have these `versions`, or else are missing."""
         pipeline = self._db.pipeline()
         for client in clients:
             if client.is_gone():
                 client.unblock()
             if client.pop is None and not client.over.is_set():
-                await _Pop(client, key).start(self._db, pipeline)
+                earlier = [Seen(each, versions.get(each, 0)) for each in client.keys_before(key)]
+                await _Pop(client, key).start(self._db, pipeline, earlier)
         for client in clients:
             if client.pop is not None:
                 await client.pop.done.wait()
