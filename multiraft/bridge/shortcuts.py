@@ -11,10 +11,10 @@ from typing import Any, Final
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.groups.group import Group
 from multiraft.ranges.database import Database
+from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import GET, PUT
 from multiraft.ranges.model.limits import check_bytes, check_key
-from multiraft.ranges.requests.request import Request
 
 
 class _OnlyResult:
@@ -31,9 +31,9 @@ class _OnlyResult:
 
 
 def _submit(waiter: Waiter, db: Database, call: Call, write: bool) -> bool:
-    if type(db) is not Database:
+    if not isinstance(db._backend, LocalBackend):
         return False
-    db._sender.submit(Request([call], write, _OnlyResult(waiter)))
+    db._backend.submit([call], write, _OnlyResult(waiter))
     return True
 
 
@@ -49,8 +49,8 @@ def put(waiter: Waiter, db: Database, key: bytes, value: bytes) -> bool:
 
 
 def call(waiter: Waiter, db: Database, *invocation: Any) -> bool:
-    made = db._peers.make_call(invocation)
-    return _submit(waiter, db, made, db._peers.writes([made]))
+    made = db._catalog.make_call(invocation)
+    return _submit(waiter, db, made, db._catalog.writes([made]))
 
 
 def propose(waiter: Any, group: Group, data: bytes) -> bool:

@@ -4,37 +4,26 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from functools import cached_property
 from typing import Any, TypeVar, TypeVarTuple
 
 import attrs
-import trio
 
-from multiraft.cluster import Node
+from multiraft.cluster import Cluster, Node
 from multiraft.cluster.routing.batching import Order, Waiter
+from multiraft.ranges.backend import Backend
 from multiraft.ranges.backup.copy import write_backup
-from multiraft.ranges.backup.cut import Backups
-from multiraft.ranges.backup.pins import Pins
 from multiraft.ranges.feeds.change import ChangePage
-from multiraft.ranges.feeds.reader import Feed
-from multiraft.ranges.feeds.service import Feeds
-from multiraft.ranges.model.commands import Call
+from multiraft.ranges.local import LocalBackend
+from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.item import Item, Pair
 from multiraft.ranges.model.limits import check_bytes, check_key
-from multiraft.ranges.model.outcomes import code_of, error_of
-from multiraft.ranges.model.tokens import IdempotencyKey, Token, digest_of, make_token
-from multiraft.ranges.model.values import dumps, loads
-from multiraft.ranges.requests.housekeeping import Housekeeping
-from multiraft.ranges.requests.listing import Listing
-from multiraft.ranges.requests.long_polls import LongPolls
-from multiraft.ranges.requests.recovery import Recovery
-from multiraft.ranges.requests.replica import READ_ONE
+from multiraft.ranges.model.tokens import IdempotencyKey, digest_of, make_token
 from multiraft.ranges.requests.request import Invocation, Request, Seen, check_seen
-from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span, read_page
+from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span
 from multiraft.ranges.requests.sender import Sender
-from multiraft.ranges.requests.waiting import Waiting
 from multiraft.ranges.state.rows import SUMS
-from multiraft.ranges.transactions.coordinator import Coordinator
 from multiraft.ranges.transactions.transaction import Transaction
 
 R = TypeVar("R")
@@ -61,7 +50,7 @@ class DatabaseStatistics:
 
 
 class Database:
-    """An open host of a database. Made by `open_database`.
+    """A database, embedded with `open_database` or reached with `connect`.
 
     Any host serves any key. A write is applied exactly once, also across failovers. Every `MultiraftError`
     except `OutcomeUnknown` means that nothing was applied. A cancelled write may still be applied, and
@@ -69,46 +58,48 @@ class Database:
 
     With an `idempotency_key`, a repeat of a write returns the first result and is not applied again, from any
     host, for the cluster's `idempotency_s`.
-
-    Attributes:
-        cluster: The `Cluster`, for settings, splits, merges, moves and status.
-        node: Tells whether this host is ready and healthy.
     """
 
-    def __init__(
-        self,
-        node: Node,
-        sender: Sender,
-        coordinator: Coordinator,
-        recovery: Recovery,
-        housekeeping: Housekeeping,
-    ) -> None:
-        self.node, self.cluster = node, node.cluster
-        self._sender, self._recovery, self._housekeeping = sender, recovery, housekeeping
-        self._peers, self._coordinator = sender.peers, coordinator
-        self._pins, self._backups = Pins(sender.replicas), Backups(sender.router, sender.tasks)
-        self._listing = Listing(sender)
-        polls = LongPolls(sender.replicas)
-        self._waiting, self._feeds = Waiting(sender, polls), Feeds(sender, polls)
+    def __init__(self, backend: Backend) -> None:
+        self._backend, self._catalog = backend, backend.catalog
+
+    @property
+    def _local(self) -> LocalBackend:
+        if not isinstance(self._backend, LocalBackend):
+            raise AttributeError(  # noqa: TRY004 - hasattr() tells the two forms apart
+                "a connected database has no local host; cluster, upgraded, statistics() and pipeline() "
+                "need open_database()"
+            )
+        return self._backend
+
+    @cached_property
+    def node(self) -> Node:
+        """Tells whether this host is ready and healthy."""
+        return self._local.node
+
+    @cached_property
+    def cluster(self) -> Cluster:
+        """For settings, splits, merges, moves and status."""
+        return self.node.cluster
 
     # --- single keys ------------------------------------------------------------------------------
 
     async def get(self, key: bytes, *, stale: bool = False) -> bytes | None:
         """Return a key's value, or None. The read is linearizable; with `stale`, the nearest replica's."""
         check_key(key)
-        value: bytes | None = await self._read((GET, key), stale)
+        value: bytes | None = (await self._backend.read((GET, key), stale))[0]
         return value
 
     async def put(self, key: bytes, value: bytes, *, idempotency_key: IdempotencyKey | None = None) -> None:
         """Replace the whole item by a value, without fields, expiry or tag."""
         check_key(key)
         check_bytes(value, "a value")
-        await self._request([(PUT, key, value)], (), idempotency_key)
+        await self._backend.request([(PUT, key, value)], (), idempotency_key)
 
     async def delete(self, key: bytes, *, idempotency_key: IdempotencyKey | None = None) -> None:
         """Delete an item, if it exists."""
         check_key(key)
-        await self._request([(PUT, key, None)], (), idempotency_key)
+        await self._backend.request([(PUT, key, None)], (), idempotency_key)
 
     async def call(
         self,
@@ -125,31 +116,19 @@ class Database:
             UnknownFunction: This host or another one was started without the function.
             TypeError: An argument is not a CBOR value.
         """
-        call = self._peers.make_call((function, key, *args))
-        result: R = (await self._request([call], (), idempotency_key))[0]
+        call = self._catalog.make_call((function, key, *args))
+        result: R = (await self._backend.request([call], (), idempotency_key))[0]
         return result
 
     async def query(
         self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts, stale: bool = False
     ) -> R:
         """`call` for a read-only function, which can also be `stale` like `get`."""
-        call = self._peers.make_call((function, key, *args))
-        if not self._peers.functions[call[0]].read_only:
+        call = self._catalog.make_call((function, key, *args))
+        if self._catalog.writes([call]):
             raise ValueError(f"function {call[0]!r} is not read_only; use call()")
-        result: R = await self._read(call, stale)
+        result: R = (await self._backend.read(call, stale))[0]
         return result
-
-    async def _read(self, call: Call, stale: bool) -> Any:
-        if not stale:
-            return (await self._sender.request([call], False))[0]
-        if self._peers.older is not None:
-            return await self._sender.legacy.read_stale(call)
-        key, router = call[1], self._sender.router
-        arguments = [key, dumps(([call], (), None)), b"", True]
-        (outcome,) = await router.at_key(key, READ_ONE, arguments, again=True, stale=True)
-        if code_of(outcome) is not None:
-            raise error_of(*outcome)
-        return loads(outcome)[0]
 
     # --- several keys -----------------------------------------------------------------------------
 
@@ -167,21 +146,12 @@ class Database:
             TransactionTooLarge: It has more than 10,000 keys or 8 MiB.
             Abort, FunctionFailed, UnknownFunction: As for `call`. No call is applied.
         """
-        made, seen = [*map(self._peers.make_call, calls)], [*watch]
+        made, seen = [*map(self._catalog.make_call, calls)], [*watch]
         check_seen(seen)
         if not made and not seen:
-            await trio.lowlevel.checkpoint()
+            await self._backend.checkpoint()
             return []
-        return [*await self._request(made, seen, idempotency_key)]
-
-    def _request(
-        self, calls: Sequence[Call], seen: Sequence[Seen], key: IdempotencyKey | None
-    ) -> Awaitable[Sequence[Any]]:
-        token = None if key is None else self._token(key, calls[0][1] if calls else seen[0].key, calls)
-        return self._sender.request(calls, token is not None or self._peers.writes(calls), seen, token)
-
-    def _token(self, key: IdempotencyKey, anchor: bytes | None, arguments: object) -> Token:
-        return make_token(key, anchor, arguments, self.now_ms(), self._sender.router.settings.idempotency_s)
+        return [*await self._backend.request(made, seen, idempotency_key)]
 
     async def transact(
         self,
@@ -199,17 +169,14 @@ class Database:
             Conflict: 100 attempts conflicted, or a lock was held for `leader_wait_s`.
             TransactionTooLarge, Abort, FunctionFailed, UnknownFunction: As for `batch`.
         """
-        await trio.lowlevel.checkpoint_if_cancelled()
-        token = None
-        if idempotency_key is not None:
-            token = self._token(idempotency_key, None, digest_of(body, args))
-        result: R = await self._coordinator.transact(lambda tx: body(tx, *args), token)
+        digest = b"" if idempotency_key is None else digest_of(body, args)
+        result: R = await self._backend.transact(lambda tx: body(tx, *args), idempotency_key, digest)
         return result
 
     async def watch(self, key: bytes) -> Seen:
         """Return a key's current version, for `batch(watch=...)` and `wait`."""
         check_key(key)
-        return Seen.of(key, await self._read((VERSION, key), False))
+        return Seen.of(key, (await self._backend.read((VERSION, key), False))[0])
 
     async def wait(self, seen: Iterable[Seen]) -> None:
         """Return once one of the keys has another version than `watch` found."""
@@ -217,7 +184,7 @@ class Database:
         check_seen(seen)
         if not seen:
             raise ValueError("wait() needs at least one result of watch()")
-        await self._waiting.wait(seen)
+        await self._backend.wait(seen)
 
     # --- spans, and all keys ----------------------------------------------------------------------
 
@@ -245,7 +212,7 @@ class Database:
         start = check_span(start, end, limit)
         if not limit or (end is not None and end <= start):
             return Page([], start if end is None or start < end else end, 0)
-        return await read_page(self._sender, start, end, limit, max_bytes, tag=tag, stale=stale)
+        return await self._backend.scan_page(start, end, limit, max_bytes, tag, stale)
 
     async def list_keys(
         self, cursor: int = 0, count: int = 1000, *, tag: int | None = None
@@ -256,11 +223,11 @@ class Database:
         """
         if not 0 <= cursor < SUMS:
             raise ValueError(f"a cursor must be between 0 and {SUMS - 1}")
-        return await self._listing.keys(cursor, count, tag)
+        return await self._backend.list_keys(cursor, count, tag)
 
     async def count(self) -> int:
         """Return the number of items, including expired ones that have not been deleted yet."""
-        return await self._listing.count()
+        return await self._backend.count()
 
     async def clear(self) -> None:
         """Delete all items, range by range. It is not atomic.
@@ -268,7 +235,7 @@ class Database:
         Raises:
             OutcomeUnknown: Some items may remain.
         """
-        await self._listing.clear()
+        await self._backend.clear()
 
     # --- change feeds -----------------------------------------------------------------------------
 
@@ -280,7 +247,7 @@ class Database:
         Raises:
             OutcomeUnknown: It may be set for only a part of the span. Call it again.
         """
-        await self._feeds.retain(check_span(start, end), end, seconds)
+        await self._backend.retain_changes(check_span(start, end), end, seconds)
 
     def changes(
         self, start: bytes = b"", end: bytes | None = None, *, after: bytes | None = None, follow: bool = True
@@ -297,7 +264,7 @@ class Database:
             Compacted: Changes after the cursor are gone, or it is from another cluster.
             ValueError: The span is not retained, or `after` is not a cursor that covers it.
         """
-        return Feed(self._feeds, check_span(start, end), end, after, follow)
+        return self._backend.changes(check_span(start, end), end, after, follow)
 
     async def backup(
         self,
@@ -318,45 +285,49 @@ class Database:
             Conflict: The ranges kept changing during three pauses.
             BackupFailed: A host was lost during the copy, the disk is full, or `base` has another history.
         """
+        if not isinstance(self._backend, LocalBackend):
+            raise AccessDenied(
+                "a backup needs admin access, which connect() lacks; use `multiraft backup --host`"
+            )
         await write_backup(self.serve_backup, folder, base=base, pause_s=pause_s)
 
     # --- for servers ------------------------------------------------------------------------------
 
     def pipeline(self) -> Pipeline:
         """Return an ordered, callback-based way to send requests, for a server's connection."""
-        return Pipeline(self._sender)
+        return Pipeline(self._local.sender)
 
     def flush(self) -> None:
         """Send what pipelines have submitted now, instead of at the end of this turn of the event loop."""
-        self._sender.flush()
+        self._local.sender.flush()
 
     def range_of(self, key: bytes) -> int:
         """The group that probably has the key, or 0. A hint: a batch within one range is cheaper."""
-        return self._sender.router.ranges.find(key).group
+        return self._local.sender.router.ranges.find(key).group
 
     async def serve_backup(self, request: bytes) -> bytes:
         """Answer a client that writes a backup on another machine. This gives it access to all data."""
-        return await self._backups.serve(request)
+        return await self._local.backups.serve(request)
 
     def peers(self) -> list[str]:
         """The addresses of the other hosts, for `Host.call`."""
-        return self._peers.addresses()
+        return self._local.peers.addresses()
 
     def now_ms(self) -> int:
         """The time in milliseconds since 1970: this host's, or the majority's if its clock is an outlier."""
-        return self._sender.host.now_ms()
+        return self._backend.now_ms()
 
     @property
     def upgraded(self) -> bool:
         """False while a host of an earlier release is known. New features then raise `UpgradeInProgress`."""
-        return self._peers.older is None
+        return self._local.peers.older is None
 
     def statistics(self) -> DatabaseStatistics:
-        coordinator, watched = self._coordinator, self._housekeeping
+        coordinator, watched = self._local.coordinator, self._local.housekeeping
         return DatabaseStatistics(
             coordinator.commits,
             coordinator.conflicts,
-            self._recovery.count,
+            self._local.recovery.count,
             watched.locks,
             watched.oldest_lock_s,
         )

@@ -16,6 +16,7 @@ from multiraft.errors import ConfigError
 from multiraft.ranges.backup.restore import stage, unstage
 from multiraft.ranges.database import Database
 from multiraft.ranges.legacy import server as legacy
+from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.functions import AnyFunction, by_name
 from multiraft.ranges.requests.housekeeping import Housekeeping
@@ -138,7 +139,7 @@ async def running(
         if may_be_older:
             legacy.register(sender)
         housekeeping = Housekeeping(sender, machines, queue, recovery)
-        database = Database(node, sender, coordinator, recovery, housekeeping)
+        database = Database(LocalBackend(node, sender, coordinator, recovery, housekeeping))
         for job in (sender.run, peers.run, housekeeping.watch_requests, housekeeping.watch_expiry):
             nursery.start_soon(job)
         nursery.start_soon(housekeeping.watch_history)

@@ -210,7 +210,7 @@ def test_a_failed_host_fails_later_calls_and_its_block(tmp_path):
         raise OSError("broken")
 
     async def start_crash(db):
-        db._sender.tasks.nursery.start_soon(crash)
+        db._local.sender.tasks.nursery.start_soon(crash)
 
     with pytest.raises(OSError, match="broken"), sync.open_database(config(tmp_path)) as db:  # noqa: PT012 - at exit
         db.run_in_trio(start_crash)

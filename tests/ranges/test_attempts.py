@@ -172,7 +172,7 @@ async def test_a_lock_on_a_span_revives_none_of_many_expired_items(fleet, monkey
 @simulated
 async def test_finished_writes_leave_no_records(fleet):
     db = await start(fleet)
-    db._sender.proposer.drops_max = 2
+    db._local.sender.proposer.drops_max = 2
     await db.put(b"a", b"0")
     async with trio.open_nursery() as nursery:
         for number in range(9):
@@ -180,7 +180,7 @@ async def test_finished_writes_leave_no_records(fleet):
             nursery.start_soon(lambda calls: outcome_of(db.batch(calls)), calls)
     await trio.sleep(2)
     assert [(each.receipts, each.locks) for each in pending(db)] == [({}, None)] * 2
-    assert (await db.count(), db._recovery.running) == (15, set())
+    assert (await db.count(), db._local.recovery.running) == (15, set())
 
 
 @simulated

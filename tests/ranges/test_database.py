@@ -111,7 +111,7 @@ async def test_a_host_without_replicas_serves_every_key_and_can_take_one_over(tm
 @pytest.mark.full
 async def test_a_function_is_refused_while_a_host_lacks_it(tmp_path):
     async with two_hosts(tmp_path, [add]) as (a, b):
-        await until(lambda: a._peers._lacking)
+        await until(lambda: a._local.peers._lacking)
         with pytest.raises(UnknownFunction, match=b.cluster.host.address):
             await a.call(push, b"a", b"x")
         assert await a.call(add, b"a", 1) == 1
@@ -143,7 +143,7 @@ async def test_a_poll_of_a_host_that_has_left_does_not_delay_closing(tmp_path, m
         joining, calls = config(tmp_path / "b", join=[a.cluster.host.address]), a.cluster.host._calls
         async with open_database(joining) as b, trio.open_nursery() as nursery:
             nursery.start_soon(b.wait, [await b.watch(b"a")])
-            await until(lambda: a._waiting._long_polls._held)
+            await until(lambda: a._local.waiting._long_polls._held)
             nursery.cancel_scope.cancel()
         await until(lambda: not calls.farewell.closes(b.cluster.host.address))
         await a.put(b"a", b"1")
@@ -183,7 +183,7 @@ async def test_receipts_are_dropped_and_tombstones_expire(tmp_path, monkeypatch)
         (records,) = pending(db)
         assert len(records.receipts) == 1
         future = (db.now_ms() * 2000).to_bytes(8) + bytes(8)
-        await db._sender.proposer.settle(b"a", future)
+        await db._local.sender.proposer.settle(b"a", future)
         monkeypatch.setattr(housekeeping, "RECEIPTS_S", 0)
         with trio.fail_after(60):
             while records.horizon != future:

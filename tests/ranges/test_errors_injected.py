@@ -77,7 +77,7 @@ class Injector:
         stage.patch.setattr(Group, "start_proposal", start_proposal)
         stage.patch.setattr(Group, "propose", propose)
         stage.patch.setattr(Group, "largest_proposal", ENTRY_BYTES)
-        stage.patch.setattr(stage.db._sender, "small_bytes", ENTRY_BYTES // 4)
+        stage.patch.setattr(stage.db._local.sender, "small_bytes", ENTRY_BYTES // 4)
 
     def arm(self, step, fault, outage):
         self.step, self.fault, self.outage, self.steps = step, fault, outage, 0
@@ -320,8 +320,8 @@ def test_a_write_that_is_always_rejected_ends_after_leader_wait_s(name, error):
 @pytest.mark.parametrize("name", ["call", "pipeline", "clear"])
 def test_outcomes_are_exact_during_a_rolling_upgrade_too(name, monkeypatch):
     async def scene(stage):
-        legacy.register(stage.db._sender)
-        stage.db._peers.functions["get"] = read
+        legacy.register(stage.db._local.sender)
+        stage.db._local.peers.functions["get"] = read
         injector = Injector(stage)
         # Without receipts nothing bars a late entry.
         faults = [each for each in FAULTS if each[0] != "late"]

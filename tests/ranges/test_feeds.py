@@ -45,7 +45,7 @@ async def next_changes(feed):
 
 
 def stored_changes(db):
-    rows = db._housekeeping._machines.state.database.iterate(b"", b"\xff")
+    rows = db._local.housekeeping._machines.state.database.iterate(b"", b"\xff")
     return sum(row[8:9] == CHANGES for row, _ in rows)
 
 
@@ -82,13 +82,13 @@ async def test_a_feed_has_the_present_items_and_then_every_kind_of_write(tmp_pat
 
 async def test_a_feed_that_ends_waits_for_the_intents_of_acknowledged_transactions(tmp_path, monkeypatch):
     async with one_host(tmp_path) as db:
-        cursor, resolve = await start(db), db._sender.proposer.resolve
+        cursor, resolve = await start(db), db._local.sender.proposer.resolve
 
         async def late(*arguments):
             await trio.sleep(0.2)
             await resolve(*arguments)
 
-        monkeypatch.setattr(db._sender.proposer, "resolve", late)
+        monkeypatch.setattr(db._local.sender.proposer, "resolve", late)
         await db.batch([(add, b"a", 1), (add, b"z", 1)])
         assert (await drain(db, cursor))[0] == [Change(b"a", b"1"), Change(b"z", b"1")]
 

@@ -62,7 +62,7 @@ async def test_a_batch_that_has_lost_its_first_write_runs_again(fleet, monkeypat
         outcomes = await propose(self, entry, age)
         if type(entry) is Prepare and not aborted:
             aborted.append(entry.id)
-            await db._recovery.recover(entry.anchor, entry.id, [(b"p", None)])
+            await db._local.recovery.recover(entry.anchor, entry.id, [(b"p", None)])
         return outcomes
 
     db, propose, aborted = await start(fleet), Proposer.propose, []

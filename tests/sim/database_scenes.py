@@ -247,7 +247,7 @@ async def item_evades_an_audit(stage):
         return [read.key for read in reads] == [B]
 
     validation, result = (
-        Held(stage.patch, db._sender, "request", validates_b),
+        Held(stage.patch, db._local.sender, "request", validates_b),
         stage.start(db.transact, audit),
     )
     await validation.reached.wait()

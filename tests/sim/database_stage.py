@@ -117,7 +117,7 @@ class Stage(DatabaseFleet):
     async def expire(self, commit):
         """Ask for the expiry of a held Commit's receipt, as a leader does after ten minutes."""
         anchor, entry, _ = commit.arguments[-1]
-        await self.db._sender.proposer.repeatable(Expire(anchor, ids=[commands.decode(entry).id]))
+        await self.db._local.sender.proposer.repeatable(Expire(anchor, ids=[commands.decode(entry).id]))
 
 
 def play(scene, **changes):

@@ -80,7 +80,7 @@ class DatabaseFleet(StoreFleet):
             if fault == "slow":
                 return await send(delay_s)
             if fault == "late":
-                host.server._sender.tasks.try_soon(send, delay_s)
+                host.server._local.sender.tasks.try_soon(send, delay_s)
             else:
                 await send(0)
                 await trio.sleep(delay_s)

@@ -6,9 +6,9 @@ import math
 import os
 import ssl
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple
 
 import trio
 
@@ -17,16 +17,15 @@ from multiraft.errors import ConfigError
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.model.commands import Call
-from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.model.functions import Function, by_name
 from multiraft.ranges.model.limits import check_bytes
-from multiraft.ranges.model.tokens import IdempotencyKey, digest_of
+from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.hosts import Failed, Hosts, Retry, uncertain
 from multiraft.ranges.remote.keys import encode_key
 from multiraft.ranges.remote.transaction import transact
-from multiraft.ranges.requests.request import Invocation, Seen, check_seen, make_call
+from multiraft.ranges.requests.request import Invocation, Seen, make_call
 from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span
-from multiraft.ranges.transactions.transaction import Transaction
+from multiraft.ranges.transactions.coordinator import Body
 from multiraft.threads import require_trio, run_in_thread
 from multiraft.transport.tls import load_tls
 
@@ -84,7 +83,7 @@ async def connect(
     hosts = Hosts([*urls], token, context, timeout_s, attempt_s)
     try:
         await hosts.repeat(["ping"])
-        yield RemoteDatabase(hosts)
+        yield Database(RemoteBackend(hosts))
     finally:
         await hosts.aclose()
 
@@ -105,31 +104,21 @@ class _Catalog:
         return not all(self.functions[call[0]].read_only for call in calls)
 
 
-class RemoteDatabase(Database):
-    """Inherits the argument checks, and replaces the methods that reach the host."""
-
+class RemoteBackend:
     def __init__(self, hosts: Hosts) -> None:
-        self._hosts = hosts
-        self._peers: Any = _Catalog()
+        self._hosts, self.catalog = hosts, _Catalog()
 
-    if not TYPE_CHECKING:
+    async def checkpoint(self) -> None:
+        await trio.lowlevel.checkpoint()
 
-        def __getattr__(self, name: str) -> Any:
-            # Inherited methods that need a host fail on a private attribute.
-            what = "local host" if name.startswith("_") else repr(name)
-            raise AttributeError(
-                f"a connected database has no {what}; cluster, upgraded, statistics() and pipeline() "
-                "need open_database()"
-            )
+    async def read(self, call: Call, stale: bool) -> Any:
+        return await self._hosts.repeat(["read", [call], [], bool(stale)])
 
-    async def _read(self, call: Call, stale: bool) -> Any:
-        return (await self._hosts.repeat(["read", [call], [], bool(stale)]))[0]
-
-    async def _request(self, calls: Sequence[Call], seen: Sequence[Seen], key: IdempotencyKey | None) -> Any:
+    async def request(self, calls: Sequence[Call], seen: Sequence[Seen], key: IdempotencyKey | None) -> Any:
         hosts, watched = self._hosts, [each.encode() for each in seen]
         if key is not None:
             return await self._write(["write", calls, watched, encode_key(key)], is_idempotent=True)
-        if not self._peers.writes(calls):
+        if not self.catalog.writes(calls):
             return await hosts.repeat(["read", calls, watched, False])
         retry = Retry(hosts)
         while True:
@@ -157,21 +146,10 @@ class RemoteDatabase(Database):
                 raise uncertain(error) from error
             raise
 
-    async def transact(
-        self,
-        body: Callable[[Transaction, *Ts], Awaitable[R]],
-        *args: *Ts,
-        idempotency_key: IdempotencyKey | None = None,
-    ) -> R:
-        digest = b"" if idempotency_key is None else digest_of(body, args)
-        result: R = await transact(
-            self._hosts, self._peers, lambda tx: body(tx, *args), idempotency_key, digest
-        )
-        return result
+    async def transact(self, body: Body, key: IdempotencyKey | None, digest: bytes) -> Any:
+        return await transact(self._hosts, self.catalog, body, key, digest)
 
-    async def wait(self, seen: Iterable[Seen]) -> None:
-        seen = [*seen]
-        check_seen(seen)
+    async def wait(self, seen: Sequence[Seen]) -> None:
         while not await self._hosts.repeat(["wait", [each.encode() for each in seen]], poll=True):
             pass
 
@@ -179,7 +157,6 @@ class RemoteDatabase(Database):
         self,
         start: bytes,
         end: bytes | None,
-        *,
         limit: int = PAGE_ITEMS,
         max_bytes: int = PAGE_BYTES,
         tag: int | None = None,
@@ -190,7 +167,7 @@ class RemoteDatabase(Database):
         return Page([*map(tuple, items)], *rest)
 
     async def list_keys(
-        self, cursor: int = 0, count: int = 1000, *, tag: int | None = None
+        self, cursor: int = 0, count: int = 1000, tag: int | None = None
     ) -> tuple[int, list[bytes]]:
         cursor, keys = await self._hosts.repeat(["keys", cursor, count, tag])
         return cursor, keys
@@ -205,17 +182,12 @@ class RemoteDatabase(Database):
         await self._write(["retain", start, end, seconds], is_idempotent=True)
 
     def changes(
-        self, start: bytes = b"", end: bytes | None = None, *, after: bytes | None = None, follow: bool = True
+        self, start: bytes = b"", end: bytes | None = None, after: bytes | None = None, follow: bool = True
     ) -> Any:
         check_span(start, end)
         if after is not None:
             check_bytes(after, "a cursor")
         return _Feed(self._hosts, start, end, after, bool(follow))
-
-    async def backup(self, *_: Any, **__: Any) -> None:
-        raise AccessDenied(
-            "a backup needs admin access, which connect() lacks; use `multiraft backup --host`"
-        )
 
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000

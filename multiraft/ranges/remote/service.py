@@ -39,7 +39,7 @@ class Service:
     """Serves `functions` and the built-in ones. The host's other functions stay private."""
 
     def __init__(self, db: Database, functions: Mapping[str, AnyFunction]) -> None:
-        self.sessions = Sessions(db._sender.tasks)
+        self.sessions = Sessions(db._local.sender.tasks)
         self._db, self._functions = db, functions
         self._scans = trio.CapacityLimiter(SCANS_MAX)
         self._polls: set[trio.CancelScope] = set()
@@ -55,10 +55,10 @@ class Service:
             case ["read", list(calls), list(seen), bool(stale)] if calls or seen:
                 return await self._read(self._calls(calls), _seen(seen), stale)
             case ["write", list(calls), list(seen), bytes(key)] if calls or seen:
-                return [*await db._request(self._calls(calls), _seen(seen), key)]
+                return [*await db._local.request(self._calls(calls), _seen(seen), key)]
             case ["settle", list(calls), bytes(key)] if calls:
                 made = self._calls(calls)
-                return await self._settle(db._token(key, made[0][1], made), [])
+                return await self._settle(db._local.token(key, made[0][1], made), [])
             case ["scan", start, end, int(limit), int(size), None | int() as tag, bool(stale)]:
                 limit, size = min(limit, KEYS_MAX), min(max(size, 0), PAGE_BYTES)
                 async with self._scans:
@@ -87,7 +87,9 @@ class Service:
                 return self.sessions.use(name).scope.cancel()
             case ["tx-read" | "tx-scan" | "tx-end" as method, bytes(name), token, *rest] if len(name) <= 16:
                 if token is not None:
-                    self.sessions.begin(name, partial(db._coordinator.transact, token=self._token(token)))
+                    self.sessions.begin(
+                        name, partial(db._local.coordinator.transact, token=self._token(token))
+                    )
                 return await self._step(self.sessions.use(name), [method, *rest])
         raise TypeError("the request has an unknown method, or an argument of the wrong type")
 
@@ -111,7 +113,7 @@ class Service:
             case [str(name), key, *args]:
                 if name not in self._functions:
                     raise UnknownFunction(f"the host does not serve function {name!r:.100}; see --functions")
-                return self._db._peers.make_call((self._functions[name], key, *args))
+                return self._db._local.peers.make_call((self._functions[name], key, *args))
         raise TypeError("a call must be [function, key, *args]")
 
     def _token(self, token: object) -> Token:
@@ -119,19 +121,19 @@ class Service:
             case [bytes(key), None | bytes() as anchor, bytes(digest)]:
                 if anchor is not None:
                     check_key(anchor)
-                return self._db._token(key, anchor, digest)
+                return self._db._local.token(key, anchor, digest)
         raise TypeError("a token must be [idempotency key, anchor, digest]")
 
     async def _read(self, calls: list[Call], seen: list[Seen], stale: bool) -> list[Any]:
-        if self._db._peers.writes(calls):
+        if self._db._local.peers.writes(calls):
             raise ValueError("a function is read_only in the client but not on the host")
         if stale and len(calls) == 1 and not seen:
-            return [await self._db._read(calls[0], True)]
-        return [*await self._db._request(calls, seen, None)]
+            return [*await self._db._local.read(calls[0], True)]
+        return [*await self._db._local.request(calls, seen, None)]
 
     async def _settle(self, token: Token, barred: list[Any]) -> list[Any]:
         """Return the results stored under a key. Else store `barred` to stop a late request; return []."""
-        results = [*await self._db._sender.request((), True, token=token._replace(results=barred))]
+        results = [*await self._db._local.sender.request((), True, token=token._replace(results=barred))]
         return [] if results == barred else results
 
     # --- transactions -----------------------------------------------------------------------------

@@ -1,0 +1,53 @@
+"""What `Database` needs once it has checked its arguments. `local.py` and `remote/client.py` provide it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Sequence
+from typing import Any, Protocol
+
+from multiraft.ranges.feeds.change import ChangePage
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.tokens import IdempotencyKey
+from multiraft.ranges.requests.request import Seen
+from multiraft.ranges.requests.scans import Page
+from multiraft.ranges.transactions.coordinator import Body
+from multiraft.ranges.transactions.transaction import Catalog
+
+
+class Backend(Protocol):
+    """`Database` awaits nothing else, so it runs on whichever event loop its backend does."""
+
+    @property
+    def catalog(self) -> Catalog: ...
+
+    def checkpoint(self) -> Awaitable[None]: ...
+
+    def read(self, call: Call, stale: bool) -> Awaitable[Sequence[Any]]:
+        """Run a read-only call, and return a list with its result."""
+
+    def request(
+        self, calls: Sequence[Call], seen: Sequence[Seen], key: IdempotencyKey | None
+    ) -> Awaitable[Sequence[Any]]:
+        """Run calls atomically if the keys in `seen` are unchanged, and return their results."""
+
+    def transact(self, body: Body, key: IdempotencyKey | None, digest: bytes) -> Awaitable[Any]: ...
+
+    def wait(self, seen: Sequence[Seen]) -> Awaitable[None]: ...
+
+    def scan_page(
+        self, start: bytes, end: bytes | None, limit: int, max_bytes: int, tag: int | None, stale: bool
+    ) -> Awaitable[Page]: ...
+
+    def list_keys(self, cursor: int, count: int, tag: int | None) -> Awaitable[tuple[int, list[bytes]]]: ...
+
+    def count(self) -> Awaitable[int]: ...
+
+    def clear(self) -> Awaitable[None]: ...
+
+    def retain_changes(self, start: bytes, end: bytes | None, seconds: float) -> Awaitable[None]: ...
+
+    def changes(
+        self, start: bytes, end: bytes | None, after: bytes | None, follow: bool
+    ) -> AsyncIterator[ChangePage]: ...
+
+    def now_ms(self) -> int: ...

@@ -1,0 +1,115 @@
+"""The backend of a database whose host runs in this process."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Sequence
+from typing import Any
+
+import trio
+
+from multiraft.cluster import Node
+from multiraft.cluster.routing.batching import Waiter
+from multiraft.ranges.backup.cut import Backups
+from multiraft.ranges.backup.pins import Pins
+from multiraft.ranges.feeds.reader import Feed
+from multiraft.ranges.feeds.service import Feeds
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.outcomes import code_of, error_of
+from multiraft.ranges.model.tokens import IdempotencyKey, Token, make_token
+from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.requests.housekeeping import Housekeeping
+from multiraft.ranges.requests.listing import Listing
+from multiraft.ranges.requests.long_polls import LongPolls
+from multiraft.ranges.requests.recovery import Recovery
+from multiraft.ranges.requests.replica import READ_ONE
+from multiraft.ranges.requests.request import Request, Seen
+from multiraft.ranges.requests.scans import Page, read_page
+from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.requests.waiting import Waiting
+from multiraft.ranges.transactions.coordinator import Body, Coordinator
+
+
+class LocalBackend:
+    """A `Backend`, and the parts that only a host has."""
+
+    def __init__(
+        self,
+        node: Node,
+        sender: Sender,
+        coordinator: Coordinator,
+        recovery: Recovery,
+        housekeeping: Housekeeping,
+    ) -> None:
+        self.node, self.sender, self.coordinator = node, sender, coordinator
+        self.recovery, self.housekeeping = recovery, housekeeping
+        self.catalog = self.peers = sender.peers
+        self.tasks = sender.tasks
+        self.pins, self.backups = Pins(sender.replicas), Backups(sender.router, sender.tasks)
+        self.listing = Listing(sender)
+        polls = LongPolls(sender.replicas)
+        self.waiting, self.feeds = Waiting(sender, polls), Feeds(sender, polls)
+
+    def submit(
+        self,
+        calls: Sequence[Call],
+        write: bool,
+        waiter: Waiter,
+        seen: Sequence[Seen] = (),
+        token: Token | None = None,
+    ) -> None:
+        """`request` without a task."""
+        self.sender.submit(Request(calls, write, waiter, seen, token))
+
+    def token(self, key: IdempotencyKey, anchor: bytes | None, arguments: object) -> Token:
+        return make_token(key, anchor, arguments, self.now_ms(), self.sender.router.settings.idempotency_s)
+
+    async def checkpoint(self) -> None:
+        await trio.lowlevel.checkpoint()
+
+    async def read(self, call: Call, stale: bool) -> Sequence[Any]:
+        if not stale:
+            return await self.sender.request([call], False)
+        if self.peers.older is not None:
+            return [await self.sender.legacy.read_stale(call)]
+        key, router = call[1], self.sender.router
+        arguments = [key, dumps(([call], (), None)), b"", True]
+        (outcome,) = await router.at_key(key, READ_ONE, arguments, again=True, stale=True)
+        if code_of(outcome) is not None:
+            raise error_of(*outcome)
+        return [*loads(outcome)]
+
+    def request(
+        self, calls: Sequence[Call], seen: Sequence[Seen], key: IdempotencyKey | None
+    ) -> Awaitable[Sequence[Any]]:
+        token = None if key is None else self.token(key, calls[0][1] if calls else seen[0].key, calls)
+        return self.sender.request(calls, token is not None or self.peers.writes(calls), seen, token)
+
+    async def transact(self, body: Body, key: IdempotencyKey | None, digest: bytes) -> Any:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        return await self.coordinator.transact(body, None if key is None else self.token(key, None, digest))
+
+    def wait(self, seen: Sequence[Seen]) -> Awaitable[None]:
+        return self.waiting.wait(seen)
+
+    def scan_page(
+        self, start: bytes, end: bytes | None, limit: int, max_bytes: int, tag: int | None, stale: bool
+    ) -> Awaitable[Page]:
+        return read_page(self.sender, start, end, limit, max_bytes, tag=tag, stale=stale)
+
+    def list_keys(self, cursor: int, count: int, tag: int | None) -> Awaitable[tuple[int, list[bytes]]]:
+        return self.listing.keys(cursor, count, tag)
+
+    def count(self) -> Awaitable[int]:
+        return self.listing.count()
+
+    def clear(self) -> Awaitable[None]:
+        return self.listing.clear()
+
+    def retain_changes(self, start: bytes, end: bytes | None, seconds: float) -> Awaitable[None]:
+        return self.feeds.retain(start, end, seconds)
+
+    def changes(self, start: bytes, end: bytes | None, after: bytes | None, follow: bool) -> Feed:
+        return Feed(self.feeds, start, end, after, follow)
+
+    def now_ms(self) -> int:
+        return self.sender.host.now_ms()
