@@ -340,6 +340,9 @@ class HostConfig:
     stall_timeout_s: float = attrs.field(default=3.0, validator=_at_least(0.1))
     """How long the log, a blocking state machine or the state store may make no progress before the host
     reports a stall and transfers its leaderships. Default: 3 s."""
+    machine_threads: int = attrs.field(default=1, validator=_at_least(1, maximum=1024))
+    """Threads for blocking state machines that share no store. With more than one, a slow group delays no
+    other while a thread is free. Default: 1."""
     max_pass_s: float = attrs.field(default=0.005, validator=_at_least(0.0001, finite=True))
     """Time after which a scheduler pass yields to other tasks. Default: 5 ms."""
     drain_s: float = attrs.field(default=10.0, validator=_at_least(0))

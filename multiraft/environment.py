@@ -99,6 +99,8 @@ class Environment:
     snapshot_executor: Executor
     machines: MachineFactory
     hello: Hello
+    pool_executor: Executor | None = None
+    """Has `machine_threads` workers, so its jobs overlap. None if that is 1."""
     wall_clock: WallClock | None = None
     """None: use `clock`."""
     promised_us: int = 0

@@ -206,6 +206,12 @@ class StateMachine:
         A later group of the same id must find nothing, or it would count as applied already.
         """
 
+    def close(self) -> None:
+        """Release the machine's own files and connections.
+
+        The last call that it gets: after `discard`, or when the host closes. An exception is only logged.
+        """
+
 
 @runtime_checkable
 class Machines(Protocol):

@@ -195,6 +195,7 @@ class Guarded(Divisible):
         self.restore = machine.restore  # type: ignore[method-assign]  # the same
         self.sync = machine.sync  # type: ignore[method-assign]  # the same
         self.discard = machine.discard  # type: ignore[method-assign]  # the same
+        self.close = machine.close  # type: ignore[method-assign]  # the same
         self.discard_unsynced = machine.discard_unsynced
 
     @property

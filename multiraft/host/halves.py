@@ -177,6 +177,7 @@ class _Blank:
         self.parent = parent
         self._halves = halves
         self._half = half
+        self._machine = machine
         # It may have its part all the same, from a split that a snapshot has overtaken before it was in the
         # log. Others have that too, or there would be no such snapshot.
         halves.scheduler.machine_access.run_apart(machine, machine.discard, self._discarded)
@@ -186,6 +187,10 @@ class _Blank:
         if error is not None:
             scheduler.fail(StorageFailed(f"deleting the state of group {new} failed: {error!r}"))
             return
+        scheduler.machine_access.close(self._machine, self._create)
+
+    def _create(self) -> None:
+        new = self._half.group
         own, limits = self.parent.member_id, self.parent.meta.limits
         meta = GroupMeta(own, self._half.generation, limits, origin=Origin.SPLIT)
         try:

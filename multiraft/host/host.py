@@ -231,6 +231,11 @@ class Host(RecoveryCalls):
         """Why writes that add data are refused, or None if there is enough disk space."""
         return self._scheduler.disk_full
 
+    @property
+    def slow_groups(self) -> tuple[str, ...]:
+        """Warnings that name up to 16 groups whose state machine is in a slow call."""
+        return tuple(self._scheduler.stalls.slow.values())[:16]
+
     async def health(self) -> HostHealth:
         """Report unhealthy groups and unreachable hosts.
 
@@ -245,7 +250,11 @@ class Host(RecoveryCalls):
         return attrs.evolve(
             health,
             certificates={name: left for each in watches for name, left in each.remaining_s().items()},
-            warnings=(*self.config_warnings, *(text for each in watches for text in each.warnings())),
+            warnings=(
+                *self.config_warnings,
+                *self.slow_groups,
+                *(text for each in watches for text in each.warnings()),
+            ),
             hosts=tuple(hosts),
             serves_nothing=self._serves_nothing,
             clock_outliers=self._scheduler.clocks.outliers,

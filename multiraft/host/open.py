@@ -144,6 +144,8 @@ class _Opening:
         ours = identity.cluster_id, identity.host_id, identity.epoch
         hello = Hello(*ours, "", self._settings, starts=identity.starts)
         transport = await self._open_transport(hello, tls)
+        after_workers = await self._stack.enter_async_context(AsyncExitStack())
+        threads = config.machine_threads
         apply_executor, snapshot_executor = self._executor("apply"), self._executor("snapshots")
         snapshots = await run_in_thread(SnapshotFiles, files, data_dir, 2 * store.reserve.low)
         tombstones = await run_in_thread(Tombstones, files, data_dir)
@@ -159,6 +161,7 @@ class _Opening:
             transport=transport,
             apply_executor=apply_executor,
             snapshot_executor=snapshot_executor,
+            pool_executor=self._executor("machines", threads) if threads > 1 else None,
             machines=self._machines,
             hello=attrs.evolve(hello, address=transport.address),
             promised_us=identity.promise_us,
@@ -168,6 +171,10 @@ class _Opening:
             runner=self._runner,
         )
         scheduler = Scheduler(config, environment)
+        after_workers.callback(scheduler.machine_access.close_all, blocking=False)
+        after_workers.push_async_callback(
+            _in_thread, partial(scheduler.machine_access.close_all, blocking=True)
+        )
         registry = Registry(scheduler, environment)
         try:
             registry.load_groups()
@@ -274,8 +281,8 @@ class _Opening:
             log.error("this host's own certificate is invalid", address=transport.address, reason=fault)
         return transport
 
-    def _executor(self, name: str) -> Executor:
-        executor = ThreadExecutor(f"multiraft-{name}", self._deliver)
+    def _executor(self, name: str, threads: int = 1) -> Executor:
+        executor = ThreadExecutor(f"multiraft-{name}", self._deliver, threads)
         self._stack.push_async_callback(_in_thread, executor.close)
         return executor
 

@@ -16,7 +16,7 @@ from functools import partial
 
 from multiraft.environment import Environment
 from multiraft.errors import GroupFailed, GroupNotFound, MultiraftError, StateMachineFailed, StorageFailed
-from multiraft.groups.contract import failure_in, restore
+from multiraft.groups.contract import failure_in, inner, restore
 from multiraft.groups.forced import Forced
 from multiraft.groups.group import Group
 from multiraft.groups.meta import GroupMeta
@@ -116,7 +116,10 @@ class _Forcing:
 
     def begin(self) -> None:
         """Wait for what the worker has of the group."""
-        self._scheduler.apply_executor.submit(lambda: None, self._idle)
+        if self._scheduler.pool.takes(self._group.machine):
+            self._scheduler.pool.submit([self._group.machine], lambda: None, self._idle)
+        else:
+            self._scheduler.apply_executor.submit(lambda: None, self._idle)
 
     def _idle(self, _: None, __: BaseException | None) -> None:
         # The worker has no job of this group any more, and cannot get another.
@@ -173,6 +176,8 @@ class _Forcing:
         self._scheduler.submit(batch, partial(self._done, log, machine, standing))
 
     def _done(self, log: GroupLog, machine: StateMachine, standing: Standing) -> None:
+        if inner(machine) is not inner(self._group.machine):
+            self._recovery.access.close(self._group.machine)
         registry = self._recovery.registry
         registry.release(self._id)
         self._scheduler.pending_calls.resolve(self._waiter, registry.bring_back(log, machine, standing))

@@ -215,6 +215,7 @@ class Registry:
             self._blocking.add(machine.blocking)
             if len(self._blocking) > 1:  # no error: a store may be made for that, and its groups have data
                 log.warning("some machines that share a store are `blocking`: two may be in `batch` at once")
+        self._access.opened(machine)
         return machine
 
     def make_machines(
@@ -232,9 +233,13 @@ class Registry:
         at_once = True
 
         def make() -> None:
+            machines: dict[GroupId, StateMachine] = {}
             try:
-                machines = {group_id: self._blank_machine(group_id) for group_id in group_ids}
+                for group_id in group_ids:
+                    self._blank_machine(group_id, machines)
             except MultiraftError as error:
+                for machine in machines.values():
+                    self._access.close(machine)
                 if not at_once:
                     self.give_up(group_ids, waiter, error)
                     return
@@ -247,8 +252,8 @@ class Registry:
         self._access.when_idle(make)
         at_once = False
 
-    def _blank_machine(self, group_id: GroupId) -> StateMachine:
-        """Make a machine, and check that it has no state.
+    def _blank_machine(self, group_id: GroupId, made: dict[GroupId, StateMachine]) -> None:
+        """Add a machine to `made`, and check that it has no state.
 
         State from another log would make as many entries of the new log pass for applied.
 
@@ -256,7 +261,7 @@ class Registry:
             StateMachineFailed: It has some, or the factory raised.
         """
         try:
-            machine = self.machine(group_id)
+            machine = made[group_id] = self.machine(group_id)
         except Exception as error:
             raise StateMachineFailed(f"the machine factory failed: {error!r}") from error
         try:
@@ -268,7 +273,6 @@ class Registry:
                 f"group {group_id} is not on this host, but its state machine has applied up to {applied}: "
                 "the log is missing. Restore the log, or delete the machine's state"
             )
-        return machine
 
     def _check_machine(self, group_id: GroupId, machine: StateMachine) -> None:
         """Raises: StateMachineFailed when it cannot work, or is another group's."""
@@ -326,6 +330,10 @@ class Registry:
             )
 
         def deleted(_: None, error: BaseException | None) -> None:
+            # The snapshot worker is done with the machine, and its successor cannot be made yet.
+            self._access.close(machine, partial(closed, error))
+
+        def closed(error: BaseException | None) -> None:
             self.release(group_id)
             if error is None:
                 if self._events.on:

@@ -27,15 +27,18 @@ Deliver = Callable[[Callable[[], object]], object]
 class ThreadExecutor:
     """One thread, kept alive (a hop to a fresh one costs 100 µs), that runs jobs in order.
 
+    With several `threads`, jobs start in order and overlap.
+
     Implements `Executor`. The queue is bounded by those who submit: appliers have one job out,
     snapshots as many as are captured at a time.
     """
 
-    def __init__(self, name: str, deliver: Deliver) -> None:
+    def __init__(self, name: str, deliver: Deliver, threads: int = 1) -> None:
         self._deliver = deliver
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
-        self._thread.start()
+        self._threads = [threading.Thread(target=self._run, name=name, daemon=True) for _ in range(threads)]
+        for thread in self._threads:
+            thread.start()
 
     def submit(self, job: Callable[[], T], done: Callable[[T | None, BaseException | None], None]) -> None:
         """Run `job` in the thread, then call `done(result, error)` in the host's thread."""
@@ -53,8 +56,10 @@ class ThreadExecutor:
 
     def close(self) -> None:
         """Finish what was submitted, then end the thread. Blocks."""
-        self._jobs.put(None)
-        self._thread.join()
+        for _ in self._threads:
+            self._jobs.put(None)
+        for thread in self._threads:
+            thread.join()
 
     def _run(self) -> None:
         while (run := self._jobs.get()) is not None:

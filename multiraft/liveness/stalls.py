@@ -31,6 +31,10 @@ COUNTED_S_MAX: Final = 0.25
 """At most this much of the time between two ticks counts as waiting. A process that is paused or short of
 CPU ticks late, and its writer thread had no chance to run either."""
 TRANSFERS_TICK_MAX: Final = 256
+SLOW_S: Final = 1.0
+"""A group is reported as slow while one call of its state machine has taken this long."""
+MACHINE_CALL: Final = "a state machine call"
+POOL_CALLS: Final = "the state machine call on every thread"
 
 log = get_logger("multiraft")
 
@@ -60,6 +64,9 @@ class Stalls:
         self._progress: dict[str, object] = {}
         self._waited_s: dict[str, float] = {}
         self._ticked_at = self._slow_at = self._announce_at = -inf
+        self.slow: dict[Group, str] = {}
+        """A warning for each group whose state machine is in a slow call."""
+        self._slow_machines: set[int] = set()
         self._round: list[Group] = []
         self._attempts: Counter[Group] = Counter()
         questions.hears[STALLED] = self._peer_stalled
@@ -73,8 +80,10 @@ class Stalls:
         if host.stalled_peers:
             host.stalled_peers = {peer: until for peer, until in host.stalled_peers.items() if until > now}
         is_busy = self._log.under_way or host.apply_executor.submitted > host.apply_executor.completed
-        if is_busy or self._progress or self.store is not None:
+        if is_busy or self._progress or self.store is not None or host.pool.queues:
             self._count_waiting(now)
+        if self._waited_s or self._slow_machines or host.pool.queues:
+            self._name_slow_groups()
         if self._waited_s or host.stalled:
             self._update(now)
         if host.stalled:
@@ -87,11 +96,11 @@ class Stalls:
         if self._log.under_way:
             progress["a write to the Raft log"] = self._log.completed
         if worker.submitted > worker.completed:
-            progress["a state machine call"] = worker.completed
+            progress[MACHINE_CALL] = worker.completed
         # A store that waits for disk space is reported as a full disk, where reads stay in service.
         if self.store is not None and not host.disk_full and (mark := self.store.pending_write()) is not None:
             progress["a write to the state store"] = mark
-        if progress or self._progress:
+        if progress or self._progress or host.pool.queues:
             elapsed_s = min(now - self._ticked_at, max(COUNTED_S_MAX, 2 * host.config.tick_interval_s))
             self._ticked_at = now
             self._waited_s = {
@@ -99,7 +108,40 @@ class Stalls:
                 for what, mark in progress.items()
                 if self._progress.get(what) == mark
             }
+            jobs = host.pool.running()
+            for job in jobs:
+                job.ran_s += elapsed_s
+            if len(jobs) >= host.config.machine_threads:
+                progress[POOL_CALLS] = None  # so that the next tick looks again
+                self._waited_s[POOL_CALLS] = min(job.ran_s for job in jobs)
             self._progress = progress
+
+    def _name_slow_groups(self) -> None:
+        host = self._host
+        slow_s = min(SLOW_S, host.config.stall_timeout_s)
+        machines = {id(job.machines[0]) for job in host.pool.running() if job.ran_s >= slow_s}
+        if self._waited_s.get(MACHINE_CALL, 0.0) >= slow_s and (called := host.apply_executor.group):
+            machines.add(id(called.machine))
+        if machines == self._slow_machines:
+            return
+        self._slow_machines, before = machines, self.slow
+        self.slow = {
+            group: f"group {group.id} is slow: a call of its state machine has taken over {slow_s:g} s"
+            for group in host.groups.values()
+            if id(group.machine) in machines
+        }
+        for group in before.keys() - self.slow.keys():
+            group.warnings.pop("slow", None)
+        for group, text in self.slow.items():
+            if group.warn("slow", text):
+                log.warning("a state machine call is slow", group=group.id)
+
+    def _reason(self, what: str) -> str:
+        took = f"{what} took over {self._host.config.stall_timeout_s:g} s"
+        if what not in (MACHINE_CALL, POOL_CALLS) or not self.slow:
+            return f"storage is stalled: {took}; check this host's disk"
+        groups = ", ".join(f"group {group.id}" for group in [*self.slow][:8])
+        return f"state machines are stalled: {took} ({groups}); see machine_threads and stall_timeout_s"
 
     def _update(self, now: float) -> None:
         host, timeout_s = self._host, self._host.config.stall_timeout_s
@@ -107,7 +149,7 @@ class Stalls:
             if waited_s >= timeout_s / 2:
                 self._slow_at = now
             if waited_s >= timeout_s and not host.stalled:
-                host.stalled = f"storage is stalled: {what} took over {timeout_s:g} s; check this host's disk"
+                host.stalled = self._reason(what)
                 log.error("transferring leadership to other hosts", reason=host.stalled)
         # Hysteresis: a disk that completes one slow write after another stays stalled.
         if host.stalled and now - self._slow_at >= timeout_s:

@@ -30,6 +30,11 @@ class Turn(ABC):
     store_error: BaseException | None = None
     """What committing it did."""
 
+    @property
+    def machines(self) -> list[StateMachine]:
+        """The machines that it needs and that may have other calls pending."""
+        return [self.group.machine]
+
     def carry_out(self, batch: Callable[[], AbstractContextManager[object]]) -> None:
         """Have both machines changed, and committed as one."""
         group, run = self.group, self.run
@@ -73,6 +78,11 @@ class Merger(Turn):
     unite: Unite
     right: Group | None = None
     """None: it is gone, as its state is in this one already."""
+
+    @property
+    def machines(self) -> list[StateMachine]:
+        left = self.group.machine
+        return [left] if self.right is None or self.right.machine is left else [left, self.right.machine]
 
     def _act(self) -> None:
         assert self.right is not None, "what is not here is in the machine"

@@ -5,16 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
+from inspect import iscoroutinefunction
 from typing import Final
 
+from multiraft.groups.contract import inner
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
+from multiraft.groups.machine_pool import Done
 from multiraft.interfaces import MachineFactory, Machines, StateMachine
+from multiraft.logs import get_logger
 
 SYNC_S: Final = 1.0
 """Between two syncs for machines that were discarded."""
 
-Done = Callable[[None, BaseException | None], None]
+log = get_logger("multiraft")
 
 
 class MachineAccess:
@@ -42,6 +46,8 @@ class MachineAccess:
         """Machines that were discarded, and whose `sync` is still to come."""
         self._sync_at = 0
         """The tick before which no more of them are synced."""
+        self._open: dict[int, StateMachine] = {}
+        """Machines whose `close` is still to be called, by identity."""
 
     def batch_of(self, groups: Iterable[Group]) -> AbstractContextManager[object]:
         """What is entered around feeding the machines of these groups."""
@@ -54,7 +60,9 @@ class MachineAccess:
         as long as a large state takes; if it shares a store, what others apply waits: two threads
         cannot have a transaction each on one connection, and one's half would be committed by the other.
         """
-        if machine.blocking:
+        if self._host.pool.takes(machine):
+            self._host.pool.submit([machine], job, done)
+        elif machine.blocking:
             self._jobs += self.shared
 
             def ended(_: None, error: BaseException | None) -> None:
@@ -85,7 +93,7 @@ class MachineAccess:
         The worker for snapshots may be at a large state for seconds. Where the machine allows it, the other
         one does this: it feeds blocking machines, and is idle without them.
         """
-        if machine.syncs_any_time and machine.snapshot_on_demand:
+        if machine.syncs_any_time and machine.snapshot_on_demand and not self._host.pool.takes(machine):
             self._host.apply_executor.submit(job, done)
         else:
             self.run_apart(machine, job, done)
@@ -106,6 +114,33 @@ class MachineAccess:
             self.tick()
         else:
             done(None, error)
+
+    def opened(self, machine: StateMachine) -> None:
+        """The factory has made this machine."""
+        close = type(inner(machine)).close
+        # An async `close` is the application's own method, not the hook.
+        if close is not StateMachine.close and not iscoroutinefunction(close):
+            self._open[id(machine)] = machine
+
+    def close(self, machine: StateMachine, then: Callable[[], None] = lambda: None) -> None:
+        """Close a machine that no group uses any more."""
+        if id(machine) in self._open and machine.blocking:
+            self.run_apart(machine, partial(self._close, machine), lambda *_: then())
+        else:
+            self._close(machine)
+            then()
+
+    def close_all(self, *, blocking: bool) -> None:
+        """Close the remaining machines of one kind, after the workers have ended."""
+        for machine in [each for each in self._open.values() if bool(each.blocking) == blocking]:
+            self._close(machine)
+
+    def _close(self, machine: StateMachine) -> None:
+        if self._open.pop(id(machine), None) is not None:
+            try:
+                machine.close()
+            except Exception as error:
+                log.warning("closing a state machine failed", reason=repr(error))
 
     def tick(self) -> None:
         """Sync machines that were discarded: the first at once, then all that came within `SYNC_S`."""

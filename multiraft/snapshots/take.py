@@ -163,9 +163,11 @@ class Snapshots:
         assert capture is not None
         assert chunks is not None
         durable = group.machine.snapshot_on_demand
+        unsynced = durable and not self._host.pool.takes(group.machine)  # see `Work.take_state`
         if durable and group not in self._files_wanted:
             stands = group.machine.applied_index  # now: what is applied meanwhile need not become durable
-            self._executor.submit(group.machine.sync, partial(self._synced, group, capture, stands))
+            sync = group.machine.sync if unsynced else lambda: None
+            self._executor.submit(sync, partial(self._synced, group, capture, stands))
             return
         self._files_wanted.discard(group)
         file = group.snapshot_file
@@ -177,7 +179,7 @@ class Snapshots:
         _count_anew(group)
 
         def write() -> SnapshotFile:
-            if durable:
+            if unsynced:
                 group.machine.sync()
             try:
                 return self.store.write(group.id, group.generation, capture, self._host.pacer.paced(chunks))

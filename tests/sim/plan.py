@@ -55,6 +55,7 @@ class Plan:
     durable: str
     """Of the state machines: "memory", "lazy" (durable when synced) or "batch" (when committed)."""
     blocking: bool
+    machine_threads: int = 1
     fault_s: float
     """How long phase one lasts."""
     faults: tuple[str, ...]
@@ -139,6 +140,7 @@ class Plan:
             data_dir="/data",
             listen=address,
             cluster_id="sim",
+            machine_threads=self.machine_threads,
             tick_interval_s=self.tick_interval_s,
             election_ticks=self.election_ticks,
             heartbeat_ticks=self.heartbeat_ticks,

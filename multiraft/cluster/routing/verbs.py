@@ -15,6 +15,7 @@ from multiraft.cluster.routing.wire import is_elsewhere
 from multiraft.cluster.standing import key_range, stamp
 from multiraft.errors import MembershipRejected, MultiraftError, OutcomeUnknown
 from multiraft.groups.group import Group
+from multiraft.groups.waiters import TaskWaiter
 
 AT_ONCE: Final = 4096
 AT_ONCE_BYTES: Final = 4 << 20
@@ -73,13 +74,23 @@ async def propose_in_order(router: Router, key: bytes, data: Sequence[bytes]) ->
     return results
 
 
+async def local_query(group: Group, request: object) -> object:
+    """`Group.stale_query`, but a blocking machine answers in its worker thread."""
+    if not group.machine.blocking:
+        return group.stale_query(request)
+    group.check_running()
+    waiter = TaskWaiter()
+    group.host.run_query(group, request, waiter)
+    return await waiter.wait()
+
+
 async def _query(group: Group, arguments: Any) -> object:
     key, request, stale, *scanning = arguments
     if _is_elsewhere(group, key) or (stale and group.restoring):  # another copy answers, or this one later
         await trio.lowlevel.checkpoint()
         return NOT_MINE
     if stale:
-        return group.stale_query((key, request))
+        return await local_query(group, (key, request))
     if not scanning:
         return await group.query((key, request))
     while True:

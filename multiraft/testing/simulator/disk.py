@@ -210,3 +210,13 @@ class SimExecutor:
             failure = error
         self._jobs.popleft()
         self._mail.send(lambda: done(result, failure))
+
+
+class SimPool:
+    """Several worker threads: jobs end in any order."""
+
+    def __init__(self, workers: list[SimExecutor]) -> None:
+        self._workers = workers
+
+    def submit(self, job: Callable[[], T], done: Callable[[T | None, BaseException | None], None]) -> None:
+        min(self._workers, key=lambda each: len(each._jobs)).submit(job, done)

@@ -26,7 +26,7 @@ from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import open_store
 from multiraft.storage.writer import Work
-from multiraft.testing.simulator.disk import OPERATIONS_BEFORE_DEATH, SimExecutor, SimWriter
+from multiraft.testing.simulator.disk import OPERATIONS_BEFORE_DEATH, SimExecutor, SimPool, SimWriter
 from multiraft.testing.simulator.network import Network
 from multiraft.testing.simulator.world import Violation, World, between, keep_everything
 
@@ -182,7 +182,8 @@ class Process(ABC):
             newest=newest,
             starts=identity.starts,
         )
-        self._executors = [SimExecutor(Incarnation(self)) for _ in range(2)]
+        pooled = self.config.machine_threads if self.config.machine_threads > 1 else 0
+        self._executors = [SimExecutor(Incarnation(self)) for _ in range(2 + pooled)]
         self._store = self._opened(store, identity, settings)
         self.environment = environment = Environment(
             clock=self,
@@ -193,6 +194,7 @@ class Process(ABC):
             transport=_Transport(self),
             apply_executor=self._executors[0],
             snapshot_executor=self._executors[1],
+            pool_executor=SimPool(self._executors[2:]) if pooled else None,
             machines=self._factory(),
             hello=self.hello,
             promised_us=identity.promise_us,

@@ -1,0 +1,86 @@
+"""Runs the calls of blocking state machines that share no store on several threads.
+
+Each machine has a queue, and only the job at its head is given to the threads. So one machine's calls stay in
+order and never overlap, and a slow machine occupies one thread. Its callers bound a queue: it has at most one
+apply, and one job per pass with queries.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from threading import RLock
+
+from multiraft.interfaces import Executor, StateMachine
+
+Call = Callable[[], None]
+Done = Callable[[None, BaseException | None], None]
+
+
+class Job:
+    """A call that needs one machine, or two for a merge."""
+
+    def __init__(self, machines: Sequence[StateMachine], call: Call, done: Done) -> None:
+        self.machines, self.call, self.done = machines, call, done
+        self.lock = RLock()
+        self.running = False
+        self.ran_s = 0.0
+        """Counted by `Stalls`."""
+
+    def run(self) -> None:
+        with self.lock:
+            self.running = True
+            try:
+                self.call()
+            finally:
+                self.running = False
+
+
+class MachinePool:
+    """Used only from the host's thread.
+
+    Attributes:
+        queues: Unfinished jobs, by the identity of the machine.
+    """
+
+    def __init__(self, executor: Executor | None, *, shared: bool) -> None:
+        """`executor` is None with one machine thread. `shared`: the machine factory has a `batch()`."""
+        self._executor, self._shared = executor, shared
+        self.enabled = executor is not None
+        self.queues: dict[int, deque[Job]] = {}
+
+    def takes(self, machine: StateMachine) -> bool:
+        """Whether the machine's calls run here."""
+        return self.enabled and machine.blocking and not (self._shared and machine.shares_store)
+
+    def submit(self, machines: Sequence[StateMachine], call: Call, done: Done) -> None:
+        """Run `call` after all earlier jobs of these machines, then `done` in the host's thread."""
+        job = Job(machines, call, done)
+        for machine in machines:
+            self.queues.setdefault(id(machine), deque()).append(job)
+        self._start(job)
+
+    def exclusive(self, machine: StateMachine) -> AbstractContextManager[object]:
+        """Enter this to call a machine in the host's thread. It blocks during the machine's current job."""
+        queue = self.queues.get(id(machine))
+        return queue[0].lock if queue else nullcontext()
+
+    def running(self) -> set[Job]:
+        return {queue[0] for queue in self.queues.values() if queue[0].running}
+
+    def _start(self, job: Job) -> None:
+        assert self._executor is not None
+        if all(self.queues[id(machine)][0] is job for machine in job.machines):
+            self._executor.submit(job.run, partial(self._finished, job))
+
+    def _finished(self, job: Job, _: None, error: BaseException | None) -> None:
+        job.done(None, error)  # before the next job starts, because it may read `applied_index`
+        for machine in job.machines:
+            queue = self.queues[id(machine)]
+            queue.popleft()
+            if queue:
+                self._start(queue[0])
+            else:
+                del self.queues[id(machine)]
