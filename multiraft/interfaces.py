@@ -69,6 +69,29 @@ class Tracer(Protocol):
 # --- the state machine -----------------------------------------------------------------------
 
 
+class LeaderHook(Protocol):
+    """Internal: replaces proposals on the leader, in the host's thread."""
+
+    def wants(self, payloads: list[bytes]) -> bool: ...
+
+    def evaluate(
+        self,
+        payloads: list[bytes],
+        first: Index,
+        term: int,
+        applied: Index,
+        max_bytes: int,
+        tail: Callable[[Index], Iterable[tuple[Index, bytes]]],
+    ) -> list[bytes]:
+        """Return the entries from `first` on, one for each payload, with about `max_bytes` at most.
+
+        `tail(index)` yields some or all of the log's proposals from that index on.
+        """
+
+    def discard(self) -> None:
+        """The last result of `evaluate` may not have been appended."""
+
+
 class StateMachine:
     """Base class for replicated state. Each host has one instance per group.
 
@@ -114,6 +137,8 @@ class StateMachine:
     """With `snapshot_on_demand`, an optional `discard` that becomes durable with the next `sync`. Removals
     can then share one expensive sync.
     """
+
+    _leader_hook: LeaderHook | None = None
 
     def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
         """Apply committed proposals in order and return one result for each."""

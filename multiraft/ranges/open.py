@@ -22,6 +22,7 @@ from multiraft.ranges.model.functions import AnyFunction, by_name
 from multiraft.ranges.requests.housekeeping import Housekeeping
 from multiraft.ranges.requests.legacy import LegacyClient
 from multiraft.ranges.requests.peers import Peers
+from multiraft.ranges.requests.previews import PREVIEW, Previews
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.requests.recovery import Recovery
@@ -88,6 +89,7 @@ async def open_database(
     # RocksDB opens on first use, after the host has locked its data directory and migrated an old one.
     machines = RangeMachines(partial(open_directory, path, cache_bytes, table_bytes), table)
     try:
+        machines.runner.start(config.host.election_ticks * config.host.tick_interval_s / 4)
         async with (
             open_node(config, machines, kind=kind, report=report) as node,
             running(
@@ -130,6 +132,7 @@ async def running(
         queue = LockQueue(machines, recovery, host.config.leader_wait_s)
         replicas = Replicas(router, queue, tasks)
         replicas.register(SCAN, partial(serve_page, replicas), relayed=True)
+        replicas.register(PREVIEW, Previews(replicas).serve, relayed=True)
         # Each needs the other: the coordinator sends its reads and small commits through the sender.
         coordinator: Coordinator
         sender = Sender(

@@ -122,7 +122,7 @@ def test_garbage_is_refused_but_what_others_may_know_stops_the_replica(machines)
     machine = machines(1)
     for garbage in (b"", b"\xff", cbor2.dumps([2]), entry(c.WRITE, 1)):
         assert isinstance(apply(machine, garbage), Refused)
-    for later in (cbor2.dumps([3]), entry(99), write(b"1", ("later", b"a"))):
+    for later in (cbor2.dumps([4]), entry(99), write(b"1", ("later", b"a"))):
         with pytest.raises(c.UnknownCommand):
             apply(machine, later)
 

@@ -103,8 +103,10 @@ class Stage(DatabaseFleet):
     def hold(self, kind):
         """Hold the next log entry of this kind. Writes within one range take another path."""
 
+        kinds = (kind, commands.CALLS) if kind == commands.WRITE else (kind,)
+
         def matches(_router, _key, verb, arguments):
-            return verb in (PROPOSE, QUEUE) and cbor2.loads(arguments[1])[1] == kind
+            return verb in (PROPOSE, QUEUE) and cbor2.loads(arguments[1])[1] in kinds
 
         return Held(self.patch, Router, "at_key", matches)
 

@@ -1,7 +1,7 @@
 """Runs the commands of a script or of MULTI in one transaction.
 
-A preview costs a read, and replays the transaction's earlier calls on its key. So small items are copied to
-this host once, and their functions run on the copy. The log gets the same calls either way.
+A preview costs a read. So small items are copied to this host once, and their functions run on the copy. The
+transaction commits the same effects either way.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
-from multiraft.kv.redis.commands.plan import AnyFunction, Call, Transaction
+from multiraft.kv.redis.commands.plan import AnyFunction, Call
 from multiraft.kv.redis.words import Words
 from multiraft.kv.types import keys
 from multiraft.ranges import Item, Seen
@@ -37,13 +37,13 @@ class Workspace:
         messages: PUBLISH commands, which run after the commit.
     """
 
-    def __init__(self, tx: Transaction, now_ms: int) -> None:
+    def __init__(self, tx: DatabaseTransaction, now_ms: int) -> None:
         self._tx = tx
         self.now_ms = now_ms
         self.written: set[bytes] = set()
         self.messages: list[Words] = []
         self.message_bytes = 0
-        self._copies: dict[bytes, Item] = {}
+        self._copies: dict[bytes, Any] = {}
         self._copied_bytes = 0
         self._uses = Counter[bytes]()
 
@@ -61,25 +61,25 @@ class Workspace:
                     self._add_copy(key, dump)
 
     def _add_copy(self, key: bytes, dump: Sequence[Any] | None) -> None:
-        item = self._copies[key] = Item(key, self.now_ms)
+        item = Item(key, self.now_ms)
         if dump is not None:
             tag, item.expires_ms, value, rows = dump
             keys.load(item, tag, value, rows)
             self._copied_bytes += len(value) + sum([len(name) + len(data) for name, data in rows])
+        self._copies[key] = self._tx._copy(item)
 
     def call(self, function: AnyFunction, key: bytes, /, *args: Any) -> Any:
         """Buffer a call. Returns its result if the item has a copy."""
         if not function.read_only:
-            self._tx.call(function, key, *args)
             self.written.add(key)
-        if (item := self._copies.get(key)) is None:
+        if (copy := self._copies.get(key)) is None:
+            if not function.read_only:
+                self._tx.call(function, key, *args)
             return None
-        size, expires_ms = len(item.value or b""), item.expires_ms
-        result = function(item, *args)
-        if item.value is None or (item.expires_ms != expires_ms and 0 < item.expires_ms <= self.now_ms):
-            item.delete()
-        self._copied_bytes += len(item.value or b"") - size
-        if self._copied_bytes > COPIED_BYTES_MAX and len(item.value or b"") > size:
+        size = copy.value_bytes()
+        result = copy.preview(function, self.now_ms, *args)
+        self._copied_bytes += copy.value_bytes() - size
+        if self._copied_bytes > COPIED_BYTES_MAX and copy.value_bytes() > size:
             del self._copies[key]
         return result
 

@@ -89,7 +89,7 @@ def describe(item: Item) -> tuple[int | None, int]:
     return None if item.value is None else item.tag, len(item.fields)
 
 
-@function("key.dump", read_only=True, frees_space=True, max_fields=None)
+@function("key.dump", read_only=True, frees_space=True, max_fields=None, timeout_s=None)
 def dump(item: Item) -> tuple[int, int, bytes, list[tuple[bytes, bytes]]] | Refused | None:
     """Return the tag, expiry, value and fields, unless no transaction could write that much."""
     if item.value is None:
@@ -104,7 +104,7 @@ def dump(item: Item) -> tuple[int, int, bytes, list[tuple[bytes, bytes]]] | Refu
     return item.tag, item.expires_ms, item.value, rows
 
 
-@function("key.dump_if_small", read_only=True, frees_space=True, max_fields=None)
+@function("key.dump_if_small", read_only=True, frees_space=True, max_fields=None, timeout_s=None)
 def dump_if_small(item: Item, fields_max: int, bytes_max: int) -> object:
     """Return what `dump` does, or False if the item is over a limit."""
     if item.value is None:
@@ -114,7 +114,7 @@ def dump_if_small(item: Item, fields_max: int, bytes_max: int) -> object:
     return len(item.value) + sum([len(name) + len(value) for name, value in found[3]]) <= bytes_max and found
 
 
-@function("key.load", max_fields=None)
+@function("key.load", max_fields=None, timeout_s=None)
 def load(item: Item, tag: int, more: bytes, rows: list[tuple[bytes, bytes]]) -> None:
     """Add one piece of a dump to the item."""
     item.value = (item.value or b"") + more

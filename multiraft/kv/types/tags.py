@@ -33,8 +33,8 @@ def typed(
             except TooLarge:
                 return TOO_LARGE
 
-        return function(name, read_only=read_only, frees_space=frees_space or read_only, max_fields=None)(
-            checked
-        )
+        return function(
+            name, read_only=read_only, frees_space=frees_space or read_only, max_fields=None, timeout_s=None
+        )(checked)
 
     return declare

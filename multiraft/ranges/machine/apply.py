@@ -8,16 +8,17 @@ from typing import TYPE_CHECKING, Any, Final
 from multiraft.cluster.machines import NOT_MINE
 from multiraft.ranges.machine import idempotency
 from multiraft.ranges.machine.execution import effects_of, run_calls, validate
+from multiraft.ranges.machine.guards import recorded, written_keys
 from multiraft.ranges.machine.history import History, Retention
 from multiraft.ranges.machine.receipts import Pending
 from multiraft.ranges.machine.staging import RESULTS, assemble, assemble_call
 from multiraft.ranges.model.commands import (
     Body,
     Call,
-    Check,
     Clear,
     Close,
     Command,
+    Expected,
     Expire,
     Prepare,
     Resolve,
@@ -27,11 +28,14 @@ from multiraft.ranges.model.commands import (
     Sweep,
     Trim,
     Write,
+    are_built_in,
     footprint_of,
+    logged_footprint,
     requests_in,
     with_locks,
 )
 from multiraft.ranges.model.functions import PUT, STAGED, AnyFunction
+from multiraft.ranges.model.functions import frees_space as call_frees_space
 from multiraft.ranges.model.item import Effect, Item
 from multiraft.ranges.model.limits import BYTES_MAX, RETAINED_SPANS_MAX, SKEW_MS
 from multiraft.ranges.model.locks import Footprint, Lock
@@ -45,6 +49,8 @@ from multiraft.ranges.model.outcomes import (
     BLOCKED,
     FORGOTTEN,
     REPLAYED,
+    SLOW,
+    STALE,
     TOO_LARGE,
     Rejected,
 )
@@ -93,7 +99,7 @@ def write(machine: RangeMachine, pending: Pending, entry: Write) -> list[Any]:
             if size > BYTES_MAX or (stopped and streams and streams[len(outcomes)] in stopped):
                 outcome = [AGAIN, None]
             elif type(request) is Body:
-                outcome = _commit(machine, pending, id_, request)
+                outcome = _commit(machine, pending, id_, request, entry.expected)
                 size += len(outcome)
             elif type(request) is Clear:
                 _admit(machine, pending, Footprint({request.key: True}, [(start, end, True)]), id_)
@@ -111,6 +117,8 @@ def write(machine: RangeMachine, pending: Pending, entry: Write) -> list[Any]:
             outcome = rejected.outcome
             if streams and rejected.code < REPLAYED:
                 stopped.append(streams[len(outcomes)])
+        if applied and type(outcome) is list and keys.switched:
+            _note_tear(machine, pending, request)
         applied += type(outcome) is not list
         outcomes.append(outcome)
     if applied:
@@ -121,6 +129,32 @@ def write(machine: RangeMachine, pending: Pending, entry: Write) -> list[Any]:
         pending.add_receipt(id_, entry.key, keys.mark, spans or (), outcomes)
         machine.machines.requests[machine.group] += applied - 1
     return outcomes
+
+
+def _note_tear(machine: RangeMachine, pending: Pending, refused: Any) -> None:
+    keys = machine.keys
+    for key in written_keys(refused):
+        # Not outside the span: what lies there belongs to another range, and differs between hosts.
+        if key in machine.span and (head := keys.head(key)) is not None and head.version == keys.mark:
+            pending.tear(keys.mark)
+            return
+
+
+def _footprint(machine: RangeMachine, body: Body) -> Footprint:
+    if machine.keys.switched:
+        return logged_footprint(body)
+    return footprint_of(body.calls, body.checks, machine.functions)
+
+
+def _is_plainly_admitted(machine: RangeMachine, pending: Pending, body: Body) -> bool:
+    """A shortcut for `_admit` in the usual case, without a footprint."""
+    if body.evaluation is None or body.checks or pending.locks is not None:
+        return False
+    start, end = machine.span.start, machine.span.end
+    for guard in body.evaluation.guards:
+        if guard[0] < start or (end is not None and guard[0] >= end):
+            return False
+    return True
 
 
 def _advance(machine: RangeMachine, now: int) -> bool:
@@ -135,21 +169,27 @@ def _admit(machine: RangeMachine, pending: Pending, footprint: Footprint, id_: b
         raise Rejected(BLOCKED)
 
 
-def _commit(machine: RangeMachine, pending: Pending, id_: bytes, body: Body) -> bytes:
+def _commit(
+    machine: RangeMachine, pending: Pending, id_: bytes, body: Body, expected: Expected | None
+) -> bytes:
     """Apply a request, together with the intents that its attempt has in this range."""
     keys = machine.keys
     calls, checks, token = body.calls, body.checks, body.token
     max_bytes = max(BYTES_MAX, len(body.data)) if body.max_bytes is None else body.max_bytes
-    footprint = footprint_of(calls, checks, machine.functions)
+    footprint = None if _is_plainly_admitted(machine, pending, body) else _footprint(machine, body)
     if token is not None:
         machine.check_keys(Footprint({token.anchor: False}))
         idempotency.check_unused(keys, token)
         if type(token.results) is int:
             token = token._replace(results=assemble(pending, id_, RESULTS, token.results))
-    _admit(machine, pending, footprint, id_)
-    puts = None if checks or pending.locks is not None or len(body.data) > max_bytes else _plain_puts(calls)
+    if footprint is not None:
+        _admit(machine, pending, footprint, id_)
+    is_plain = (
+        body.evaluation is None and not checks and pending.locks is None and len(body.data) <= max_bytes
+    )
+    puts = _plain_puts(calls) if is_plain else None
     if puts is None:
-        results, effects, _ = _run(machine, pending, id_, calls, checks, max_bytes)
+        results, effects, _ = _run(machine, pending, id_, body, max_bytes, expected)
     else:  # they cannot fail, and need not load what they replace
         results, effects = dumps([None] * len(calls)), []
         for key, value in puts.items():
@@ -179,18 +219,24 @@ def _run(
     machine: RangeMachine,
     pending: Pending,
     id_: bytes,
-    calls: Sequence[Call],
-    checks: Sequence[Check],
+    body: Body,
     max_bytes: int,
+    expected: Expected | None,
 ) -> tuple[bytes, list[Effect], int]:
     """Returns the results, the effects, and the bytes that these add to the attempt's earlier intents."""
-    keys = machine.keys
+    keys, calls = machine.keys, body.calls
+    if body.checks:
+        validate(keys, body.checks)
+    if body.evaluation is not None:
+        return recorded(keys, pending, id_, body.evaluation, expected)
     items: dict[bytes, Item] = {}
-    if checks:
-        validate(keys, checks)
     if STAGED in [call[0] for call in calls]:
         calls = [assemble_call(pending, id_, call) if call[0] == STAGED else call for call in calls]
+        if keys.switched and not are_built_in(calls):
+            raise Rejected(SLOW)
         footprint_of(calls, (), machine.functions)  # stops the replica at an unknown function
+    elif keys.switched and not are_built_in(calls):
+        raise Rejected(AGAIN, STALE)
     intents = {} if pending.locks is None else pending.intents_of(id_)
     for call in calls if intents else ():
         if (key := call[1]) in intents and key not in items:
@@ -215,8 +261,7 @@ def prepare(machine: RangeMachine, pending: Pending, entry: Prepare) -> list[Any
     Returns a list of the outcome and, after a success, the bytes that the calls wrote.
     """
     keys, id_, body = machine.keys, entry.id, entry.body
-    calls, checks = body.calls, body.checks
-    footprint = with_locks(footprint_of(calls, checks, machine.functions), entry.locks)
+    footprint = with_locks(_footprint(machine, body), entry.locks)
     if entry.now and not _advance(machine, entry.now):
         return [[AHEAD, keys.time]]
     try:
@@ -227,7 +272,9 @@ def prepare(machine: RangeMachine, pending: Pending, entry: Prepare) -> list[Any
                 keys.sweep(key)
             if footprint.spans and not keys.purge(footprint.__contains__):
                 return [[AGAIN, None]]
-        results, effects, size = _run(machine, pending, id_, calls, checks, max(BYTES_MAX, len(body.data)))
+        results, effects, size = _run(
+            machine, pending, id_, body, max(BYTES_MAX, len(body.data)), entry.expected
+        )
     except Rejected as rejected:
         return [rejected.outcome]
     pending.add_lock(
@@ -330,12 +377,9 @@ def frees_space(command: Command, functions: Mapping[str, AnyFunction]) -> bool:
     for request in requests_in(command):
         if type(request) is Clear:
             continue
-        if type(request) is Body and request.chunk:
+        if type(request) is Body and request.chunk and not any(request.chunk[2:]):
             return False
-        for name, _, *arguments in request.calls if type(request) is Body else [(PUT, *request)]:
-            if name not in functions:
-                return False
-            function = functions[name]
-            if not (function.read_only or function.frees_space or (name == PUT and arguments == [None])):
+        for call in request.calls if type(request) is Body else [(PUT, *request)]:
+            if not call_frees_space(call, functions):
                 return False
     return True

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import Keyspace, ReadFailed
+from multiraft.ranges.machine.runner import Runner, describe
 from multiraft.ranges.model.commands import Call, Check
+from multiraft.ranges.model.effects import is_packed, pack
 from multiraft.ranges.model.errors import Abort
-from multiraft.ranges.model.functions import VERSION, AnyFunction
+from multiraft.ranges.model.functions import BUILT_IN_NAMES, EFFECT, VERSION, AnyFunction
 from multiraft.ranges.model.item import Effect, Item, OverLimit
 from multiraft.ranges.model.outcomes import (
     ABORTED,
@@ -25,9 +27,9 @@ from multiraft.ranges.model.values import copied, dumps
 
 RESULT_BYTES_MAX: Final = 64 << 20
 """Values that the calls of one request return."""
-MESSAGE_MAX: Final = 1000
 LOCAL_ERRORS: Final = (StorageFailed, MemoryError, RecursionError, KeyboardInterrupt)
-"""These can happen on one replica and not on another. As an outcome they would make replicas diverge."""
+"""These can happen on one replica and not on another. As an outcome they would make replicas diverge
+in a range that has not switched."""
 
 
 def validate(keys: Keyspace, checks: Sequence[Check], *, lock_free: bool = False) -> None:
@@ -70,18 +72,26 @@ def run_calls(
     *,
     now: int = 0,
     inline_fields: float = inf,
+    runner: Runner | None = None,
+    time: int | None = None,
+    read_only: bool = False,
+    results: list[object] | None = None,
 ) -> list[object]:
     """Return the calls' results, and leave their changes in `items`.
 
     Args:
         now: A reader's clock.
-        inline_fields: A read that touches more fields is rejected as `SLOW`.
+        inline_fields: A request that touches more fields is rejected as `SLOW`.
+        runner: Runs the application's functions. None in apply.
+        time: In place of the range's.
+        read_only: The caller will store nothing, whatever this host's functions declare.
+        results: An empty list to fill. After a failure, its length tells which call it was.
 
     Raises:
         Rejected: A call failed.
     """
-    results: list[object] = []
-    size = 0
+    results = [] if results is None else results
+    size, deadline_s = 0, inf if runner is None else runner.spent_s + runner.limit_s
     for name, key, *arguments in calls:
         item = items.get(key)
         if item is None:
@@ -91,29 +101,30 @@ def run_calls(
             results.append(version or -1 - keys.mark)
             continue
         function, writes, expires = functions.get(name), item._writes, item._expires_ms
-        if function is None:  # only in a read: for an entry, `footprint_of` has stopped the replica
+        if function is None:  # in apply, `footprint_of` has stopped the replica
             raise Rejected(UNKNOWN_FUNCTION, f"a host of key {key!r} does not have function {name!r}")
         item._fields_max, item._touched = min(function.max_fields, inline_fields), None
         try:
-            try:
-                result = copied(function.run(item, *arguments))
-            except Abort as abort:
-                raise Rejected(ABORTED, dumps(copied(abort.value))) from None
+            if runner is None or name in BUILT_IN_NAMES:
+                result = _call_in_apply(function, item, key, arguments)
+            elif runner.spent_s > deadline_s:
+                raise Rejected(SLOW)
+            else:
+                result = runner.call(function, item, arguments)
         except OverLimit:
             if function.max_fields > inline_fields:
                 raise Rejected(SLOW) from None
-            raise Rejected(TOO_LARGE, f"{name} touched more than {function.max_fields} fields") from None
+            reason = f"{name} touched more than {function.max_fields} fields"
+            raise _failed(runner, name, TOO_LARGE, reason) from None
         except ReadFailed as failed:
             raise failed.args[0] from None
-        except (Rejected, *LOCAL_ERRORS):
-            raise
-        except BaseException as error:
-            text = f"{name}({key!r:.100}) raised {_describe(error)}"[:MESSAGE_MAX]
-            raise Rejected(FAILED, text.encode(errors="replace").decode()) from None
         if item._writes != writes:
-            if function.read_only:
-                raise Rejected(FAILED, f"{name} is declared read_only, but changed its item")
-            if item._value is None or (item._expires_ms != expires and 0 < item._expires_ms <= keys.time):
+            if function.read_only or read_only:
+                raise _failed(runner, name, FAILED, f"{name} is declared read_only, but changed its item")
+            is_new = item._expires_ms != expires and name != EFFECT
+            if item._value is None or (
+                is_new and 0 < item._expires_ms <= (keys.time if time is None else time)
+            ):
                 item.delete()
         inline_fields -= len(item._touched or ())
         if len(calls) > 1 and (size := size + result_bytes(result)) > RESULT_BYTES_MAX:
@@ -124,11 +135,38 @@ def run_calls(
     return results
 
 
-def _describe(error: BaseException) -> str:
+def _call_in_apply(function: AnyFunction, item: Item, key: bytes, arguments: Sequence[Any]) -> object:
+    """Receipts hold these errors, so their texts must stay as earlier releases made them."""
     try:
-        return f"{type(error).__name__}: {error}"
-    except Exception:  # `__str__` is the application's code too
-        return type(error).__name__
+        try:
+            return copied(function.run(item, *arguments))
+        except Abort as abort:
+            raise Rejected(ABORTED, dumps(copied(abort.value))) from None
+    except (OverLimit, ReadFailed, Rejected, *LOCAL_ERRORS):
+        raise
+    except BaseException as error:
+        raise Rejected(FAILED, describe(function.name, key, error)) from None
+
+
+def _failed(runner: Runner | None, name: str, code: int, reason: str) -> Rejected:
+    if runner is not None:
+        runner.usage[name].failures += 1
+    return Rejected(code, reason)
+
+
+def packed_effect(key: bytes, item: Item) -> list[Any]:
+    """The changes of an item, as replicas accept them. Raises: Rejected."""
+    try:
+        packed = pack(item._effect(key))
+        if not is_packed(packed):
+            packed = copied(packed)  # turns subclasses of bytes into bytes
+        else:
+            return packed
+    except (TypeError, AttributeError):
+        packed = []
+    if not is_packed(packed):
+        raise Rejected(FAILED, f"a function left key {key!r:.100} in a state that cannot be stored")
+    return packed
 
 
 def result_bytes(result: object) -> int:

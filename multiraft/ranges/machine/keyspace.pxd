@@ -13,6 +13,7 @@ cdef class Keyspace:
 
     cpdef begin(self, mark)
     cpdef head(self, key)
+    cpdef version(self, key, now=*)
     cpdef load(self, key, now=*)
     @cython.locals(state=SharedState)
     cpdef put(self, key, value, effect=*)

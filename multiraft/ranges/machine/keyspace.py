@@ -17,12 +17,14 @@ from multiraft.errors import StorageFailed
 from multiraft.ranges.machine import deletions
 from multiraft.ranges.machine.history import History
 from multiraft.ranges.machine.receipts import Pending
-from multiraft.ranges.model.item import Effect, Item, Pair
+from multiraft.ranges.model.item import Effect, Item, Pair, StoredFields
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import SLOW, Rejected
 from multiraft.ranges.state.parts import NOWHERE, Parts
 from multiraft.ranges.state.rocks import Database
 from multiraft.ranges.state.rows import (
+    EXPIRES,
+    HEAD_BYTES,
     KEY_AT,
     NUMBER,
     STRING,
@@ -183,9 +185,14 @@ class Keyspace:
         """Whether the item has expired by the range's time, or by a reader's clock `now`."""
         return 0 < expires <= max(self.time, now) and not self.is_locked(key)
 
-    def version(self, key: bytes) -> int:
-        head = self.head(key)
-        return 0 if head is None or self.has_expired(key, head.expires) else head.version
+    def version(self, key: bytes, now: int = 0) -> int:
+        row = self.rows.find((self.space or self.parts.of(key)).keys + key)
+        if row is None or (
+            row[0] & EXPIRES and self.has_expired(key, NUMBER.unpack_from(row, HEAD_BYTES)[0], now)
+        ):
+            return 0
+        version: int = NUMBER.unpack_from(row, 1)[0]
+        return version
 
     def version_since(self, key: bytes, mark: int) -> int:
         """0 if the key has not been written since `mark`; otherwise a later version that it may have had."""
@@ -214,6 +221,13 @@ class Keyspace:
         if birth:
             item._stored = _StoredFields(self.rows, self.parts.of(key).fields_of(key, birth))
         return item
+
+    def stored_fields(self, key: bytes) -> StoredFields | None:
+        """The fields of an item, even if it has expired."""
+        head = self.head(key)
+        if head is None or not head.birth:
+            return None
+        return _StoredFields(self.rows, self.parts.of(key).fields_of(key, head.birth))
 
     def heads(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Head]]:
         """The items of a span in key order, including expired ones."""

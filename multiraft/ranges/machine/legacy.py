@@ -50,6 +50,8 @@ def apply(machine: RangeMachine, entry: Entry) -> object:
     if has_locks and (kind == CLEAR or any(map(keys.is_locked, _keys_of(command)))):
         return LOCKED
     if kind == OPERATE:
+        if keys.switched and any(operation[0] != "sweep" for operation in operands[2]):
+            return LOCKED  # its sender takes that for "not applied"
         return _operate(machine, *operands)
     if kind == CLEAR:
         keys.clear()

@@ -20,9 +20,11 @@ from multiraft.cluster.machines import ASKED_KEYS, Divisible, Measure, Piece
 from multiraft.interfaces import StateMachine
 from multiraft.ranges.machine import deletions, legacy
 from multiraft.ranges.machine.apply import apply, frees_space
+from multiraft.ranges.machine.evaluator import Evaluator
 from multiraft.ranges.machine.history import History, receive_history
 from multiraft.ranges.machine.keyspace import NO_PARTS, Keyspace
 from multiraft.ranges.machine.receipts import HORIZONS_SLOT, Pending
+from multiraft.ranges.machine.runner import Runner
 from multiraft.ranges.model.commands import (
     Malformed,
     MalformedCheck,
@@ -91,6 +93,7 @@ class RangeMachines:
     def __init__(self, open_state: Callable[[], SharedState], functions: Mapping[str, AnyFunction]) -> None:
         self._open_state = open_state
         self.functions = functions
+        self.runner = Runner()
         self.expiring: dict[GroupId, RangeMachine] = {}
         self.unresolved: dict[GroupId, RangeMachine] = {}
         self.retaining: dict[GroupId, RangeMachine] = {}
@@ -110,6 +113,7 @@ class RangeMachines:
 
     def close(self) -> None:
         """Call it after the host has closed."""
+        self.runner.close()
         if "state" in vars(self):
             vars(self).pop("state").close()
 
@@ -126,6 +130,7 @@ class RangeMachine(Divisible):
     snapshot_on_demand = True
     syncs_any_time = True
     unites = True
+    _leader_hook: Evaluator
     aging: tuple[float, int] | None = None
     """For the housekeeping: a past time, and the mark at that time."""
 
@@ -162,6 +167,7 @@ class RangeMachine(Divisible):
             if (history := database.get(history_row(group))) is not None:
                 keys.history = History(state, group, history)
         self.keys = keys
+        self._leader_hook = Evaluator(self)
         self.key_range = self._key_range
         self._register()
         if keys.mixed:
@@ -481,6 +487,8 @@ def _apply_all(machine: RangeMachine, entries: Sequence[Entry]) -> list[object]:
         raise
     if keys.mixed:
         machine.machines.expiring[machine.group] = machine
+    if machine._leader_hook.until <= machine.seen:
+        machine._leader_hook.forecast = None
     if not keys.switched:
         machine.machines.unswitched[machine.group] = machine
     return results

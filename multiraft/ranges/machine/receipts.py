@@ -166,6 +166,11 @@ class Pending:
         locks = sorted(self.locks_of(id_), key=lambda each: (each.mark, each.footprint.hull()[0]))
         return {effect.key: effect for lock in locks for effect in lock.intents}
 
+    def intent_marks(self, id_: bytes) -> dict[bytes, int]:
+        """For each key, the mark of the attempt's latest intent."""
+        locks = sorted(self.locks_of(id_), key=lambda each: each.mark)
+        return {effect.key: lock.mark for lock in locks for effect in lock.intents}
+
     def release(self, id_: bytes) -> None:
         for lock in self.locks_of(id_):
             self._remove_lock(lock)

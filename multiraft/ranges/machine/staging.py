@@ -2,7 +2,7 @@
 
 The coordinator sends their encoding in chunks. Each chunk is part of a lock on their key, so it follows that
 key through splits and is removed with the attempt's other locks. `[STAGED, key, position, size]` then stands
-for the call.
+for the call; a fifth element, true, admits it to a full disk.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def assemble(pending: Pending, id_: bytes, position: int, size: int) -> Any:
 
 def assemble_call(pending: Pending, id_: bytes, staged: Call) -> Call:
     """The codec has seen only its chunks, so it is validated here. Raises: Rejected."""
-    _, key, position, size = staged
+    _, key, position, size = staged[:4]
     call: Call = assemble(pending, id_, position, size)
     if not is_call(call) or call[1] != key:
         raise Rejected(FAILED, f"what was staged is not a call of key {key!r}")

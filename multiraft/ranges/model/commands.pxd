@@ -1,19 +1,27 @@
 import cython
 
+from multiraft.ranges.model.effects cimport is_packed
+
 @cython.final
 cdef class Write:
-    cdef public object key, now, id, drops, requests, streams, spans
+    cdef public object key, now, id, drops, requests, streams, spans, expected
 
 cpdef requests_in(command)
 @cython.locals(fields=list)
 cpdef body_of(calls, checks=*, token=*, max_bytes=*)
+cpdef bint are_built_in(calls)
+cpdef bint has_functions(command)
+cpdef evaluated_body(body, guards, outcome, effects, size)
 cpdef encode(command, format_=*)
 cpdef _encode_write(Write write, format_)
 cpdef decode(data)
 cpdef bint switches(data)
+cpdef bint may_have_functions(bytes data, bint switched)
+cpdef _take_expected(list entry, Py_ssize_t length)
+cpdef _decode_evaluated(data, list fields, bint prepares)
 cpdef _require(bint is_valid)
 @cython.locals(write=Write)
-cpdef _decode_write(list entry)
+cpdef _decode_write(list entry, expected)
 cpdef _decode_request(request)
 cpdef _decode_body(data, bint prepares)
 @cython.locals(at=Py_ssize_t)

@@ -7,7 +7,7 @@ lacks `key` answers `NOT_MINE`. A `now` of 0 leaves the range's time alone. Form
 2. `decode` validates all of an entry before any of it is applied. Replicas trust what it returns.
 3. It accepts whatever a release has proposed. A stricter rule would replay old logs to another state.
 4. A replica stops at a format, kind or function that it does not know, because skipping the entry would make
-   it diverge. So new fields need a new kind.
+   it diverge. So new fields need a new kind or format.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ import cbor2
 
 from multiraft import native
 from multiraft.errors import MultiraftError
-from multiraft.ranges.model.functions import PUT, STAGED, VERSION, AnyFunction
+from multiraft.ranges.model.effects import Packed, is_packed
+from multiraft.ranges.model.functions import BUILT_IN_NAMES, EFFECT, GET, PUT, STAGED, VERSION, AnyFunction
 from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.spans import Span
@@ -30,7 +31,8 @@ from multiraft.ranges.model.values import dumps, loads
 FORMAT: Final = 2
 FORMAT_EFFECTS: Final = 3
 """A range *switches* to the rules of this format at its first such entry."""
-WRITE, PREPARE, SETTLE, RESOLVE, CLOSE, EXPIRE, REWIND, SWEEP, RETAIN, TRIM = range(10)
+WRITE, PREPARE, SETTLE, RESOLVE, CLOSE, EXPIRE, REWIND, SWEEP, RETAIN, TRIM, CALLS = range(11)
+"""In format 3, a WRITE with calls for the leader to run is a CALLS. The leader need not decode the others."""
 
 Call = Sequence[Any]
 """A function's name, a key and further arguments."""
@@ -70,6 +72,28 @@ class Clear(NamedTuple):
     key: bytes
 
 
+class Expected(NamedTuple):
+    """What the leader assumed for an entry whose calls it ran (machine/guards.py)."""
+
+    mark: int
+    time: int
+    base: int
+
+
+class Evaluation(NamedTuple):
+    """What the calls of a request did on the leader.
+
+    Attributes:
+        guards: For each key, `[key, version, exclusive, mark of the attempt's own intent]`.
+        size: The bytes that the effects add to the attempt's intents.
+    """
+
+    guards: Sequence[Sequence[Any]]
+    outcome: Any
+    effects: Sequence[Packed]
+    size: int
+
+
 class Body(NamedTuple):
     """A request whose calls run atomically if its checks hold. Made by `body_of` or `chunk_of`.
 
@@ -77,6 +101,8 @@ class Body(NamedTuple):
         data: Its encoding: `[calls, checks, token or chunk]`, and `max_bytes` if there is one.
         max_bytes: In a Commit, the bytes that its calls may still write.
         chunk: In a Prepare, the position and a part of something that fits no entry (machine/staging.py).
+            A third element, true, admits it to a full disk.
+        evaluation: Replaces the calls. `data` is then `[checks, token or chunk, *evaluation]`.
     """
 
     data: bytes
@@ -85,6 +111,7 @@ class Body(NamedTuple):
     token: Token | None
     max_bytes: int | None
     chunk: Sequence[Any]
+    evaluation: Evaluation | None = None
 
 
 @dataclass
@@ -104,6 +131,7 @@ class Write:
     requests: Sequence[Put | Clear | Body]
     streams: Sequence[int] | None = None
     spans: Sequence[Span] | None = None
+    expected: Expected | None = None
 
 
 @dataclass
@@ -118,6 +146,7 @@ class Prepare:
     age: bytes
     body: Body
     locks: Sequence[Any]
+    expected: Expected | None = None
 
 
 class Settle(NamedTuple):
@@ -215,6 +244,33 @@ def footprint_of(
     return footprint
 
 
+def logged_footprint(body: Body) -> Footprint:
+    """`footprint_of` in a range that has switched, where it must not depend on a replica's functions."""
+    footprint = footprint_of((), body.checks, {})
+    points = footprint.points
+    for call in body.calls:
+        points[call[1]] = call[0] not in (GET, VERSION) or points.get(call[1], False)
+    if body.evaluation is not None:
+        for guard in body.evaluation.guards:
+            points[guard[0]] = guard[2]
+    return footprint
+
+
+def are_built_in(calls: Sequence[Call]) -> bool:
+    for call in calls:  # noqa: SIM110 - a generator would keep it from being compiled
+        if call[0] not in BUILT_IN_NAMES:
+            return False
+    return True
+
+
+def has_functions(command: Command) -> bool:
+    """Whether it has calls that only a leader may run."""
+    for request in requests_in(command):  # noqa: SIM110 - as above
+        if type(request) is Body and not are_built_in(request.calls):
+            return True
+    return False
+
+
 def with_locks(footprint: Footprint, locks: Sequence[Any]) -> Footprint:
     """Add the keys and spans of a locking read. One that is wrapped in a list is shared."""
     for lock in locks:
@@ -240,11 +296,22 @@ def body_of(
     fields: list[object] = [calls, checks, token and [*token]]
     if max_bytes is not None:
         fields.append(max_bytes)
-    return _make(Body, (dumps(fields), calls, checks, token, max_bytes, ()))
+    return _make(Body, (dumps(fields), calls, checks, token, max_bytes, (), None))
 
 
-def chunk_of(position: int, data: bytes) -> Body:
-    return Body(dumps(((), (), (position, data))), (), (), None, None, (position, data))
+def chunk_of(position: int, data: bytes, frees_space: bool = False) -> Body:
+    chunk = (position, data, True) if frees_space else (position, data)
+    return Body(dumps(((), (), chunk)), (), (), None, None, chunk)
+
+
+def evaluated_body(
+    body: Body, guards: Sequence[Any], outcome: Any, effects: Sequence[Packed], size: int
+) -> Body:
+    checks, token = body.checks, body.token
+    data = dumps((checks, [*token] if token else body.chunk or None, guards, outcome, effects, size))
+    return _make(
+        Body, (data, (), checks, token, None, body.chunk, _make(Evaluation, (guards, outcome, effects, size)))
+    )
 
 
 def encode(command: Command, format_: int = FORMAT) -> bytes:
@@ -253,16 +320,25 @@ def encode(command: Command, format_: int = FORMAT) -> bytes:
     if isinstance(command, Prepare):
         attempt = command.id, command.anchor, command.coordinator, command.age
         return native.dumps(
-            (format_, PREPARE, command.key, command.now, *attempt, command.body.data, command.locks)
+            (
+                format_,
+                PREPARE,
+                command.key,
+                command.now,
+                *attempt,
+                command.body.data,
+                command.locks,
+                *(command.expected or ()),
+            )
         )
     return native.dumps((format_, _NUMBERS[type(command)], *command))
 
 
 def _encode_write(write: Write, format_: int) -> bytes:
     requests = [each.data if type(each) is Body else each for each in write.requests]
-    return native.dumps(
-        (format_, WRITE, write.key, write.now, write.id, write.drops, requests, write.streams, write.spans)
-    )
+    kind = CALLS if format_ != FORMAT and write.expected is None and has_functions(write) else WRITE
+    fields = format_, kind, write.key, write.now, write.id, write.drops, requests, write.streams, write.spans
+    return native.dumps(fields if write.expected is None else fields + write.expected)
 
 
 # --- decoding -------------------------------------------------------------------------------------
@@ -280,10 +356,12 @@ def decode(data: bytes) -> Command | None:
         raise UnknownCommand(f"format {entry[0]}")
     if entry[0] < FORMAT or len(entry) < 3 or type(entry[1]) is not int or type(entry[2]) is not bytes:
         return None
-    if entry[1] == WRITE:
-        return _decode_write(entry)
+    _require(entry[0] == FORMAT or switches(data))
+    if entry[1] == WRITE or (entry[1] == CALLS and entry[0] != FORMAT):
+        return _decode_write(entry, _take_expected(entry, 9))
     if entry[1] == PREPARE:
-        return _decode_prepare(entry[2:])
+        expected = _take_expected(entry, 10)
+        return _decode_prepare(entry[2:], expected)
     if entry[1] not in _KINDS:
         raise UnknownCommand(f"kind {entry[1]} of format {entry[0]}")
     kind, shape = _KINDS[entry[1]]
@@ -297,12 +375,29 @@ def switches(data: bytes) -> bool:
     return data[1] == FORMAT_EFFECTS
 
 
+def may_have_functions(data: bytes, switched: bool) -> bool:
+    """A quick test for `has_functions` in an entry that the leader is to evaluate."""
+    if len(data) < 3:
+        return False
+    if data[1] == FORMAT_EFFECTS:
+        return data[2] in (CALLS, PREPARE)
+    return switched and data[1] == FORMAT and data[2] in (WRITE, PREPARE)
+
+
+def _take_expected(entry: list[Any], length: int) -> Expected | None:
+    if len(entry) != length + 3 or entry[0] == FORMAT:
+        return None
+    base, time, mark = entry.pop(), entry.pop(), entry.pop()
+    _require(_is_time(mark) and _is_time(time) and _is_time(base))
+    return _make(Expected, (mark, time, base))
+
+
 def _require(is_valid: bool) -> None:
     if not is_valid:
         raise Malformed("a field is missing or has the wrong type")
 
 
-def _decode_write(entry: list[Any]) -> Write:
+def _decode_write(entry: list[Any], expected: Expected | None) -> Write:
     """Without a table of tests, whose indirect calls are a measurable part of a put."""
     _require(len(entry) == 9)
     _, _, key, now, id_, drops, requests, streams, spans = entry
@@ -311,17 +406,19 @@ def _decode_write(entry: list[Any]) -> Write:
         _require(type(each) is bytes)
     _require(streams is None or (_are_all(streams, _is_int) and len(streams) == len(requests)))
     _require(spans is None or _are_all(spans, _is_span))
-    write = Write(key, now, id_, drops, [_decode_request(each) for each in requests], streams, spans)
+    write = Write(
+        key, now, id_, drops, [_decode_request(each) for each in requests], streams, spans, expected
+    )
     for request in write.requests:
         if type(request) is Body and not _are_all(request.checks, _is_check):
             raise MalformedCheck(write)
     return write
 
 
-def _decode_prepare(fields: list[Any]) -> Prepare:
+def _decode_prepare(fields: list[Any], expected: Expected | None) -> Prepare:
     _require(_has_shape(fields, _PREPARE))
     key, now, id_, anchor, coordinator, age, body, locks = fields
-    prepare = Prepare(key, now, id_, anchor, coordinator, age, _decode_body(body, True), locks)
+    prepare = Prepare(key, now, id_, anchor, coordinator, age, _decode_body(body, True), locks, expected)
     if not _are_all(prepare.body.checks, _is_check):
         raise MalformedCheck(prepare)
     return prepare
@@ -343,13 +440,35 @@ def _decode_body(data: bytes, prepares: bool) -> Body:
         fields = loads(data)
     except TypeError as error:
         raise Malformed(str(error)) from None
+    if type(fields) is list and len(fields) == 6:
+        return _decode_evaluated(data, fields, prepares)
     if prepares:
         if _has_shape(fields, _PREPARED_BODY):
-            return _make(Body, (data, fields[0], fields[1], None, None, fields[2] or ()))
+            return _make(Body, (data, fields[0], fields[1], None, None, fields[2] or (), None))
     elif _has_shape(fields, _BODY) or _has_shape(fields, _COMMITTED_BODY):
         token, max_bytes = fields[2] and _make(Token, fields[2]), fields[3] if len(fields) > 3 else None
-        return _make(Body, (data, fields[0], fields[1], token, max_bytes, ()))
+        return _make(Body, (data, fields[0], fields[1], token, max_bytes, (), None))
     raise Malformed("a field of a request is missing or has the wrong type")
+
+
+def _decode_evaluated(data: bytes, fields: list[Any], prepares: bool) -> Body:
+    checks, extra, guards, outcome, effects, size = fields
+    _require(type(checks) is list and type(guards) is list and type(effects) is list and type(size) is int)
+    _require(extra is None or (_is_chunk(extra) if prepares else _is_token(extra)))
+    _require(type(outcome) is bytes or _has_shape(outcome, (_is_int, _is_any)))
+    written = set()
+    for guard in guards:
+        _require(type(guard) is list and len(guard) == 4)
+        key, version, exclusive, intent = guard
+        _require(_is_key(key) and type(version) is int and type(exclusive) is bool and type(intent) is int)
+        if exclusive:
+            written.add(key)
+    for effect in effects:
+        _require(is_packed(effect, True) and effect[0] in written)
+    token, chunk = (None, extra or ()) if prepares else (extra and _make(Token, extra), ())
+    return _make(
+        Body, (data, (), checks, token, None, chunk, _make(Evaluation, (guards, outcome, effects, size)))
+    )
 
 
 # --- shapes ---------------------------------------------------------------------------------------
@@ -411,7 +530,9 @@ def is_call(call: Any) -> bool:
         return False
     if call[0] == PUT:
         return len(call) == 3 and _is_optional_bytes(call[2])
-    if call[0] == STAGED and len(call) != 4:
+    if call[0] == EFFECT:
+        return is_packed([call[1], *call[3:]]) and type(call[2]) is bool
+    if call[0] == STAGED and len(call) not in (4, 5):
         return False
     return call[0] not in (STAGED, VERSION) or _are_all(call[2:], _is_int)
 
@@ -422,6 +543,10 @@ def _is_check(check: Any) -> bool:
         or _has_shape(check, (_is_key, _is_int, _is_int))
         or _has_shape(check, (_is_bytes, _is_optional_bytes, _is_int, _is_int))
     )
+
+
+def _is_chunk(chunk: Any) -> bool:
+    return _has_shape(chunk, (_is_int, _is_bytes)) or _has_shape(chunk, (_is_int, _is_bytes, _is_bool))
 
 
 def _is_lock(lock: Any) -> bool:
@@ -442,7 +567,7 @@ _PREPARE: Final = (
     _is_bytes,
     _list_of(_is_lock),
 )
-_PREPARED_BODY: Final = (_list_of(is_call), _is_list, _optional(_array(_is_int, _is_bytes)))
+_PREPARED_BODY: Final = (_list_of(is_call), _is_list, _optional(_is_chunk))
 
 
 def _kind(kind: Any, **tests: _Test) -> tuple[Any, tuple[_Test, ...]]:

@@ -13,8 +13,9 @@ from heapq import merge
 from typing import Any, Final
 from zlib import crc32
 
+from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.model.item import Effect, Item, Pair, StoredFields
-from multiraft.ranges.model.limits import TIME_MAX
+from multiraft.ranges.model.limits import BYTES_MAX, DELETED_BYTES_MAX, TIME_MAX
 
 Packed = Sequence[Any]
 
@@ -92,6 +93,15 @@ def field_bytes(effect: Effect) -> tuple[int, int]:
         else:
             written += len(name) + len(value)
     return written, deleted
+
+
+def check_effect_bytes(written: int, deleted: int) -> None:
+    if written > BYTES_MAX:
+        raise TransactionTooLarge(f"a call or transaction can write at most {BYTES_MAX} bytes")
+    if deleted > DELETED_BYTES_MAX:
+        raise TransactionTooLarge(
+            f"a call or transaction can delete at most {DELETED_BYTES_MAX} bytes of field names"
+        )
 
 
 def splice(old: bytes, new: bytes) -> list[Any]:

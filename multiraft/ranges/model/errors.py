@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from multiraft.errors import MultiraftError, ProposalDropped
+
+TRACEBACK: Final = "\nTraceback of the function (most recent call last):\n"
 
 
 class Abort(MultiraftError):
@@ -19,11 +21,21 @@ class Abort(MultiraftError):
 
 
 class FunctionFailed(MultiraftError):
-    """A function raised an exception other than `Abort`, or returned a result that CBOR cannot encode."""
+    """A function raised an exception other than `Abort`, or returned a result that CBOR cannot encode.
+
+    Also raised when a function exceeds its `timeout_s`. The function's traceback is a note of the error.
+    """
+
+    def __init__(self, *args: object) -> None:
+        if len(args) == 1 and isinstance(args[0], str) and TRACEBACK in args[0]:
+            message, heading, frames = args[0].partition(TRACEBACK)
+            self.add_note(heading.lstrip() + frames)
+            args = (message,)
+        super().__init__(*args)
 
 
 class UnknownFunction(MultiraftError):
-    """This host, or another host of the cluster, was started without the function."""
+    """This host, or the one that has to run the call, was started without the function."""
 
 
 class Compacted(MultiraftError):

@@ -1,9 +1,9 @@
-"""Functions: the application's code that runs on the replicas of a key."""
+"""Functions: the application's code that runs beside the data of a key."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import update_wrapper
 from math import inf
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
@@ -22,10 +22,12 @@ VERSION: Final = ".version"
 STAGED: Final = ".staged"
 EFFECT: Final = ".effect"
 """Names of the built-in functions. Names that start with a dot are reserved."""
+BUILT_IN_NAMES: Final = frozenset({GET, PUT, VERSION, STAGED, EFFECT})
+TIMEOUT_S: Final = 5.0
 
 
 class Function(Generic[P, R]):
-    """A function with the name under which it is logged. Made by `function`, and still callable directly."""
+    """A function with the name under which it is called. Made by `function`, and still callable directly."""
 
     def __init__(
         self,
@@ -35,7 +37,10 @@ class Function(Generic[P, R]):
         read_only: bool = False,
         frees_space: bool = False,
         max_fields: int | None = FIELDS_MAX,
+        timeout_s: float | None = TIMEOUT_S,
     ) -> None:
+        if timeout_s is not None and not (isinstance(timeout_s, (int, float)) and timeout_s > 0):
+            raise ValueError(f"timeout_s must be a positive number or None, not {timeout_s!r}")
         if max_fields is not None and not isinstance(
             max_fields, (int, float)
         ):  # replicas would stop at its call
@@ -48,6 +53,7 @@ class Function(Generic[P, R]):
         """A promise that it just returns the value of an untagged item, so that a read can skip the call."""
         self.frees_space = frees_space
         self.max_fields = inf if max_fields is None else max_fields
+        self.timeout_s = inf if timeout_s is None else timeout_s
 
     def __call__(self, item: Item, /, *args: P.args, **kwargs: P.kwargs) -> R:
         return self.run(item, *args, **kwargs)
@@ -60,18 +66,24 @@ AnyFunction = Function[..., Any]
 
 
 def function(
-    name: str, *, read_only: bool = False, frees_space: bool = False, max_fields: int | None = FIELDS_MAX
+    name: str,
+    *,
+    read_only: bool = False,
+    frees_space: bool = False,
+    max_fields: int | None = FIELDS_MAX,
+    timeout_s: float | None = TIMEOUT_S,
 ) -> Callable[[Callable[Concatenate[Item, P], R]], Function[P, R]]:
     """Declare a function that takes an `Item` and positional CBOR values, and returns a CBOR value.
 
-    It runs on every replica, so it must be deterministic: no clock, randomness, I/O or global state.
+    It runs on one host, and its changes to the item are replicated. It can run more than once for a call, and
+    in any thread, so it must have no other effects.
 
     Args:
-        name: Identifies the function in the log. New behavior needs a new name.
+        name: Identifies the function among the hosts.
         read_only: It changes nothing, so it runs on one replica without a proposal.
         frees_space: It never adds data, so it is accepted when the disk is full.
-        max_fields: The fields that one call may touch; None for no limit. A write blocks its hosts while
-            it runs.
+        max_fields: The fields that one call may touch; None for no limit.
+        timeout_s: A call that runs for longer raises `FunctionFailed`; None for no limit.
     """
     if not isinstance(name, str):
         raise TypeError('a function needs a name: write @function("name")')
@@ -82,7 +94,14 @@ def function(
         deferred = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
         if any(test(run) for test in deferred):
             raise TypeError(f"function {name!r} must be a plain function, without async or yield")
-        return Function(name, run, read_only=read_only, frees_space=frees_space, max_fields=max_fields)
+        return Function(
+            name,
+            run,
+            read_only=read_only,
+            frees_space=frees_space,
+            max_fields=max_fields,
+            timeout_s=timeout_s,
+        )
 
     return declare
 
@@ -118,3 +137,13 @@ def by_name(functions: Iterable[AnyFunction]) -> dict[str, AnyFunction]:
         if table.setdefault(each.name, each) is not each:
             raise ConfigError("functions", f"two functions are named {each.name!r}")
     return table
+
+
+def frees_space(call: Sequence[Any], functions: Mapping[str, AnyFunction]) -> bool:
+    """Whether a call is accepted on a full disk."""
+    name = call[0]
+    if name == PUT:
+        return call[2] is None
+    if name in (EFFECT, STAGED):
+        return bool(call[2]) if name == EFFECT else any(call[4:])
+    return name in functions and (functions[name].read_only or functions[name].frees_space)

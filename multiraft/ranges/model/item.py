@@ -41,6 +41,14 @@ class StoredFields(Protocol):
     def scan(self, start: bytes, end: bytes | None, reverse: bool) -> Iterator[Pair]: ...
 
 
+class Interruptible(Protocol):
+    """What can interrupt a function (machine/watchdog.py)."""
+
+    def pause(self) -> None: ...
+
+    def resume(self) -> None: ...
+
+
 class OverLimit(BaseException):
     """A call has touched too many fields. Not an `Exception`, so that the function does not swallow it."""
 
@@ -52,7 +60,7 @@ class Item:
 
     Attributes:
         key: The key.
-        now_ms: The range's time in milliseconds since 1970. It is the same on every replica.
+        now_ms: The range's time in milliseconds since 1970.
         version: A number that grows with every write of the key, as of the start of the request. 0 if the
             item was missing.
         mark: No item of the range has a higher version, and later requests write none below it.
@@ -68,6 +76,7 @@ class Item:
         "_tag",
         "_touched",
         "_value",
+        "_watchdog",
         "_writes",
         "_written_bytes",
         "key",
@@ -86,6 +95,7 @@ class Item:
         self._changes: dict[bytes, bytes | None] = {}
         self._replaced = True
         self._fields_max: float = inf
+        self._watchdog: Interruptible | None = None
         self._touched: set[bytes] | None = None
         """Names of the fields that the current call has used."""
 
@@ -216,8 +226,15 @@ class Fields:
             most = min(most, _number(limit, "limit", TIME_MAX))
         if not most or (end is not None and end <= start):
             return []
-        stored = iter(()) if item._stored is None else item._stored.scan(start, end, reverse)
-        found = [*islice(overlay(stored, item._changes, start, end, reverse), int(most))]
+        watchdog = item._watchdog
+        if watchdog is not None:
+            watchdog.pause()  # a scan flushes the host's batch and takes locks
+        try:
+            stored = iter(()) if item._stored is None else item._stored.scan(start, end, reverse)
+            found = [*islice(overlay(stored, item._changes, start, end, reverse), int(most))]
+        finally:
+            if watchdog is not None:
+                watchdog.resume()
         item._touch(map(itemgetter(0), found))
         return found
 

@@ -10,6 +10,8 @@ KEYS_MAX: Final = 10_000
 """Keys that one batch or transaction reads or writes."""
 BYTES_MAX: Final = 8 << 20
 """Bytes that one call writes, and bytes of arguments in one batch or transaction."""
+DELETED_BYTES_MAX: Final = 64 << 20
+"""Names of the fields that one call, batch or transaction deletes."""
 FIELDS_MAX: Final = 10_000
 """Fields that one call touches, unless its function sets another limit."""
 RETAINED_SPANS_MAX: Final = 256

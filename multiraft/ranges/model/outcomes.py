@@ -17,13 +17,15 @@ MOVED: Final = 0
 BLOCKED: Final = 1
 """It conflicts with a lock."""
 AGAIN: Final = 2
-"""It is behind another rejected request, or the entry has done enough work."""
+"""It is behind another rejected request, or the entry has done enough work. Detail: `STALE` or null."""
+STALE: Final = "stale"
+"""The leader has not run the calls on the state that they met."""
 BARRED: Final = 3
 """The id has a tombstone or is not above the horizon. Detail: the horizon."""
 AHEAD: Final = 4
 """The range's time is far ahead of the entry's. Detail: that time."""
 SLOW: Final = 5
-"""The read needs a task: it is long, or keys have to expire first. Detail: those keys."""
+"""The request needs a task: it is long, or keys have to expire before a read. Detail: those keys."""
 
 # Final rejections.
 REPLAYED: Final = 6

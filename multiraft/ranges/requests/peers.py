@@ -69,7 +69,7 @@ class Peers:
         self._host.answer(OUTDATED, lambda _: Later.of(cbor2.dumps(self._outdated_peer())))
 
     def make_call(self, invocation: Invocation) -> Call:
-        return make_call(invocation, self.functions, self._lacking)
+        return make_call(invocation, self.functions, {} if self.current else self._lacking)
 
     def writes(self, calls: Sequence[Call]) -> bool:
         if len(calls) == 1:

@@ -15,19 +15,23 @@ from multiraft.host.calls import Later
 from multiraft.ranges.machine import idempotency
 from multiraft.ranges.machine.execution import run_calls, validate
 from multiraft.ranges.machine.machine import RangeMachine
+from multiraft.ranges.machine.runner import TURN_S, Runner
 from multiraft.ranges.model.commands import (
     Body,
+    Call,
     Clear,
     Prepare,
     Sweep,
     UnknownCommand,
     Write,
+    are_built_in,
     decode,
     encode,
     footprint_of,
     requests_in,
     with_locks,
 )
+from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.model.legacy import encode_operations
 from multiraft.ranges.model.locks import Footprint, Lock
 from multiraft.ranges.model.outcomes import AGAIN, BLOCKED, SLOW, UNKNOWN_FUNCTION, Rejected
@@ -102,7 +106,24 @@ def read_now(machine: RangeMachine, body: Sequence[Any], now: int) -> list[objec
             return [row and row[HEAD_BYTES:]]
     if calls:
         machine.read.append(calls[0][1])
-    return run_calls(keys, machine.functions, calls, {}, now=now, inline_fields=INLINE_FIELDS)
+    runner, read_only = machine.machines.runner, _is_query(machine, calls)
+    if runner.spent_s > TURN_S and not are_built_in(calls):
+        raise Rejected(SLOW)
+    return run_calls(
+        keys,
+        machine.functions,
+        calls,
+        {},
+        now=now,
+        inline_fields=INLINE_FIELDS,
+        runner=runner,
+        read_only=read_only,
+    )
+
+
+def _is_query(machine: RangeMachine, calls: Sequence[Call]) -> bool:
+    """False for a transaction's read, with which earlier releases also preview writes."""
+    return machine.keys.switched and bool(calls) and calls[0][0] != VERSION
 
 
 def _footprint(machine: RangeMachine, body: Sequence[Any]) -> Footprint:
@@ -235,9 +256,16 @@ class Replicas:
                 if rejected.code != SLOW or rejected.detail:
                     raise
             run = partial(run_calls, machine.keys.pinned(), machine.functions, body[0], {}, now=now)
-            return await self.tasks.in_thread(lambda: dumps(run()))
+            read_only = _is_query(machine, body[0])
+            return await self.in_worker(
+                machine, lambda runner: dumps(run(runner=runner, read_only=read_only))
+            )
 
         return await self.consistently(group, key, footprint, age, attempt, stale=stale)
+
+    async def in_worker(self, machine: RangeMachine, job: Callable[[Runner], T]) -> T:
+        result: T = await self.tasks.in_function_thread(partial(machine.machines.runner.in_worker, job))
+        return result
 
     async def consistently(
         self,

@@ -7,9 +7,11 @@ from typing import Any, Final
 import attrs
 
 from multiraft.errors import MultiraftError, ProposalDropped
-from multiraft.ranges.model.outcomes import AGAIN, BARRED, BLOCKED, REPLAYED, SLOW, error_of
+from multiraft.ranges.model.outcomes import AGAIN, BARRED, BLOCKED, REPLAYED, SLOW, STALE, error_of
 
 LIMIT_S_MIN: Final = 1.0
+STALE_MAX: Final = 5
+"""Failed guards in a row before a write takes locks. One wrong forecast can cost three."""
 
 
 @attrs.define
@@ -22,6 +24,7 @@ class Retry:
         batched: It shares entries. `AGAIN` then follows another request's progress, and costs it no time.
         queued: It has met a lock, so it must wait at the leader.
         alone: It waits or takes long, so it must not hold up a batch.
+        slow: As a write, its functions must run under locks, in a worker.
         settled: A reply was lost, and Settle found no receipt.
     """
 
@@ -31,11 +34,13 @@ class Retry:
     queued: bool = False
     alone: bool = False
     settled: bool = False
+    slow: bool = False
+    _stale: int = 0
     _since: float | None = None
 
     def progress(self) -> None:
         """A part of the request was accepted."""
-        self._since, self.queued = None, False
+        self._since, self.queued, self._stale = None, False, 0
 
     def check(self, key: bytes, code: int, detail: Any, now: float, limit_s: float) -> None:
         """Return if the request is to be sent again. Otherwise raise the error for its caller."""
@@ -45,7 +50,9 @@ class Retry:
         if code == BARRED and self.barred is not None:
             raise self.barred("another request has aborted the transaction")
         self.queued |= code == BLOCKED
-        self.alone |= code in (BLOCKED, SLOW)
+        self._stale = 0 if code == BLOCKED else self._stale + (code == AGAIN and detail == STALE)
+        self.slow |= code == SLOW or self._stale >= STALE_MAX
+        self.alone |= code == BLOCKED or self.slow
         self.settled |= code == BARRED and detail is None
         if code == AGAIN and self.batched:
             return

@@ -140,8 +140,9 @@ class Sender:
             self.in_task(batch, partial(self._send_gated, batch))
         elif batch.write and (held := self.replicas.pause.held) is not None:
             held.append(partial(self.send, batch))
-        elif first.span is not None and not (
-            batch.range.covers(*first.span) and (first.size <= self.small_bytes or not batch.write)
+        elif (batch.write and first.retry is not None and first.retry.slow) or (
+            first.span is not None
+            and not (batch.range.covers(*first.span) and (first.size <= self.small_bytes or not batch.write))
         ):
             self.in_task(batch, partial(self._coordinate, first))
         elif batch.write:
@@ -315,10 +316,13 @@ class _Writes:
                 raise
             if sender.proposer.large_values and first.calls:
                 await sender._coordinate(first)
-            elif sender.legacy.fits(first, error.limit):
-                sender.finish_legacy(self._batch, await sender.legacy.write(self._batch))
-            else:
+            elif not sender.legacy.fits(first, error.limit):
                 raise
+            elif sender.peers.current and type(first.body) is Body:
+                first.retry = Retry(slow=True)
+                await sender._coordinate(first)
+            else:
+                sender.finish_legacy(self._batch, await sender.legacy.write(self._batch))
 
     async def _settle(self, error: OutcomeUnknown) -> None:
         self._finish(await self._sender.proposer.find_out(self._entry, error))

@@ -16,6 +16,8 @@ Ts = TypeVarTuple("Ts")
 
 PARALLEL_MAX: Final = 256
 READERS_MAX: Final = 2
+FUNCTIONS_MAX: Final = 4
+"""Threads for slow functions. They are apart, so that a runaway one holds up no scan or expiry."""
 
 
 async def gather(run: Callable[[A], Awaitable[R]], arguments: Sequence[A]) -> list[R]:
@@ -52,6 +54,7 @@ class Tasks:
         self.closed = False
         self.running = 0
         self._readers = trio.CapacityLimiter(READERS_MAX)
+        self._functions = trio.CapacityLimiter(FUNCTIONS_MAX)
 
     def check_open(self) -> None:
         if self.closed:
@@ -70,6 +73,9 @@ class Tasks:
         if not self.closed:
             self.running += 1
             self.nursery.start_soon(run)
+
+    async def in_function_thread(self, job: Callable[[], R]) -> R:
+        return await trio.to_thread.run_sync(job, limiter=self._functions, abandon_on_cancel=True)
 
     async def in_thread(self, job: Callable[[], R]) -> R:
         return await trio.to_thread.run_sync(job, limiter=self._readers, abandon_on_cancel=True)

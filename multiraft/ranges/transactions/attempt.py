@@ -18,6 +18,7 @@ from multiraft.ranges.model.commands import (
     Body,
     Call,
     Prepare,
+    are_built_in,
     body_of,
     chunk_of,
     with_locks,
@@ -29,12 +30,13 @@ from multiraft.ranges.model.errors import (
     TransactionTooLarge,
     UpgradeInProgress,
 )
-from multiraft.ranges.model.functions import STAGED
+from multiraft.ranges.model.functions import EFFECT, PUT, STAGED, frees_space
 from multiraft.ranges.model.limits import BYTES_MAX
-from multiraft.ranges.model.outcomes import BARRED_NOW, REPLAYED, code_of
+from multiraft.ranges.model.outcomes import BARRED_NOW, REPLAYED, code_of, error_of
 from multiraft.ranges.model.spans import Span
-from multiraft.ranges.model.tokens import Token, replayed
+from multiraft.ranges.model.tokens import Replayed, Token, replayed
 from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.requests.previews import Preview, preview_ranges
 from multiraft.ranges.requests.proposer import DROP_BYTES, Proposer
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import Read, SeenSpan, check_size, keys_of
@@ -49,6 +51,10 @@ CALL_ERRORS: Final = (Abort, FunctionFailed, TransactionTooLarge)
 
 class Restart(Conflict):
     """The attempt can never commit, but another one can."""
+
+
+class Slow(Restart):
+    """The leader cannot run a call while it appends. The next attempt has to be `slow`."""
 
 
 @attrs.define
@@ -111,6 +117,7 @@ class Attempt:
         anchor: Set by the first `lock` or `commit` if it is not given.
         failed: A Prepare had an unknown outcome, so the attempt must not commit.
         shared: `lock` takes shared locks. A write to such a key still waits for the other holders.
+        slow: `commit` locks the keys, has workers run the functions, and commits their effects.
     """
 
     def __init__(
@@ -119,7 +126,7 @@ class Attempt:
         self._proposer, self._recovery, self._tasks = proposer, recovery, tasks
         self._host, self._ranges = proposer.router.host, proposer.router.ranges
         self.id, self.age, self.anchor = proposer.new_id(), age, anchor
-        self.failed = self.shared = False
+        self.failed = self.shared = self.slow = False
         self._spans: dict[Range, Span] = {}
         """Where it may have locks."""
         self._results: dict[int, Any] = {}
@@ -175,8 +182,42 @@ class Attempt:
         """Return the calls' results. Raises: Restart, and the errors of `Database.batch`."""
         if self.failed:
             raise Restart("a lock request had an unknown outcome")
-        work = Work(dict(enumerate(calls)), [*reads])
         self.anchor = self.anchor or (calls[0][1] if calls else reads[0].key)
+        if not self.slow:
+            return await self._commit(calls, reads, token)
+        results, effects = await self._preview(calls, reads)
+        if token is not None and token.results is None:
+            token = token._replace(results=results)
+        stored = await self._commit(effects, (), token)
+        return stored if isinstance(stored, Replayed) else results
+
+    async def _preview(self, calls: Sequence[Call], reads: Sequence[Read]) -> tuple[list[Any], list[Call]]:
+        """Return the calls' results, and built-in calls that do the same."""
+        frees = {call[1]: True for call in calls if call[0] not in (PUT, EFFECT)}
+        self.shared, work = False, Work(reads=[*reads], locks=[*frees])
+        # The locks come first: nothing else keeps the items as they are until the effects commit.
+        while work:
+            work = await self._prepare_all(work.by_range(self._ranges), Work())
+        previewed = [call for call in calls if call[1] in frees]
+        (failure, found, effects), _, ranges = await preview_ranges(
+            self._proposer, Preview(previewed, (), None), self.age
+        )
+        if failure is not None:
+            # One read is consistent without the locks, and a runaway function must not run again.
+            if (ranges > 1 or reads) and not await self.held_its_locks():
+                raise Restart("another request has aborted the transaction")
+            raise error_of(*failure)
+        for call in previewed:
+            frees[call[1]] &= frees_space(call, self._proposer.peers.functions)
+        results, others = iter(found), [call for call in calls if call[1] not in frees]
+        self._retry.progress()
+        return (
+            [next(results) if call[1] in frees else None for call in calls],
+            [*others, *([EFFECT, key, frees[key], *rest] for key, *rest in effects)],
+        )
+
+    async def _commit(self, calls: Sequence[Call], reads: Sequence[Read], token: Token | None) -> list[Any]:
+        work = Work(dict(enumerate(calls)), [*reads])
         if token is not None and token.results is None:
             token = token._replace(results=self._results)
         while True:
@@ -190,7 +231,7 @@ class Attempt:
             if size > self._room(home):
                 if own:
                     work = await self._prepare_all({home: own}, Work())
-                elif token and type(token.results) is not int and self._proposer.large_values:
+                elif token and type(token.results) is not int and (self._proposer.large_values or self.slow):
                     token = token._replace(results=await self._stage(self.anchor, RESULTS, token.results))
                 else:
                     raise TransactionTooLarge(
@@ -209,7 +250,12 @@ class Attempt:
                 return [results[at] for at in range(len(calls))]
             if outcome[0] == REPLAYED:
                 return replayed(outcome[1])
-            self._proposer.check_retry(self._retry, self.anchor, *outcome)
+            self._check_retry(self.anchor, outcome)
+
+    def _check_retry(self, key: bytes, outcome: Sequence[Any]) -> None:
+        self._proposer.check_retry(self._retry, key, *outcome)
+        if self._retry.slow:
+            raise Slow
 
     def _room(self, range_: Range) -> int:
         group = self._host.groups.get(range_.group)
@@ -257,10 +303,10 @@ class Attempt:
             if (fits := size <= self._room(range_)) or len(work) == 1:
                 break
             left.add(work.split_off_half())
-        if not fits and work.calls and self._proposer.large_values:
+        if not fits and work.calls:
             ((at, call),) = work.calls.items()
-            if call[0] != STAGED:
-                left.calls[at] = (STAGED, call[1], at, await self._stage(call[1], at, call))
+            if call[0] != STAGED and (self._proposer.large_values or self.slow or call[0] == EFFECT):
+                left.calls[at] = await self._stage_call(at, call)
                 return None
         try:
             results = await self._send_prepare(range_, span, request, locks)
@@ -273,14 +319,32 @@ class Attempt:
             self._results.update(zip(work.calls, results, strict=True))
         return None
 
+    async def _stage_call(self, position: int, call: Call) -> Call:
+        key = call[1]
+        if call[0] == EFFECT:  # its preview has checked the size
+            return (
+                STAGED,
+                key,
+                position,
+                await self._send_chunks(key, position, dumps(call), call[2]),
+                call[2],
+            )
+        if self._proposer.peers.current and not are_built_in([call]):
+            raise Slow
+        return STAGED, key, position, await self._stage(key, position, call)
+
     async def _stage(self, key: bytes, position: int, value: object) -> int:
         """Send a value to the key's range in chunks (staging.py). Returns its size."""
-        data, sent = dumps(value), 0
+        data = dumps(value)
         check_size(len(data) - HEADER_BYTES, self._max_bytes)
+        return await self._send_chunks(key, position, data, False)
+
+    async def _send_chunks(self, key: bytes, position: int, data: bytes, frees: bool) -> int:
+        sent = 0
         while sent < len(data):
             range_ = self._ranges.find(key)
             size = max(self._room(range_) - 2 * len(key) - len(self._host.address), HEADER_BYTES)
-            request = chunk_of(position, data[sent : sent + size])
+            request = chunk_of(position, data[sent : sent + size], frees)
             if await self._send_prepare(range_, (key, key + b"\0"), request, [key]) is not None:
                 sent += size
         return len(data)
@@ -300,7 +364,7 @@ class Attempt:
                 raise
             raise Restart(str(error)) from None
         if code_of(outcome) is not None:
-            self._proposer.check_retry(self._retry, entry.key, *outcome)
+            self._check_retry(entry.key, outcome)
             return None
         self._retry.progress()
         self._has_prepared = True

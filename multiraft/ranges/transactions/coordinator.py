@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -15,7 +16,7 @@ from multiraft.ranges.model.values import copied
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, check_size
 from multiraft.ranges.requests.sender import Sender, SpansRanges
-from multiraft.ranges.transactions.attempt import Attempt, Restart, Work
+from multiraft.ranges.transactions.attempt import Attempt, Restart, Slow, Work
 from multiraft.ranges.transactions.reads import read_ranges
 from multiraft.ranges.transactions.transaction import HostTransaction, Transaction
 
@@ -50,29 +51,42 @@ class Coordinator:
         limit = max(BYTES_MAX, self._sender.host.config.max_proposal_bytes)
         check_size(request.size - min(len(request.calls), KEYS_MAX) * OVERHEAD_BYTES, limit)
         token, age = request.token, request.age or self._sender.proposer.new_id()
+        slow = request.retry is not None and request.retry.slow
 
         async def attempt(_: int) -> list[Any]:
-            return await self._commit(request.calls, request.reads, token, age)
+            return await self._commit(request.calls, request.reads, token, age, slow=slow)
 
         return await self._repeat(attempt, token)
 
     async def _commit(
-        self, calls: Sequence[Call], reads: Sequence[Read], token: Token | None, age: bytes
+        self,
+        calls: Sequence[Call],
+        reads: Sequence[Read],
+        token: Token | None,
+        age: bytes,
+        *,
+        slow: bool = False,
     ) -> list[Any]:
         await self._sender.replicas.pause.wait()
-        with self._new_attempt(age, b"" if token is None else token.anchor) as attempt:
+        with self._new_attempt(age, b"" if token is None else token.anchor) as attempt, suppress(Slow):
+            attempt.slow = slow
             return await attempt.commit(calls, reads, token)
+        assert not slow, "built-in calls are never slow"
+        return await self._commit(calls, reads, token, age, slow=True)
 
     async def transact(self, body: Body, token: Token | None) -> Any:
-        age, has_written = self._sender.proposer.new_id(), False
+        age, has_written, slow = self._sender.proposer.new_id(), False, False
 
         async def run(locking: Attempt | None) -> list[Any]:
-            nonlocal has_written
+            nonlocal has_written, slow
             tx = HostTransaction(self._sender, age, locking)
             try:
                 return await self._run_body(body, tx, token)
+            except Slow:
+                slow = True
+                raise
             finally:
-                has_written |= bool(tx._calls)
+                has_written |= bool(tx._written)
 
         async def attempt(number: int) -> list[Any]:
             if number < OPTIMISTIC_ATTEMPTS or not self._sender.peers.upgraded:
@@ -80,7 +94,7 @@ class Coordinator:
             await self._sender.replicas.pause.wait()
             with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
                 # Readers with exclusive locks would run one at a time, and writers queue behind them all.
-                locking.shared = not has_written
+                locking.shared, locking.slow = not has_written, slow
                 return await run(locking)
 
         return (await self._repeat(attempt, token))[0]
@@ -119,7 +133,7 @@ class Coordinator:
         except Exception:
             await self._check_consistent(tx)
             raise
-        if isinstance(result, ReadOnly) and not tx._calls:
+        if isinstance(result, ReadOnly) and not tx._written:
             token = None
         if token is not None:
             result = copied(result)
@@ -156,7 +170,7 @@ class Coordinator:
                 held = False
             if not held:
                 raise Restart("another request has aborted the transaction")
-        elif tx._read_requests > (0 if tx._calls else 1):
+        elif tx._read_requests > (0 if tx._written else 1):
             try:
                 await read_ranges(self._sender, Work(reads=tx._reads()), tx._age)
             except WatchConflict as error:

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import random
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from itertools import islice
 from typing import Any, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
 from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.effects import Layer, field_bytes, unpack
 from multiraft.ranges.model.errors import Abort, FunctionFailed, TransactionTooLarge, WatchConflict
-from multiraft.ranges.model.functions import GET, PUT, VERSION
-from multiraft.ranges.model.item import Item, Pair, overlay
+from multiraft.ranges.model.functions import EFFECT, GET, PUT, VERSION, AnyFunction, frees_space
+from multiraft.ranges.model.item import Effect, Item, Pair, overlay
 from multiraft.ranges.model.limits import KEYS_MAX, check_bytes, check_key
+from multiraft.ranges.model.outcomes import AGAIN, error_of
 from multiraft.ranges.model.spans import within
 from multiraft.ranges.model.values import dumps
+from multiraft.ranges.requests.previews import Preview, Previewed, preview_ranges
 from multiraft.ranges.requests.request import (
     OVERHEAD_BYTES,
     Invocation,
@@ -30,6 +35,7 @@ from multiraft.ranges.requests.scans import Page, check_span, read_page
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Attempt, Work
 from multiraft.ranges.transactions.reads import read_ranges
+from multiraft.ranges.transactions.writes import Writes
 
 Ts = TypeVarTuple("Ts")
 R = TypeVar("R")
@@ -42,6 +48,9 @@ class Catalog(Protocol):
 
     def writes(self, calls: Sequence[Call]) -> bool: ...
 
+    @property
+    def functions(self) -> Mapping[str, AnyFunction]: ...
+
 
 class Transaction(ABC):
     """One attempt of `Database.transact`. Reads are awaited; writes are buffered until the body returns.
@@ -51,13 +60,22 @@ class Transaction(ABC):
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
-        self._calls: list[Call] = []
-        self._written: dict[bytes, list[Call]] = {}
-        """For each key, the buffered calls since its last put or delete."""
+        self._writes = Writes()
+        self._written = self._writes.by_key
+        self._turn: AbstractAsyncContextManager[object] = trio.StrictFIFOLock()
+        """Previews run in the order in which they were called."""
+        self._previews = 0
         self._keys: set[bytes] = set()
         self._size = 0
         self._too_large: TransactionTooLarge | None = None
         self._is_open = True
+
+    @property
+    def _calls(self) -> list[Call]:
+        return self._writes.calls()
+
+    async def _checkpoint(self) -> None:
+        await trio.lowlevel.checkpoint()
 
     async def get(self, key: bytes) -> bytes | None:
         """Return a key's value, after this transaction's puts and deletes.
@@ -67,8 +85,8 @@ class Transaction(ABC):
         """
         check_key(key)
         if key in self._written:
-            await trio.lowlevel.checkpoint()
-            return self._buffered(key)
+            await self._checkpoint()
+            return self._writes.value(key)
         value: bytes | None = (await self._run([(GET, key)]))[0]
         return value
 
@@ -85,7 +103,7 @@ class Transaction(ABC):
         while at is not None and (end is None or at < end) and len(found) < wanted:
             page = await self._page(at, end, wanted - len(found))
             self._use(key for key, _ in page.items)
-            own = {key: self._buffered(key) for key in self._written if within(key, at, page.end)}
+            own = {key: self._writes.value(key) for key in self._written if within(key, at, page.end)}
             found += islice(overlay(iter(page.items), own, at, page.end), wanted - len(found))
             at = page.end
         return found
@@ -108,7 +126,7 @@ class Transaction(ABC):
         """Like `call`, but also return the result that the call will have.
 
         A replica runs the key's buffered calls and this one without storing anything. That counts as a read
-        of the key. `item.now_ms` can be later when the transaction commits.
+        of the key, and exactly those changes are committed. Concurrent previews run in order.
         """
         result: R = (await self.preview_many([(function, key, *args)]))[0]
         return result
@@ -116,11 +134,57 @@ class Transaction(ABC):
     async def preview_many(self, calls: Iterable[Invocation]) -> list[Any]:
         """`preview` for several `(function, key, *args)`, with one request for each range."""
         made = [*map(self._catalog.make_call, calls)]
-        results = await self._run(made)
-        for call in made:
+        keys, position = [*dict.fromkeys(call[1] for call in made)], self._writes.reserve(len(made))
+        self._use(keys)
+        if not (self._previews or self._catalog.writes(made) or any(key in self._written for key in keys)):
+            return await self._execute(keys, made)
+        self._previews += 1
+        try:
+            async with self._turn:
+                return await self._preview_at(position, keys, made)
+        finally:
+            self._previews -= 1
+
+    async def _preview_at(self, position: int, keys: Sequence[bytes], made: Sequence[Call]) -> list[Any]:
+        self._use(())
+        writes, name = self._writes, random.SystemRandom().getrandbits(128).to_bytes(16)
+        earlier = sorted(each for key in keys for each in writes.before(key, position)[1].items())
+        calls = [*(call for _, call in earlier), *made]
+        for by_name in (True, False):
+            answer = await self._preview(Preview(calls, writes.bases(keys, position, by_name=by_name), name))
+            if answer is None:
+                results = await self._execute(keys, calls)
+                for at, call in enumerate(made, position):
+                    if self._catalog.writes([call]):
+                        self._buffer(call, at)
+                return results[len(earlier) :]
+            failure, results, packed = answer
+            if failure is None or failure[0] != AGAIN:
+                break
+        if failure is not None:
+            raise error_of(*failure)
+        effects, written = {each[0]: unpack(each) for each in packed}, dict[bytes, list[Call]]()
+        for call in calls:
             if self._catalog.writes([call]):
-                self._buffer(call)
-        return results
+                written.setdefault(call[1], []).append(call)
+        for at, key in enumerate(keys, position):
+            if key in effects or key in written or any(writes.before(key, at)):
+                self._fold(key, at, effects.get(key), written.get(key, ()), name)
+        self._use((), sum(_size(call) for call in made if self._catalog.writes([call])))
+        return results[len(earlier) :]
+
+    def _fold(
+        self, key: bytes, at: int, effect: Effect | None, calls: Sequence[Call], name: bytes | None
+    ) -> None:
+        draft = self._writes.fold(key, at, effect)
+        draft.name = name
+        draft.frees_space &= all(frees_space(call, self._catalog.functions) for call in calls)
+        if calls:
+            draft.is_put = calls[-1][0] == PUT
+
+    def _copy(self, item: Item) -> Copy:
+        """For the store's scripts. `item` must be all that a preview has just shown of its key."""
+        return Copy(self, item)
 
     async def check(self, seen: Sequence[Seen]) -> None:
         """Raise `WatchConflict` if a key has changed since `Database.watch`. Counts as a read of the keys."""
@@ -145,22 +209,9 @@ class Transaction(ABC):
         """Run a function when the transaction commits. If it raises, nothing is applied."""
         self._buffer(self._catalog.make_call((function, key, *args)))
 
-    def _buffer(self, call: Call) -> None:
-        key = call[1]
-        self._use((key,), max(len(dumps(call)) - OVERHEAD_BYTES, OVERHEAD_BYTES))
-        self._calls.append(call)
-        if call[0] == PUT:
-            self._written.pop(key, None)
-        self._written.setdefault(key, []).append(call)
-
-    def _buffered(self, key: bytes) -> bytes | None:
-        name, _, *arguments = self._written[key][-1]
-        if name != PUT:
-            raise ValueError(
-                f"key {key!r} cannot be read after call() in the same transaction; use preview()"
-            )
-        value: bytes | None = arguments[0]
-        return value
+    def _buffer(self, call: Call, position: int | None = None) -> None:
+        self._use((call[1],), _size(call))
+        self._writes.add(call, self._writes.reserve(1) if position is None else position)
 
     def _use(self, keys: Iterable[bytes], size: int = 0) -> None:
         if not self._is_open:
@@ -172,16 +223,23 @@ class Transaction(ABC):
         try:
             check_key_count(len(self._keys))
             check_size(self._size)
+            self._writes.check_size()
         except TransactionTooLarge as error:
             self._too_large = error
             raise
 
     async def _run(self, calls: Sequence[Call]) -> list[Any]:
-        """Run calls on top of the buffered ones without storing anything, and record the reads."""
+        """Run read-only calls on the stored items, and record the reads."""
         keys = [*dict.fromkeys(call[1] for call in calls)]
         self._use(keys)
-        earlier = [call for key in keys for call in self._written.get(key, ())]
-        return (await self._execute(keys, [*earlier, *calls]))[len(earlier) :]
+        return await self._execute(keys, calls)
+
+    async def _preview(self, _preview: Preview, /) -> Sequence[Any] | None:
+        """Return the fields of `Previewed`, and record the reads. None while a host cannot commit effects."""
+        return None
+
+    def _commits_effects(self) -> bool:
+        return False
 
     @abstractmethod
     async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
@@ -190,6 +248,42 @@ class Transaction(ABC):
     @abstractmethod
     async def _page(self, start: bytes, end: bytes | None, limit: int) -> Page:
         """Read and record one page of stored items."""
+
+
+def _size(call: Call) -> int:
+    if call[0] == EFFECT:
+        effect = unpack([call[1], *call[3:]])
+        return max(field_bytes(effect)[0] + len(effect.value or b""), OVERHEAD_BYTES)
+    return max(len(dumps(call)) - OVERHEAD_BYTES, OVERHEAD_BYTES)
+
+
+class Copy:
+    """A whole item on the coordinating host, so that previews on it need no read."""
+
+    def __init__(self, tx: Transaction, item: Item) -> None:
+        self._tx, self._key, self._layer = tx, item.key, Layer(item._effect(item.key))
+
+    def value_bytes(self) -> int:
+        return len(self._layer.last.value or b"")
+
+    def preview(self, function: AnyFunction, now_ms: int, *args: Any) -> Any:
+        tx, key, item = self._tx, self._key, self._layer.cover(Item(self._key, now_ms))
+        expires_ms, result = item.expires_ms, function(item, *args)
+        if function.read_only:
+            return result
+        if item._writes and (
+            item.value is None or (item.expires_ms != expires_ms and 0 < item.expires_ms <= now_ms)
+        ):
+            item.delete()
+        effect, position = item._effect(key) if item._writes else None, tx._writes.reserve(1)
+        if effect is not None:
+            self._layer.add(effect)
+        if tx._commits_effects() and not tx._writes.before(key, position)[1]:
+            tx._fold(key, position, effect, [(function.name, key)], None)
+            tx._use((key,), OVERHEAD_BYTES)
+        else:
+            tx.call(function, key, *args)
+        return result
 
 
 class HostTransaction(Transaction):
@@ -213,10 +307,26 @@ class HostTransaction(Transaction):
         self._read_requests += 1
         return page
 
-    async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
+    async def _lock(self, keys: Sequence[bytes]) -> None:
         if self._locking is not None and (new := [key for key in keys if key not in self._locked]):
             await self._locking.lock(new)
             self._locked.update(new)
+
+    def _commits_effects(self) -> bool:
+        return self._sender.peers.current
+
+    async def _preview(self, preview: Preview, /) -> Previewed | None:
+        self._sender.tasks.check_open()
+        if not await self._sender.peers.is_upgraded() or not self._commits_effects():
+            return None
+        await self._lock(preview.keys())
+        previewed, versions, reads = await preview_ranges(self._sender.proposer, preview, self._age)
+        self._read_requests += reads
+        self._versions |= {Seen(*each): None for each in versions.items()}
+        return previewed
+
+    async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
+        await self._lock(keys)
         try:
             return await self._read(keys, calls)
         except (Abort, FunctionFailed, TransactionTooLarge):

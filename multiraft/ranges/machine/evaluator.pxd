@@ -1,0 +1,20 @@
+import cython
+
+from multiraft.ranges.machine.execution cimport packed_effect
+from multiraft.ranges.machine.forecast cimport Forecast, is_predictable
+from multiraft.ranges.model.commands cimport are_built_in, decode, encode, evaluated_body, has_functions
+from multiraft.ranges.model.commands cimport may_have_functions
+from multiraft.ranges.model.effects cimport unpack
+
+@cython.final
+cdef class Evaluator:
+    cdef public Forecast forecast
+    cdef public bint _sent_back
+    cdef public Py_ssize_t _room, _most
+    cdef public object _machine, _reached, _term, until
+
+    cpdef Forecast _forecast(self, index, term, applied)
+    cpdef _entry(self, Forecast forecast, command)
+    cpdef _request(self, Forecast forecast, id_, body, bint stores)
+    cpdef _load(self, Forecast forecast, id_, body, dict items)
+    cpdef _run(self, Forecast forecast, body, dict items, list guards, list effects)

@@ -1,0 +1,118 @@
+"""Interrupts a function that runs for too long, by raising an exception in its thread.
+
+Signals reach only the main thread, and tracing slows every line. This module must not be compiled: only the
+interpreter delivers such an exception. Time is counted in ticks of the watching thread, so a stopped process
+or a garbage collection is not held against a function.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import threading
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from multiraft.ranges.model.item import Item
+
+TICKS_MIN: Final = 4
+IDLE_TICKS: Final = 40
+"""The thread ends after this many ticks without a call."""
+
+_raise_in: Final = ctypes.pythonapi["PyThreadState_SetAsyncExc"]
+
+
+class Interrupted(BaseException):
+    """Not an `Exception`, so that the function does not swallow it."""
+
+
+def _deliver() -> None:
+    """Entering a Python function raises an interrupt that is pending."""
+
+
+class Watchdog:
+    """Watches the calls of the thread that made it."""
+
+    def __init__(self, tick_s: float) -> None:
+        self._tick_s = tick_s
+        self._target = ctypes.c_ulong(threading.get_ident())
+        self._lock, self._closed = threading.Lock(), threading.Event()
+        self._thread: threading.Thread | None = None
+        self._limit_s = 0.0
+        self._number = 0
+        """Grows when a call starts."""
+        self._overdue = 0
+        """The number of the last call that reached its limit."""
+        self._armed = self._firing = False
+
+    def run(self, job: Callable[..., Any], item: Item, arguments: Sequence[Any], limit_s: float) -> Any:
+        """Return `job(item, *arguments)`. Raises: Interrupted, also if the job has caught that."""
+        self._limit_s = limit_s
+        self._number += 1
+        if self._thread is None:
+            self._start()
+        item._watchdog = self
+        try:
+            try:
+                self._armed = True
+                result = job(item, *arguments)
+            finally:
+                self._armed = False
+                if self._firing:
+                    self.pause()
+        except BaseException as error:
+            if self._overdue != self._number:
+                raise
+            raise Interrupted().with_traceback(error.__traceback__) from None
+        finally:  # again, because the interrupt can arrive in the inner clause
+            self._armed, self._limit_s, item._watchdog = False, 0.0, None
+        if self._overdue == self._number:
+            raise Interrupted
+        return result
+
+    def pause(self) -> None:
+        """No interrupt arrives after this has returned."""
+        # Each side sets its own flag before it reads the other's, so at least one sees the other.
+        self._armed = False
+        if self._firing:
+            with self._lock:
+                self._firing = False
+            _deliver()
+
+    def resume(self) -> None:
+        self._armed = True
+        if self._overdue == self._number:
+            raise Interrupted
+
+    def close(self) -> None:
+        self._closed.set()
+        with self._lock:
+            thread = self._thread
+        if thread is not None:
+            thread.join()
+
+    def _start(self) -> None:
+        with self._lock:
+            if self._thread is None:
+                thread = threading.Thread(target=self._watch, name="multiraft-watchdog", daemon=True)
+                thread.start()
+                self._thread = thread
+
+    def _watch(self) -> None:
+        number, ticks, fired = self._number, 0, 0
+        while not self._closed.wait(self._tick_s):
+            if number != self._number:
+                number, ticks, fired = self._number, 0, 0
+            ticks += 1
+            limit_s = self._limit_s
+            if limit_s and ticks * self._tick_s >= limit_s and ticks >= fired + TICKS_MIN:
+                fired = ticks
+                with self._lock:
+                    self._overdue, self._firing = number, True
+                    if self._armed and number == self._number:
+                        _raise_in(self._target, ctypes.py_object(Interrupted))
+            elif not limit_s and ticks >= IDLE_TICKS:
+                with self._lock:
+                    thread, self._thread = self._thread, None
+                    if number == self._number:
+                        return
+                    self._thread = thread

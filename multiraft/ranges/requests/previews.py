@@ -1,0 +1,227 @@
+"""Runs calls on a replica without storing anything, and returns their effects for a transaction to commit.
+
+A transaction's earlier effects on a key are that key's *base*. The replica keeps a large base under a name,
+so that a loop of previews need not send it each time. That is only a cache: the transaction has all of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from multiraft.groups.group import Group
+from multiraft.ranges.machine.execution import packed_effect, run_calls
+from multiraft.ranges.machine.keyspace import Keyspace
+from multiraft.ranges.machine.machine import RangeMachine
+from multiraft.ranges.machine.runner import TURN_S, Runner
+from multiraft.ranges.model.commands import Call, is_call
+from multiraft.ranges.model.effects import Layer, Packed, check_effect_bytes, field_bytes, is_packed, unpack
+from multiraft.ranges.model.errors import TransactionTooLarge
+from multiraft.ranges.model.functions import STAGED
+from multiraft.ranges.model.limits import check_key
+from multiraft.ranges.model.locks import Footprint
+from multiraft.ranges.model.outcomes import AGAIN, SLOW, TOO_LARGE, Rejected
+from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.requests.proposer import Proposer
+from multiraft.ranges.requests.replica import INLINE_FIELDS, Replicas
+from multiraft.ranges.requests.retry import Retry
+from multiraft.ranges.requests.tasks import gather
+
+PREVIEW: Final = "ranges-preview"
+NAMED_FIELDS: Final = 16
+"""A base with more fields is kept by the replica."""
+KEPT_BYTES_MAX: Final = 16 << 20
+FIELD_BYTES: Final = 128
+"""What a kept field takes beside its data."""
+
+
+class Preview(NamedTuple):
+    """Calls to run on top of earlier effects.
+
+    Attributes:
+        bases: Packed effects, or `[key, name]` for those that an earlier preview has left.
+        name: For what this one leaves. None if it is the last one, and known to be slow.
+    """
+
+    calls: Sequence[Call]
+    bases: Sequence[Sequence[Any]]
+    name: bytes | None
+
+    @classmethod
+    def checked(cls, request: Any) -> Preview:
+        """For one that a client has sent. Raises: TypeError, ValueError."""
+        match request:
+            case [list(calls), list(bases), bytes(name)] if len(name) <= 16 and all(map(is_call, calls)):
+                for call in calls:
+                    check_key(call[1])
+                named = [each for each in bases if not is_packed(each)]
+                if all([*map(type, each)] == [bytes, bytes] for each in named) and all(
+                    call[0] != STAGED for call in calls
+                ):
+                    return cls(calls, bases, name)
+        raise TypeError("a preview has an argument of the wrong type")
+
+    def keys(self) -> list[bytes]:
+        return [*dict.fromkeys(call[1] for call in self.calls)]
+
+
+class Previewed(NamedTuple):
+    """The answer to a `Preview`.
+
+    Attributes:
+        failure: The outcome of the first call that failed. `AGAIN` if a named base is not there.
+        effects: Packed, and relative to the bases.
+    """
+
+    failure: Sequence[Any] | None
+    results: list[Any]
+    effects: Sequence[Packed]
+
+
+class Previews:
+    """The replicas' side."""
+
+    def __init__(self, replicas: Replicas) -> None:
+        self._replicas = replicas
+        self._kept: dict[tuple[bytes, bytes], Layer] = {}
+        """By key and name, oldest first. `version` holds the size."""
+        self._kept_bytes = 0
+
+    async def serve(self, group: Group, key: bytes, data: bytes, age: bytes) -> object:
+        """Answers the versions of the keys, followed by the fields of `Previewed`."""
+        preview = Preview(*loads(data))
+        footprint = Footprint(dict.fromkeys(preview.keys(), False))
+        run = partial(self._attempt, preview, footprint)
+        return [await self._replicas.consistently(group, key, footprint, age, run)]
+
+    async def _attempt(
+        self, preview: Preview, footprint: Footprint, machine: RangeMachine, now: int
+    ) -> bytes:
+        machine.check_keys(footprint)
+        layers: dict[bytes, Layer] = {}
+        for base in preview.bases:
+            # Taken out, so that a repeat of this request cannot use it in another thread.
+            layer = self._take((base[0], base[1])) if len(base) == 2 else _grown(None, base)
+            if layer is None:
+                return dumps([[], [AGAIN, None], [], []])
+            layers[base[0]] = layer
+        run, runner = partial(_run, machine, preview.calls, layers, now), machine.machines.runner
+        answer = None
+        if preview.name is not None and runner.spent_s <= TURN_S:
+            try:
+                answer = run(machine.keys, INLINE_FIELDS, runner)
+            except Rejected as rejected:
+                if rejected.detail:  # keys have to expire first
+                    raise
+        if answer is None:
+            answer = await self._replicas.in_worker(machine, partial(run, machine.keys.pinned(), inf))
+        versions, previewed = answer
+        if preview.name is not None and previewed.failure is None:
+            for effect in previewed.effects:
+                layers[effect[0]] = _grown(layers.get(effect[0]), effect)
+            self._keep(layers, preview.name)
+        return dumps([versions, *previewed])
+
+    def _take(self, name: tuple[bytes, bytes]) -> Layer | None:
+        layer = self._kept.pop(name, None)
+        self._kept_bytes -= 0 if layer is None else layer.version + len(layer.last.value or b"")
+        return layer
+
+    def _keep(self, layers: dict[bytes, Layer], name: bytes) -> None:
+        for key, layer in layers.items():
+            if len(layer.fields) > NAMED_FIELDS:
+                self._take((key, name))
+                layer.uncover()
+                self._kept[key, name] = layer
+                self._kept_bytes += layer.version + len(layer.last.value or b"")
+        while self._kept_bytes > KEPT_BYTES_MAX:
+            self._take(next(iter(self._kept)))
+
+
+def _grown(layer: Layer | None, packed: Packed) -> Layer:
+    effect = unpack(packed)
+    if layer is None:
+        layer = Layer(effect)
+    else:
+        layer.add(effect)
+    layer.version += sum(field_bytes(effect)) + FIELD_BYTES * len(effect.fields)
+    return layer
+
+
+def _run(
+    machine: RangeMachine,
+    calls: Sequence[Call],
+    layers: dict[bytes, Layer],
+    now: int,
+    keys: Keyspace,
+    inline_fields: float,
+    runner: Runner,
+) -> tuple[list[int], Previewed]:
+    """Raises: Rejected with `SLOW`. A failure is returned with the versions: it tells about the keys too."""
+    items = {key: keys.load(key, now) for key in dict.fromkeys(call[1] for call in calls)}
+    versions, results = [item.version or -1 - keys.mark for item in items.values()], list[object]()
+    for key in layers.keys() & items.keys():
+        layers[key].cover(items[key], True)  # if the stored item changes, the transaction cannot commit
+    try:
+        time = max(keys.time, now)
+        run_calls(
+            keys,
+            machine.functions,
+            calls,
+            items,
+            inline_fields=inline_fields,
+            runner=runner,
+            time=time,
+            results=results,
+        )
+        effects = [packed_effect(key, item) for key, item in items.items() if item._writes]
+        sizes = [field_bytes(item._effect(key)) for key, item in items.items()]
+        written = sum(each[0] for each in sizes) + sum(len(each[1] or b"") for each in effects)
+        check_effect_bytes(written, sum(each[1] for each in sizes))
+    except TransactionTooLarge as error:
+        return versions, Previewed([TOO_LARGE, str(error)], [None] * len(results), [])
+    except Rejected as rejected:
+        if rejected.code == SLOW:
+            raise
+        return versions, Previewed(rejected.outcome, [None] * len(results), [])
+    return versions, Previewed(None, results, effects)
+
+
+async def preview_ranges(
+    proposer: Proposer, preview: Preview, age: bytes
+) -> tuple[Previewed, dict[bytes, int], int]:
+    """Preview in all ranges in parallel. Also returns the keys' versions, and the number of reads."""
+    router, retry, reads = proposer.router, Retry(), 0
+    results: list[Any] = [None] * len(preview.calls)
+    versions, effects, failures = dict[bytes, int](), list[Packed](), dict[int, Any]()
+    bases, left = {base[0]: base for base in preview.bases}, [*range(len(results))]
+
+    async def preview_part(positions: list[int]) -> bool:
+        part = Preview([preview.calls[at] for at in positions], (), preview.name)
+        keys = part.keys()
+        data = dumps([part.calls, [bases[key] for key in keys if key in bases], part.name])
+        arguments = [keys[0], data, age if retry.queued else b""]
+        (outcome,) = await router.at_key(keys[0], PREVIEW, arguments, again=True)
+        if type(outcome) is list:
+            proposer.check_retry(retry, keys[0], *outcome)
+            left.extend(positions)
+            return False
+        found, failure, some, changed = loads(outcome)
+        versions.update(zip(keys, found, strict=False))
+        effects.extend(changed)
+        if failure is not None:
+            failures[positions[min(len(some), len(positions) - 1)]] = failure
+        for at, result in zip(positions, some, strict=False):
+            results[at] = result
+        return True
+
+    while left:
+        parts: dict[object, list[int]] = {}
+        for at in sorted(left):
+            parts.setdefault(router.ranges.find(preview.calls[at][1]), []).append(at)
+        left.clear()
+        reads += sum(await gather(preview_part, [*parts.values()]))
+    previewed = Previewed(failures[min(failures)], [], []) if failures else Previewed(None, results, effects)
+    return previewed, versions, reads
