@@ -21,16 +21,18 @@ FILES_KEPT: Final = 1024
 """Descriptors kept back from connections of others; where fewer than twice as many exist, half of all."""
 DOORS: Final = 2
 """The addresses that a host accepts connections at: one for hosts, one for people and programs."""
+LASTING_SHARE: Final = 0.75
+"""The share of an address's connections that feeds, long polls and other streams can take."""
 
 
 class Visit:
     """One connection. `kept`: how many things are being done for its client."""
 
-    __slots__ = ("kept", "stream")
+    __slots__ = ("kept", "lasting", "stream", "visits")
 
-    def __init__(self, stream: trio.SocketStream) -> None:
-        self.stream = stream
-        self.kept = 0
+    def __init__(self, stream: trio.SocketStream, visits: Visits | None = None) -> None:
+        self.stream, self.visits = stream, visits
+        self.kept = self.lasting = 0
 
 
 _visit: ContextVar[Visit] = ContextVar("multiraft_visit")
@@ -55,6 +57,24 @@ def kept() -> Iterator[None]:
         visit.kept -= 1
 
 
+@contextmanager
+def lasting() -> Iterator[bool]:
+    """Count this task's connection as taken by a stream. Yields False if too many are."""
+    visit = _visit.get(None)
+    if visit is None or (visits := visit.visits) is None:
+        yield True
+    elif not visit.lasting and not visits.lasting_left:
+        yield False
+    else:
+        visits.lasting_left -= not visit.lasting
+        visit.lasting += 1
+        try:
+            yield True
+        finally:
+            visit.lasting -= 1
+            visits.lasting_left += not visit.lasting
+
+
 class Visits:
     """The connections of one address.
 
@@ -64,6 +84,7 @@ class Visits:
 
     def __init__(self, most: int) -> None:
         self._most = most
+        self.lasting_left = int(most * LASTING_SHARE)
         self._open: dict[Visit, None] = {}
         """The oldest first."""
 
@@ -78,7 +99,7 @@ class Visits:
                 return None
             del self._open[idle]
             idle.stream.socket.close()  # whoever waits for it there hears of that
-        visit = Visit(stream)
+        visit = Visit(stream, self)
         self._open[visit] = None
         _visit.set(visit)
         return visit

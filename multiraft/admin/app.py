@@ -48,6 +48,8 @@ def install(app: HttpApp, host: Host, guard: Guard, spans: Spans = by_key) -> No
     Args:
         spans: The groups in the order of their keys, for the page's heat map.
     """
+    app.guards[PREFIX] = guard.admits
+    app.guards.setdefault("", guard.admits)
     recorder = Recorder(host, spans)
     viewers = Viewers(recorder)
     app.beside(recorder.run)

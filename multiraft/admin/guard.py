@@ -77,6 +77,9 @@ class Guard:
         if failure is not None:
             raise Refused(failure)
 
+    def admits(self, header: Header) -> bool:
+        return self._refusal(header, changes=False) is None
+
     def _refusal(self, header: Header, *, changes: bool) -> Failure | None:
         if self.closed:
             return Failure(403, "Forbidden", OPEN_ADDRESS)

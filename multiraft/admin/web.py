@@ -6,90 +6,38 @@ import json
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from contextvars import ContextVar
-from typing import Any, Final, cast
+from functools import partial
+from typing import Any, Final
 
 import trio
-from quart import current_app, request
+from quart import request
 from quart.routing import QuartRule
 from quart.wrappers import Response
+from quart.wrappers.response import DataBody
 from quart_trio import QuartTrio
 from quart_trio.wrappers import TrioRequest
-from quart_trio.wrappers.request import TrioBody
-from werkzeug.exceptions import RequestEntityTooLarge, ServiceUnavailable
+from werkzeug.exceptions import RequestEntityTooLarge, RequestTimeout
 
-from multiraft.admin.reply_budget import ReplyBudget, Reservation
-from multiraft.transport.visits import kept, present
+from multiraft.admin.guard import Header
+from multiraft.admin.memory import BUSY, DECODED_FACTOR, SMALL_BYTES, MemoryBudget, Reservation
+from multiraft.admin.uploads import Upload
+from multiraft.errors import ProposalDropped
+from multiraft.transport.visits import kept, lasting, present
 
-BYTES_MAX: Final = 256 << 20
-"""Memory that all requests and answers of a process may hold together. Clients may send large bodies, or read
-no answers."""
+CHUNK_BYTES: Final = 256 << 10
+"""The HTTP server copies what it is given several times, so it gets a reply in pieces."""
+PUT_FACTOR: Final = 3
+"""Replaces `DECODED_FACTOR` for a body that is stored as it is."""
+TOO_MANY_STREAMS: Final = "too many of this host's connections are taken by feeds and other streams"
 
-
-BUSY: Final = "too many large requests and responses are in flight; try again"
-
-
-class Share:
-    """The share of that memory that one request holds until it is answered."""
-
-    held = 0
-    """Of all of them."""
-
-    def __init__(self) -> None:
-        self._bytes = 0
-
-    def take(self, count: int) -> bool:
-        """False: there is no room for so many more."""
-        if Share.held + count > BYTES_MAX:
-            return False
-        Share.held += count
-        self._bytes += count
-        return True
-
-    def give_back(self) -> None:
-        Share.held -= self._bytes
-        self._bytes = 0
-
-
-_share: ContextVar[Share] = ContextVar("multiraft_share")
-_stay: ContextVar[ExitStack] = ContextVar("multiraft_stay")
-
-
-class WholeBody(TrioBody):
-    """A request's body. A body that is too long is read to its end, and dropped.
-
-    Quart would answer at once. But httpx and others go on sending after an early answer, and hypercorn 0.18
-    then ends the connection: the client would never see the 413.
-    """
-
-    def __init__(self, expected_content_length: int | None, max_content_length: int | None) -> None:
-        super().__init__(expected_content_length, None)
-        self._max_bytes = max_content_length
-        self._bytes = 0
-        self._share = _share.get()
-        self.refused = False
-        """There is no room for it, as others hold too much."""
-
-    def append(self, data: bytes) -> None:
-        self._bytes += len(data)
-        self.refused = self.refused or not self._share.take(len(data))
-        if self.too_long or self.refused:
-            self._share.give_back()
-            self.clear()
-        else:
-            super().append(data)
-
-    @property
-    def too_long(self) -> bool:
-        return self._max_bytes is not None and self._bytes > self._max_bytes
+_exchange: ContextVar[_Exchange] = ContextVar("multiraft_exchange")
 
 
 class WholeRequest(TrioRequest):
-    body_class = WholeBody
-
     def __init__(self, *args: Any, **options: Any) -> None:
-        limit = options["max_content_length"] = options["scope"]["body_bytes_max"]
         super().__init__(*args, **options)
-        self.max_content_length = limit
+        self.body = upload = _exchange.get().upload
+        self.max_content_length = upload.max_bytes
 
 
 class MatchingRule(QuartRule):
@@ -107,18 +55,30 @@ def _no_address(*_: object, **__: object) -> tuple[str, str]:
 
 
 class _Exchange:
-    """Holds back `http.disconnect` while the end of the reply is being sent.
+    """One request, and the memory that it has.
 
-    hypercorn reports it from within that send, and Quart would cancel the send before it has restarted the
-    connection's idle timer.
+    It holds back `http.disconnect` while the end of the reply is being sent. hypercorn reports it from within
+    that send, and Quart would cancel the send before it has restarted the connection's idle timer.
     """
 
-    def __init__(self, receive: Any, send: Any) -> None:
+    def __init__(self, receive: Any, send: Any, upload: Upload) -> None:
         self._receive, self._send = receive, send
         self._ending = False
+        self.upload, self.running = upload, Reservation()
+        self.reply = Reservation(present())
+        self.stay = ExitStack()
 
     async def send(self, message: Any) -> None:
-        self._ending = message["type"] == "http.response.body" and not message.get("more_body")
+        if message["type"] == "http.response.start" and (visit := present()) is not None:
+            self.reply.disconnect = visit.stream.socket.close  # until now, delays were not the client's
+        elif message["type"] == "http.response.body":
+            body, self._ending = message.get("body", b""), not message.get("more_body")
+            if body and not self._ending:
+                for at in range(0, len(body), CHUNK_BYTES):
+                    chunk = body[at : at + CHUNK_BYTES]
+                    self.reply.sent += len(chunk)
+                    await self._send({**message, "body": chunk})
+                return
         await self._send(message)
 
     async def receive(self) -> Any:
@@ -147,9 +107,13 @@ class HttpApp(QuartTrio):
         self.config["BODY_HINT"] = body_hint
         self.config["BODY_TIMEOUT"] = body_timeout_s
         self.config["RESPONSE_TIMEOUT"] = None
-        self.before_request(_take_body)
-        self.after_request(_hold_answer)
-        self.replies = ReplyBudget()
+        self.before_request(self._take_body)
+        self.after_request(self._hold_answer)
+        self.memory = MemoryBudget()
+        self.replies = self.memory.replies
+        self.guards: dict[str, Callable[[Header], bool]] = {}
+        """By the longest prefix of its path: whether a request's credentials make its body worth keeping."""
+        self._arriving: dict[Upload, float] = {}
         self.body_limits: dict[str, int] = {}
         """Paths that have another limit than `body_bytes_max`."""
         self._under_way = 0
@@ -167,10 +131,11 @@ class HttpApp(QuartTrio):
 
     def reservation(self) -> Reservation:
         """The current request's place in the reply budget, which is released when the request ends."""
-        visit = present()
-        reservation = Reservation(visit, (lambda: None) if visit is None else visit.stream.socket.close)
-        _stay.get().callback(self.replies.release, reservation)
-        return reservation
+        return _exchange.get().reply
+
+    def try_stay(self) -> bool:
+        """Let the current request last as long as its client likes. False: others need the connection."""
+        return _exchange.get().stay.enter_context(lasting())
 
     async def bounded(self, read: Callable[[], Awaitable[Response]]) -> Response:
         """Return the reply of `read` once it fits the reply budget. `read` may be called again for that."""
@@ -191,16 +156,17 @@ class HttpApp(QuartTrio):
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         self._under_way += 1
-        scope["body_bytes_max"] = self.body_limits.get(scope.get("path"), self.config["MAX_CONTENT_LENGTH"])
-        share = Share()
-        _share.set(share)
+        limit = self.body_limits.get(scope.get("path"), self.config["MAX_CONTENT_LENGTH"])
+        upload = Upload(self.memory, self._arriving, limit, partial(self._is_authorized, scope))
+        exchange = _Exchange(receive, send, upload)
+        _exchange.set(exchange)
         try:
-            with ExitStack() as stay:
-                _stay.set(stay)
-                exchange = _Exchange(receive, send)
+            with exchange.stay:
                 await super().__call__(scope, exchange.receive, exchange.send)
         finally:
-            share.give_back()
+            upload.clear()
+            self.memory.running.release(exchange.running)
+            self.replies.release(exchange.reply)
             self._under_way -= 1
             if self._under_way == 0:
                 self._idle.unpark_all()
@@ -212,22 +178,51 @@ class HttpApp(QuartTrio):
         while self._under_way:
             await self._idle.park()
 
+    def _is_authorized(self, scope: Any) -> bool:
+        prefix = max(filter(scope["path"].startswith, self.guards), key=len, default=None)
+        headers = {
+            name.decode("latin-1"): value.decode("latin-1") for name, value in [*scope["headers"]][::-1]
+        }
+        return prefix is None or self.guards[prefix](headers.get)
 
-async def _take_body() -> None:
-    """Before every request, those that will be refused included: see `WholeBody`."""
-    await request.get_data()
-    body = cast("WholeBody", request.body)
-    if body.too_long:
-        hint = current_app.config["BODY_HINT"]
-        raise RequestEntityTooLarge(f"the body has more than {request.max_content_length} bytes{hint}")
-    if body.refused:
-        raise ServiceUnavailable(BUSY)
-    # Connections that have sent no whole request may be closed to make room for others.
-    _stay.get().enter_context(kept())
+    async def _take_body(self) -> Response | None:
+        """Before every request, those that will be refused included: see `Upload`."""
+        exchange = _exchange.get()
+        upload = exchange.upload
+        with trio.move_on_after(self.config["BODY_TIMEOUT"]) as waiting:
+            await upload.wait_complete()
+        if waiting.cancelled_caught:
+            raise RequestTimeout
+        if upload.size > upload.max_bytes:
+            hint = self.config["BODY_HINT"]
+            raise RequestEntityTooLarge(f"the body has more than {upload.max_bytes} bytes{hint}")
+        if upload.refused:
+            return _busy(BUSY, "no")
+        # Connections that have sent no whole request may be closed to make room for others.
+        exchange.stay.enter_context(kept())
+        if upload.size > SMALL_BYTES and not upload.unauthorized:
+            factor = PUT_FACTOR if request.method == "PUT" else DECODED_FACTOR
+            try:
+                await self.memory.admit(exchange.running, factor * upload.size)
+            except ProposalDropped:
+                return _busy(BUSY, "no")
+            upload.release()
+        return None
 
-
-async def _hold_answer(answer: Response) -> Response:
-    if _share.get().take(answer.content_length or 0):
+    async def _hold_answer(self, answer: Response) -> Response:
+        exchange, size = _exchange.get(), answer.content_length or 0
+        exchange.upload.clear()
+        self.memory.running.release(exchange.running)
+        is_stream = answer.status_code == 200 and not size and not isinstance(answer.response, DataBody)
+        if is_stream and not self.try_stay():
+            return _busy(TOO_MANY_STREAMS, "no")
+        if not self.replies.try_reserve(exchange.reply, size):  # it cannot be built again later
+            if not self.memory.try_hold(size):
+                return _busy(BUSY, "no" if request.method == "GET" else "maybe")
+            exchange.stay.callback(self.memory.drop, size)
         return answer
-    refusal = {"error": "busy", "reason": BUSY, "applied": "no" if request.method == "GET" else "maybe"}
-    return Response(json.dumps(refusal), 503, content_type="application/json")
+
+
+def _busy(reason: str, applied: str) -> Response:
+    refusal = {"error": "busy", "reason": reason, "applied": applied}
+    return Response(json.dumps(refusal), 503, {"Retry-After": "1"}, content_type="application/json")

@@ -9,12 +9,13 @@ import httpx
 import pytest
 import trio
 
-from multiraft.admin import reply_budget
+from multiraft.admin import memory
 from multiraft.admin.json_body import ITEMS_MAX, load_json
 from multiraft.admin.web import HttpApp
 from multiraft.client import Client, StoreRefused
 from multiraft.kv.config import HttpAccess
 from multiraft.kv.serve import open_kv
+from multiraft.transport.visits import Visit
 from tests.kv import test_single as raw
 from tests.kv.hosts import config
 
@@ -152,16 +153,17 @@ async def test_idle_timeout_closes_connections(tmp_path, headers):
 def budgets(monkeypatch):
     """Shrinks the reply budget, and records the peak use of each."""
     peaks = {}
-    reserve = reply_budget.ReplyBudget.try_reserve
+    reserve = memory.Pool.try_reserve
 
     def recording(budget, *arguments):
         fits = reserve(budget, *arguments)
-        peaks[budget] = max(peaks.get(budget, 0), budget.used)
+        if isinstance(arguments[0].connection, Visit):  # a reply, not a request
+            peaks[budget] = max(peaks.get(budget, 0), budget.used)
         return fits
 
-    monkeypatch.setattr(reply_budget.ReplyBudget, "try_reserve", recording)
-    monkeypatch.setattr(reply_budget, "TOTAL_BYTES", 1_000_000)
-    monkeypatch.setattr(reply_budget, "CONNECTION_BYTES", 400_000)
+    monkeypatch.setattr(memory.Pool, "try_reserve", recording)
+    monkeypatch.setattr(memory, "POOL_BYTES", 1_000_000)
+    monkeypatch.setattr(memory, "CONNECTION_BYTES", 400_000)
     return peaks
 
 
@@ -173,7 +175,7 @@ async def until(condition):
 
 @pytest.mark.parametrize(("http2", "limit"), [(False, 1_000_000), (True, 400_000)])
 async def test_large_replies_wait_for_space(tmp_path, budgets, monkeypatch, http2, limit):
-    monkeypatch.setattr(reply_budget, "STALL_S", 60)
+    monkeypatch.setattr(memory, "STALL_S", 60)
     value = bytes(200_000)
 
     async def get():
@@ -192,7 +194,7 @@ async def test_large_replies_wait_for_space(tmp_path, budgets, monkeypatch, http
 @pytest.mark.slow
 @pytest.mark.parametrize("headers", [b"", raw.ELSEWHERE])
 async def test_clients_that_do_not_read_give_way(tmp_path, budgets, monkeypatch, headers):
-    monkeypatch.setattr(reply_budget, "STALL_S", 0.5)
+    monkeypatch.setattr(memory, "STALL_S", 0.5)
     value = bytes(1_000_000)
     async with store(tmp_path) as (served, client):
         await client.put(b"large", value)

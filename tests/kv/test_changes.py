@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from multiraft import Member, NoLeader
-from multiraft.admin import reply_budget
+from multiraft.admin import memory
 from multiraft.client import Client, StoreRefused
 from multiraft.kv.config import HttpAccess
 from multiraft.kv.http import changes
@@ -129,7 +129,7 @@ async def test_readers_that_exceed_the_reply_budget_lose_nothing_and_leave_nothi
         assert (await drain(store))[0] == expected
 
     made, expected = [], [Change(b"%03d" % n, bytes(100_000)) for n in range(40)]
-    monkeypatch.setattr(reply_budget, "TOTAL_BYTES", 1)
+    monkeypatch.setattr(memory, "POOL_BYTES", 1)
     monkeypatch.setattr(
         "multiraft.kv.http.app.Streams", lambda *a: made.append(changes.Streams(*a)) or made[0]
     )

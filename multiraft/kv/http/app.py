@@ -29,7 +29,7 @@ from werkzeug.routing import BaseConverter
 
 from multiraft.admin import app as admin
 from multiraft.admin.guard import Guard, check_origin
-from multiraft.admin.web import HttpApp
+from multiraft.admin.web import TOO_MANY_STREAMS, HttpApp
 from multiraft.errors import MultiraftError
 from multiraft.host.calls import Later
 from multiraft.kv.http.access import OPEN, KeyGuard
@@ -48,6 +48,7 @@ from multiraft.kv.http.requests import (
     read_range_end,
     wants_stale,
 )
+from multiraft.kv.http.values import read_value, reply_bytes_max, values_reply
 from multiraft.kv.ranges import encode_key
 from multiraft.kv.types import keys, strings
 from multiraft.kv.types.tags import STRING
@@ -60,6 +61,7 @@ PAGE_BYTES_MAX: Final = 1 << 20
 milliseconds."""
 SCANS_MAX: Final = 16
 """Pages that are built at a time; further scans wait."""
+STALE_READS_MAX: Final = 64
 INLINE_BYTES_MAX: Final = 1 << 16
 """A longer POST body is decoded in a thread, so that heartbeats continue."""
 PAGE_ROWS: Final = 100
@@ -119,15 +121,16 @@ def make_app(
     )
     app.url_map.merge_slashes = False
     app.url_map.converters["key"] = KeyConverter
-    store = _Store(db, not_ready, request_timeout_s)
+    app.guards[""] = lambda header: key_guard.refusal(header("host"), header("authorization")) is None
+    store = _Store(app, db, not_ready, request_timeout_s)
     changes = partial(store.changes, Streams(app, db))
     for rule, method, handler in (
-        ("/kv/<key:_>", "GET", partial(store.bounded, app, store.get)),
+        ("/kv/<key:_>", "GET", partial(store.bounded, store.get)),
         ("/kv/<key:_>", "PUT", store.put),
         ("/kv/<key:_>", "DELETE", store.delete),
-        ("/kv", "GET", partial(store.bounded, app, store.scan)),
+        ("/kv", "GET", partial(store.bounded, store.scan)),
         ("/kv", "POST", store.write_many),
-        ("/batch", "POST", partial(store.batch, app)),
+        ("/batch", "POST", store.batch),
         ("/changes", "GET", changes),
         ("/changes", "POST", changes),
         ("/changes/retention", "PUT", store.retain),
@@ -142,16 +145,19 @@ def make_app(
 
 
 class _Store:
-    def __init__(self, db: Database, not_ready: Callable[[], str | None], timeout_s: float) -> None:
-        self.db, self.host = db, db.cluster.host
+    def __init__(
+        self, app: HttpApp, db: Database, not_ready: Callable[[], str | None], timeout_s: float
+    ) -> None:
+        self.app, self.db, self.host = app, db, db.cluster.host
         self.not_ready = not_ready
         self.timeout_s = timeout_s
         self._scans = trio.CapacityLimiter(SCANS_MAX)
+        self._stale_reads = trio.CapacityLimiter(STALE_READS_MAX)
         self._threads = trio.CapacityLimiter(THREADS_MAX)
 
-    async def bounded(self, app: HttpApp, read: Callable[[], Awaitable[Answer]]) -> Answer:
+    async def bounded(self, read: Callable[[], Awaitable[Answer]]) -> Answer:
         with self._time_limit():
-            return await app.bounded(read)
+            return await self.app.bounded(read)
 
     # --- one key -----------------------------------------------------------------------------
 
@@ -159,7 +165,11 @@ class _Store:
         key = read_key(request.scope["raw_path"])
         stale = wants_stale(read_arguments(request.query_string, "consistency"))
         self._check_ready()
-        value = await self.db.query(strings.get, key, stale=stale)
+        if stale:
+            async with self._stale_reads:
+                value = await self.db.query(strings.get, key, stale=True)
+        else:
+            value = await read_value(self.db, key, self.app.replies, self.app.reservation())
         if isinstance(value, Refused):
             return _failed(wrong_type(await self.db.query(keys.kind, key, stale=stale)))
         if value is None:
@@ -276,11 +286,11 @@ class _Store:
             return error.failure
         return None
 
-    async def batch(self, app: HttpApp) -> Answer:
+    async def batch(self) -> Answer:
         form, batch, once = await self._posted(read_batch)
         try:
             if batch.reads:
-                return await self.bounded(app, partial(self._read_batch, batch, form))
+                return await self.bounded(partial(self._read_batch, batch, form))
             with self._time_limit():
                 if batch.writes and not batch.conditions:
                     await self._put(batch.writes, once)  # so a PUT and its batch repeat each other
@@ -294,21 +304,18 @@ class _Store:
         return Response(form.dumps({"values": []}), content_type=form.content_type)
 
     async def _read_batch(self, batch: Batch, form: Format) -> Answer:
+        if len(batch.reads) > 1:
+            lengths = await self.db.batch((strings.length, key) for key in batch.reads)
+            size = sum(each for each in lengths if type(each) is int)
+            if size > RESULT_BYTES_MAX:
+                raise TransactionTooLarge(f"the values exceed {RESULT_BYTES_MAX >> 20} MiB; read fewer keys")
+            await self.app.replies.reserve(self.app.reservation(), reply_bytes_max(size, len(lengths), form))
         async with self._scans:
-            value_max = max(strings.VALUE_BYTES_MAX, self.host.config.max_proposal_bytes)
-            if len(batch.reads) * value_max > RESULT_BYTES_MAX:
-                lengths = await self.db.batch((strings.length, key) for key in batch.reads)
-                if sum(each for each in lengths if type(each) is int) > RESULT_BYTES_MAX:
-                    raise TransactionTooLarge(
-                        f"the values exceed {RESULT_BYTES_MAX >> 20} MiB; read fewer keys"
-                    )
             values = (await self.db.batch(batch.calls()))[len(batch.conditions) :]
-            for key, value in zip(batch.reads, values, strict=True):
-                if isinstance(value, Refused):
-                    return _failed(wrong_type(await self.db.query(keys.kind, key)))
-            encoded = (None if each is None else form.value(each) for each in values)
-            body = await self._in_thread(lambda: form.dumps({"values": [*encoded]}))
-            return Response(body, content_type=form.content_type)
+        for key, value in zip(batch.reads, values, strict=True):
+            if isinstance(value, Refused):
+                return _failed(wrong_type(await self.db.query(keys.kind, key)))
+        return values_reply(values, form)
 
     # --- change feeds ------------------------------------------------------------------------
 
@@ -324,6 +331,8 @@ class _Store:
         self._check_ready()
         if streams.count >= STREAMS_MAX:
             return _failed(Failure(503, "busy", f"this host has {STREAMS_MAX} open feeds", "no"))
+        if not self.app.try_stay():
+            return _failed(Failure(503, "busy", TOO_MANY_STREAMS, "no"))
         with self._time_limit():
             waits = follow == b"true" and request.method != "HEAD"
             return await streams.start(start, end, read_cursor(text.strip()), follow=waits)

@@ -23,7 +23,7 @@ import httptools
 import outcome
 import trio
 
-from multiraft.admin.reply_budget import SMALL_BYTES, ReplyBudget, Reservation
+from multiraft.admin.memory import SMALL_BYTES, Pool, Reservation
 from multiraft.errors import MultiraftError
 from multiraft.kv.http.access import OPEN, KeyGuard
 from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, timed_out, wrong_type
@@ -75,11 +75,11 @@ class Singles:
         follow_trace: FollowTrace = lambda _: nullcontext(),
         *,
         guard: KeyGuard = OPEN,
-        replies: ReplyBudget | None = None,
+        replies: Pool | None = None,
         idle_s: float = SLOW_S,
     ) -> None:
         self.guard = guard
-        self.replies = replies or ReplyBudget()
+        self.replies = replies or Pool()
         self._idle_s = idle_s
         self.db = db
         self.follow_trace = follow_trace
@@ -346,6 +346,8 @@ class _Client:
             self.finish()  # nobody reads it
             return True
         if sent < len(self._answer):
+            if self.reservation is not None:
+                self.reservation.sent += sent
             self._answer = memoryview(self._answer)[sent:]
             return False
         self.finish()
@@ -484,7 +486,7 @@ async def open_singles(
     timeout_s: float,
     follow_trace: FollowTrace,
     guard: KeyGuard,
-    replies: ReplyBudget,
+    replies: Pool,
 ) -> AsyncIterator[None]:
     """Read the connections of `server` first, as long as the block runs.
 

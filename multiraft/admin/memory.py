@@ -1,0 +1,199 @@
+"""The memory that a host spends on its clients: one budget for all front ends.
+
+A request passes through three stages, each with its own share. A stage waits only for later ones, so the
+shares cannot deadlock.
+
+1. *Held*: bytes whose lifetime the client decides, such as an upload or an open transaction's reads. What
+   does not fit is refused.
+2. *Running*: a complete request, with the copies that decoding and proposing make. It waits for its turn.
+3. *Replies* that the client has not read yet. A read whose reply does not fit drops it, waits and reads
+   again, so waiting costs no memory.
+
+In every stage small requests always pass, and large ones leave space for those of ordinary size.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from multiraft.errors import ProposalDropped
+
+SMALL_BYTES: Final = 8 << 10
+"""Up to this size nothing waits or is refused; the limit on connections bounds the sum."""
+LARGE_BYTES: Final = 4 << 20
+HELD_BYTES: Final = 96 << 20
+HELD_LARGE_BYTES: Final = 72 << 20
+"""Above this, only clients that hold at most `LARGE_BYTES` get more."""
+POOL_BYTES: Final = 32 << 20
+"""For a pool's reservations of ordinary size. One of them can exceed it."""
+POOL_LARGE_BYTES: Final = 48 << 20
+"""A large reservation must keep the whole pool below this, unless it is the only large one."""
+CONNECTION_BYTES: Final = 4 << 20
+DECODED_FACTOR: Final = 8
+"""A running request takes about this multiple of its encoded size."""
+ADMIT_S: Final = 10.0
+STALL_S: Final = 3.0
+STALL_BYTES_S: Final = 1 << 20
+"""While others wait for its memory, a client has STALL_S to read its replies, plus a second for each of
+these that it has read or that an ordinary reply has. Then it is disconnected."""
+
+BUSY: Final = "the host is busy with large requests and replies; try again"
+
+
+class MemoryBudget:
+    def __init__(self) -> None:
+        self.held = 0
+        self.running = Pool()
+        self.replies = Pool()
+
+    def try_hold(self, size: int, own: int = 0) -> bool:
+        """Hold `size` more bytes for a client or request that holds `own`. False: it must be refused."""
+        others, own = self.held - own, own + size
+        limit = HELD_LARGE_BYTES if own > LARGE_BYTES else HELD_BYTES
+        # One request alone always fits: max_proposal_bytes can be above the limit.
+        if own > SMALL_BYTES and others + own > limit and others > LARGE_BYTES:
+            return False
+        self.held += size
+        return True
+
+    def drop(self, size: int) -> None:
+        self.held -= size
+
+    async def admit(self, reservation: Reservation, size: int) -> None:
+        """Wait until a request that takes `size` bytes may run. Always call `running.release` afterwards.
+
+        Raises:
+            ProposalDropped: Its turn did not come within `ADMIT_S`.
+        """
+        with trio.move_on_after(ADMIT_S):
+            await self.running.reserve(reservation, size)
+            return
+        raise ProposalDropped(BUSY)
+
+
+class Reservation:
+    """The space for one request or reply.
+
+    Args:
+        connection: Reservations with the same one share `CONNECTION_BYTES`. None: there is no such limit.
+        disconnect: Called if the client stalls. It must lead to the release.
+
+    Attributes:
+        sent: Bytes that have left since the reservation was made. They extend the time of a large reply.
+    """
+
+    __slots__ = ("connection", "disconnect", "sent", "size")
+
+    def __init__(self, connection: object = None, disconnect: Callable[[], None] = lambda: None) -> None:
+        self.connection = object() if connection is None else connection
+        self.disconnect = disconnect
+        self.size = self.sent = 0
+
+
+class Pool:
+    """Memory that is granted in order of arrival, separately for large and for ordinary sizes.
+
+    Attributes:
+        ordinary: A front end without tasks may add to it directly, and calls `wake` after subtracting.
+    """
+
+    def __init__(self) -> None:
+        self.ordinary = self.large = 0
+        self.waiting: dict[Reservation, tuple[int, trio.Event]] = {}
+        self._by_connection: Counter[object] = Counter()
+        self._held: dict[Reservation, float] = {}
+
+    @property
+    def used(self) -> int:
+        return self.ordinary + self.large
+
+    def try_reserve(self, reservation: Reservation, size: int) -> bool:
+        """Set a reservation to `size` bytes. Return False, with nothing reserved, if there is no space."""
+        if size <= max(SMALL_BYTES, reservation.size):
+            return True
+        is_new = reservation.size <= LARGE_BYTES
+        self._remove(reservation)
+        if size > LARGE_BYTES and is_new and any(map(self._is_next_large, self.waiting)):
+            return False
+        return self._grant(reservation, size)
+
+    async def reserve(self, reservation: Reservation, size: int) -> None:
+        """Wait until `size` bytes are reserved or the reservation is released."""
+        if self.try_reserve(reservation, size):
+            return
+        granted = trio.Event()
+        self.waiting[reservation] = (size, granted)
+        try:
+            while not granted.is_set():
+                with trio.move_on_after(1):
+                    await granted.wait()
+                if not granted.is_set() and next(iter(self.waiting)) is reservation:
+                    self.wake()
+                    self.disconnect_stalled()
+        finally:
+            self.waiting.pop(reservation, None)
+
+    def release(self, reservation: Reservation) -> None:
+        """Free a reservation and pass its space on to waiting requests."""
+        if reservation in self.waiting:
+            self.waiting.pop(reservation)[1].set()
+        if reservation.size:
+            self._remove(reservation)
+            self.wake()
+
+    def wake(self) -> None:
+        large_waits = False
+        for waiter, (size, granted) in [*self.waiting.items()]:
+            if large_waits if size > LARGE_BYTES else self.ordinary >= POOL_BYTES:
+                continue
+            if self._grant(waiter, size):
+                del self.waiting[waiter]
+                granted.set()
+            else:
+                large_waits |= self._is_next_large(waiter)
+
+    def disconnect_stalled(self) -> None:
+        """Call it now and then while a request waits."""
+        now, large_waits = trio.current_time(), any(map(self._is_next_large, self.waiting))
+        for each, since in [*self._held.items()]:
+            if large_waits if each.size > LARGE_BYTES else self.ordinary >= POOL_BYTES:
+                credit = each.sent + min(self._by_connection[each.connection], LARGE_BYTES)
+                if now - since > STALL_S + credit / STALL_BYTES_S:
+                    each.disconnect()
+
+    def _is_next_large(self, waiter: Reservation) -> bool:
+        """Whether later large reservations queue behind it. They do not if it waits for its own client."""
+        size, _ = self.waiting[waiter]
+        return size > LARGE_BYTES and self._by_connection[waiter.connection] < CONNECTION_BYTES
+
+    def _grant(self, reservation: Reservation, size: int) -> bool:
+        if self._by_connection[reservation.connection] >= CONNECTION_BYTES:
+            return False
+        if size > LARGE_BYTES:
+            if self.large and self.used + size > POOL_LARGE_BYTES:
+                return False
+            self.large += size
+        elif self.ordinary < POOL_BYTES:
+            self.ordinary += size
+        else:
+            return False
+        reservation.size, reservation.sent = size, 0
+        self._by_connection[reservation.connection] += size
+        self._held[reservation] = trio.current_time()
+        return True
+
+    def _remove(self, reservation: Reservation) -> None:
+        if self._held.pop(reservation, None) is None:
+            return
+        if reservation.size > LARGE_BYTES:
+            self.large -= reservation.size
+        else:
+            self.ordinary -= reservation.size
+        self._by_connection[reservation.connection] -= reservation.size
+        if not self._by_connection[reservation.connection]:
+            del self._by_connection[reservation.connection]
+        reservation.size = 0
