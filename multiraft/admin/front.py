@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Final, Protocol
 
 import trio
 
@@ -36,6 +36,14 @@ WAIT_S: Final = 5.0
 """For a host that starts: a moment passes unnoticed, and who waits for longer learns why."""
 
 
+class Machine(Protocol):
+    """Answers for all hosts that share a port."""
+
+    async def readiness(self) -> tuple[Sequence[str], Sequence[str]]: ...
+
+    async def metrics(self, accept: str) -> tuple[bytes, str]: ...
+
+
 class Front:
     """An ASGI app that answers probes, and has another one answer the rest."""
 
@@ -46,6 +54,15 @@ class Front:
         self._notes: Notes = tuple
         self._metrics: Metrics | None = None
         self._there = trio.Event()
+        self._machine: Machine | None = None
+        self._own_port = 0
+
+    def combine(self, machine: Machine, own_port: int) -> None:
+        """`/ready` and `/metrics` describe the whole machine, except on this host's own port."""
+        self._machine, self._own_port = machine, own_port
+
+    def _machine_at(self, scope: Any) -> Machine | None:
+        return self._machine if self._machine and scope["server"][1] != self._own_port else None
 
     def open(self, app: HttpApp, reasons: Reasons, metrics: Metrics, notes: Notes) -> None:
         """The host is there: `app` answers from now on."""
@@ -71,14 +88,20 @@ class Front:
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         if _is_probe(scope):
-            reasons = await self._reasons() if scope["path"] == "/ready" else ()
+            reasons: Sequence[str] = ()
             told: dict[str, object] = {"healthy": True}
             if scope["path"] == "/ready":
+                machine = self._machine_at(scope)
+                reasons, notes = (
+                    await machine.readiness() if machine else (await self._reasons(), self._notes())
+                )
                 told = {"ready": not reasons, "reasons": reasons}
-                if notes := self._notes():
+                if notes:
                     told["notes"] = notes
             await _answer(send, 503 if reasons else 200, told, body=scope["method"] == "GET")
             return
+        if _is_event_source(scope):
+            send = _reconnecting(send)
         with trio.move_on_after(WAIT_S if scope["type"] == "http" else math.inf) as waiting:
             await self._there.wait()
         if waiting.cancelled_caught:
@@ -88,7 +111,8 @@ class Front:
         if scope["type"] == "http" and scope["path"] == "/metrics" and scope["method"] == "GET":
             assert self._metrics is not None
             accept = b",".join(value for name, value in scope["headers"] if name == b"accept")
-            data, kind = await self._metrics(accept.decode("latin-1"))
+            machine = self._machine_at(scope)
+            data, kind = await (machine.metrics if machine else self._metrics)(accept.decode("latin-1"))
             await _send(send, 200, data, kind.encode())
             return
         assert self._app is not None
@@ -97,6 +121,32 @@ class Front:
 
 def _is_probe(scope: Any) -> bool:
     return scope["type"] == "http" and scope["path"] in PROBES and scope["method"] in ("GET", "HEAD")
+
+
+def _is_event_source(scope: Any) -> bool:
+    return (
+        scope.get("path") == "/changes"
+        and scope.get("method") == "GET"
+        and (b"accept", b"text/event-stream") in scope["headers"]
+    )
+
+
+def _reconnecting(send: Any) -> Any:
+    """Turn a 503 into a stream of one event. `EventSource` never reconnects after a status other than 200."""
+    failure: bytes | None = None
+
+    async def translated(message: Any) -> None:
+        nonlocal failure
+        if message.get("status") == 503:
+            failure = b""
+        elif failure is None:
+            await send(message)
+        else:
+            failure += message.get("body", b"")
+            if not message.get("more_body"):
+                await _send(send, 200, b"event: failed\ndata: %b\n\n" % failure.strip(), b"text/event-stream")
+
+    return translated
 
 
 async def _answer(send: Any, status: int, told: dict[str, object], *, body: bool) -> None:

@@ -12,21 +12,22 @@ import os
 import signal
 import subprocess
 from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Literal
 
 import trio
 
 from multiraft.admin.serve import listening
+from multiraft.cli.cpus import usable_cores
 from multiraft.cli.exits import REMOVED
 from multiraft.config import normalize_address
 from multiraft.errors import ConfigError, MultiraftError
-from multiraft.kv.config import ServeConfig
+from multiraft.kv.config import HOSTS_MAX, ServeConfig
 from multiraft.kv.stopping import stop_signals
 from multiraft.logs import get_logger
 from multiraft.spawn import python_command, python_environment
 
-HOSTS_MAX: Final = 64
 PORT_MAX: Final = 65_535
 COUNTED: Final = ("listen", "advertise", "http", "data_dir")
 """Fields that each process has its own value of."""
@@ -41,7 +42,7 @@ log = get_logger("multiraft.kv")
 
 def cores() -> int:
     """Those that this process may use."""
-    return min(HOSTS_MAX, len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else 1)
+    return min(HOSTS_MAX, usable_cores())
 
 
 def folder_of(data_dir: str, place: int) -> str:
@@ -158,6 +159,10 @@ async def serve_many(count: int, options: Mapping[str, Any], same: list[str]) ->
         return place in new or len(failed) == count
 
     commands = [[*command_of(place, options), *same] for place in range(count)]
+    first = options["advertise"] or options["listen"]
+    siblings = {place: counted(first, place, "listen") for place in range(count)}
+    for command in commands:
+        command.append(f"--siblings={' '.join(siblings.values())}")
     running: set[trio.Process] = set()
 
     async def keep_one(place: int) -> None:
@@ -168,6 +173,14 @@ async def serve_many(count: int, options: Mapping[str, Any], same: list[str]) ->
             "directory and restart with --join",
             folder=folders[place],
         )
+        # Otherwise the machine would never be ready again.
+        del siblings[place]
+        for command in commands:
+            command[-1] = f"--siblings={' '.join(siblings.values())}"
+        for process in running:
+            assert isinstance(process.stdin, trio.lowlevel.FdStream)
+            with suppress(OSError):  # it has exited
+                os.write(process.stdin.fileno(), f"{' '.join(siblings.values())}\n".encode())
 
     with trio.open_signal_receiver(*stop_signals()) as signals:
         async with trio.open_nursery() as beside:

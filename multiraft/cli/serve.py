@@ -20,6 +20,7 @@ from multiraft.cli.settings import settings_option
 from multiraft.config import HostConfig, config_from, dialable, normalize_address
 from multiraft.kv.config import (
     DEFAULT_GROUPS,
+    HOSTS_MAX,
     KvTable,
     ServeConfig,
     members_of,
@@ -38,8 +39,6 @@ HOST_OPTIONS: Final = ("listen", "advertise", "http", "data_dir", "cluster_id")
 def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str | None:
     if text is None or text == "auto":
         return text
-    from multiraft.cli.many import HOSTS_MAX  # not for who only asks for help
-
     if not (text.isascii() and text.isdecimal() and 1 <= int(text) <= HOSTS_MAX):
         raise click.BadParameter(f"{text!r} is neither auto nor a number from 1 to {HOSTS_MAX}")
     return int(text)
@@ -105,6 +104,7 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
 @click.option(
     "--shares-late", is_flag=True, hidden=True, help="Open the shared address only once this host is serving."
 )
+@click.option("--siblings", hidden=True, default="", help="Addresses of all hosts that share the ports.")
 @click.option("--zone", help="Failure domain, such as a data centre. Replicas are spread across zones.")
 @click.option("--machine", help="Machine name, shared by all hosts on one machine.  [default: detected]")
 @click.option("--capacity", type=float, help="Relative share of replicas for this host.  [default: 1]")
@@ -141,18 +141,19 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
     if options["peers"] is not None:
         _check_listed(wanted, options["peers"])
     functions = _functions(wanted)  # before trio runs: importing a module may block
+    siblings = options["siblings"].split()
     if watch_stdin:
-        threading.Thread(target=_stop_at_end_of_stdin, name="watch-stdin", daemon=True).start()
+        threading.Thread(target=_follow_parent, args=[siblings], name="watch-stdin", daemon=True).start()
     raise_file_limit()
     os.umask(0o077)  # RocksDB has no option for the mode of its files
     from multiraft.cli.able import check_limits  # not for who only asks for help
 
     check_limits(wanted.host.data_dir)
     try:
-        if options["hosts"] is not None:
+        if wanted.hosts is not None and options["shared_http"] is None:  # children read the same settings
             from multiraft.cli.many import COUNTED, check_folders, check_free, count_for, serve_many
 
-            if (count := count_for(options["hosts"], wanted.host.data_dir)) > 1:
+            if (count := count_for(wanted.hosts, wanted.host.data_dir)) > 1:
                 same = [f"--log-level={log_level}", f"--log-format={log_format}"]
                 same += [] if path is None else [f"--config={path}"]
                 same += [f"--functions={module}" for module in wanted.functions]
@@ -164,7 +165,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
                 trio.run(serve_many, count, options, same)
                 return DONE
         with _traces(wanted.host):
-            shares = options["shared_http"], options["shares_late"]
+            shares = options["shared_http"], options["shares_late"], siblings
             return trio.run(_serve, wanted, functions, *shares, options["restore"], clock=PollingClock())
     except BaseExceptionGroup as group:
         error = bare(group)
@@ -189,7 +190,12 @@ def _traces(config: HostConfig) -> AbstractContextManager[None]:
 
 
 async def _serve(
-    wanted: ServeConfig, functions: list[Any], shared_http: str | None, shares_late: bool, restore: str | None
+    wanted: ServeConfig,
+    functions: list[Any],
+    shared_http: str | None,
+    shares_late: bool,
+    siblings: list[str],
+    restore: str | None,
 ) -> int:
     """Returns the exit status."""
     from multiraft.cluster.bootstrap.dismissal import Dismissed  # not for who only asks for help
@@ -207,6 +213,7 @@ async def _serve(
             access=wanted.access,
             shared_http=shared_http,
             shares_late=shares_late,
+            siblings=siblings,
             restore=restore,
             functions=functions,
         )
@@ -223,7 +230,7 @@ def _wanted(path: str | None, options: Mapping[str, Any]) -> ServeConfig:
     given = {name: value for name, value in options.items() if value is not None}
     values |= {name: given[name] for name in HOST_OPTIONS if name in given} | given["settings"]
     for name in ("listen", "http", "data_dir"):
-        if name not in values and (path is None or "hosts" in given):
+        if name not in values and (path is None or "hosts" in given or kv.hosts):
             raise click.UsageError(f"--{name.replace('_', '-')} is required (or `{name}` in --config)")
     if "join" in given and "peers" in given:
         raise click.UsageError("--join cannot be combined with --peers")
@@ -267,8 +274,9 @@ def _check_listed(wanted: ServeConfig, peers: str) -> None:
         log.warning("this host's own address is not in --peers, and is added to it", address=own, peers=peers)
 
 
-def _stop_at_end_of_stdin() -> None:
-    """The pipe from a parent ends with the parent, even if that was killed."""
-    while os.read(0, 4096):
-        pass
+def _follow_parent(siblings: list[str]) -> None:
+    """Each line lists the hosts that remain. The pipe ends with the parent, even if that was killed."""
+    with open(0, "rb", buffering=0, closefd=False) as pipe:
+        for line in pipe:
+            siblings[:] = line.decode(errors="replace").split()
     os.kill(os.getpid(), signal.SIGTERM)

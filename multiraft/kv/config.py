@@ -16,7 +16,7 @@ import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from difflib import get_close_matches
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import attrs
 
@@ -43,6 +43,7 @@ DEFAULT_GROUPS = 1
 """Of a new store: they divide by themselves."""
 EARLIER_GROUPS: Final = 16
 """The default of the versions that cut ranges by a sample."""
+HOSTS_MAX: Final = 64
 LIKENESS: Final = 0.9
 """From which on a variable is taken for a misspelled one: MULTIRAFT_PEERS is, for MULTIRAFT_KV_PEERS."""
 
@@ -101,6 +102,11 @@ def _joined(_: Any, attribute: attrs.Attribute[Any], value: Any) -> None:
             dialable(each, "kv.join")
 
 
+def _hosts(_: Any, __: attrs.Attribute[Any], value: Any) -> None:
+    if value not in (None, "auto") and not (type(value) is int and 1 <= value <= HOSTS_MAX):
+        raise ConfigError("kv.hosts", f'{value!r} is neither "auto" nor a number from 1 to {HOSTS_MAX}')
+
+
 @attrs.frozen(kw_only=True)
 class KvTable:
     """The table `[kv]`, as it stands in the file."""
@@ -124,6 +130,8 @@ class KvTable:
     """Listen addresses of any hosts in the cluster to join, or true to start empty and join groups manually.
     Default: off.
     """
+    hosts: int | Literal["auto"] | None = attrs.field(default=None, validator=_hosts)
+    """Host processes on this machine; "auto" starts one per core, within the CPU quota. Default: one."""
     zone: str | None = attrs.field(default=None, validator=_one(str, "not a name"))
     """Failure domain, such as a data centre or rack. Replicas are spread across zones. Default: one zone."""
     machine: str | None = attrs.field(default=None, validator=_one(str, "not a name"))
@@ -146,6 +154,9 @@ class KvTable:
     """`host:port` for Redis clients. Without a password or `http_tls`, only local clients are accepted.
     Default: none.
     """
+    redis_advertise: str | None = attrs.field(default=None, validator=_one(str, "not an address"))
+    """`host:port` that Sentinel clients are told to dial. Default: `redis`, with the name in `advertise` in
+    place of a wildcard."""
     redis_password: str | None = attrs.field(default=None, validator=_one(str, "not a string"))
     """Password that Redis clients send with AUTH. Default: none."""
     redis_password_file: str | None = attrs.field(default=None, validator=_one(str, "not a path"))
@@ -177,7 +188,12 @@ class KvTable:
     def redis_port(self, folder: str) -> RedisPort | None:
         """Raises: ConfigError."""
         if self.redis is None:
-            for name in ("redis_password", "redis_password_file", "redis_split_transactions"):
+            for name in (
+                "redis_advertise",
+                "redis_password",
+                "redis_password_file",
+                "redis_split_transactions",
+            ):
                 if getattr(self, name) is not None:
                     raise ConfigError(f"kv.{name}", "needs `redis` to be set")
             return None
@@ -187,7 +203,9 @@ class KvTable:
         if self.redis_password_file is not None:
             password = read_password(os.path.join(folder, self.redis_password_file))
         split = bool(self.redis_split_transactions)
-        return RedisPort(address=self.redis, password=password, split_transactions=split)
+        return RedisPort(
+            address=self.redis, password=password, split_transactions=split, advertise=self.redis_advertise
+        )
 
     def ranges(self, folder: str) -> Ranges:
         """Blocks on the disk. Raises: ConfigError."""
@@ -211,6 +229,10 @@ def _redis_address(value: str) -> str:
     return normalize_address(value, "kv.redis")
 
 
+def _redis_advertised(value: str | None) -> str | None:
+    return None if value is None else dialable(value, "kv.redis_advertise")
+
+
 def _password(_: Any, __: attrs.Attribute[Any], value: str | None) -> None:
     if value == "":
         raise ConfigError("kv.redis_password", "is empty")
@@ -223,6 +245,7 @@ class RedisPort:
     address: str = attrs.field(converter=_redis_address)
     password: str | None = attrs.field(default=None, validator=_password, repr=False)
     split_transactions: bool = False
+    advertise: str | None = attrs.field(default=None, converter=_redis_advertised)
 
 
 def read_password(path: str) -> str:
@@ -245,6 +268,7 @@ class ServeConfig:
     site: Site = attrs.field(factory=Site)
     access: HttpAccess = attrs.field(factory=HttpAccess)
     functions: tuple[str, ...] = ()
+    hosts: int | Literal["auto"] | None = None
 
     def __attrs_post_init__(self) -> None:
         if self.redis is not None:
@@ -278,6 +302,7 @@ def serve_config(host: HostConfig, kv: KvTable, folder: str) -> ServeConfig:
         site=kv.site,
         access=kv.http_access(folder),
         functions=tuple(kv.functions or ()),
+        hosts=kv.hosts,
     )
 
 

@@ -25,6 +25,7 @@ from multiraft.kv.http.batch import expect
 from multiraft.kv.http.single import open_singles
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.redis.port import open_port
+from multiraft.kv.siblings import Siblings
 from multiraft.kv.stopping import Stopping
 from multiraft.logs import get_logger
 from multiraft.ranges import Database, Function, StoreState, open_database
@@ -66,6 +67,7 @@ async def serve_kv(
     shares_late: bool = False,
     restore: str | None = None,
     functions: Sequence[Function[..., Any]] = (),
+    siblings: Sequence[str] = (),
     task_status: trio.TaskStatus[Served] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until SIGTERM, SIGINT or SIGHUP, then stop cleanly, and in bounded time (stopping.py).
@@ -90,6 +92,7 @@ async def serve_kv(
             Default: nowhere.
         shares_late: Not before this host serves: the others answer there meanwhile. Default: from its start.
         functions: The application's functions, for clients of `multiraft.ranges.connect`.
+        siblings: Advertised addresses of all hosts behind `shared_http`. Default: none.
         restore: A backup to start from, if the data directory is empty.
         task_status: Started with `Served` when the HTTP API is up.
 
@@ -112,6 +115,7 @@ async def serve_kv(
             shares_late=shares_late,
             restore=restore,
             functions=functions,
+            siblings=siblings,
         ) as served:
             log.info("serving", http=served.http, hosts=served.host.address, redis=served.redis)
             stopping.up = True
@@ -139,6 +143,7 @@ async def open_kv(
     shares_late: bool = False,
     restore: str | None = None,
     functions: Sequence[Function[..., Any]] = (),
+    siblings: Sequence[str] = (),
 ) -> AsyncIterator[Served]:
     """A host of the store that serves as long as the block runs. Arguments as for `serve_kv`.
 
@@ -170,7 +175,9 @@ async def open_kv(
             report=door.front.tell,
             large_values=False,
         ) as db,
-        _serving(db, door, redis, access, public, shared=shared_http is not None) as served,
+        _serving(
+            db, door, redis, access, public, shared=shared_http is not None, siblings=siblings
+        ) as served,
     ):
         if shares_late and shared_http is not None:
             await door.share(shared_http)
@@ -186,12 +193,16 @@ async def _serving(
     functions: Mapping[str, Function[..., Any]],
     *,
     shared: bool,
+    siblings: Sequence[str],
 ) -> AsyncIterator[Served]:
     host, not_ready = db.cluster.host, db.node.not_ready
     access = access or HttpAccess()
     guard = await run_in_thread(key_guard, host.config, access, door.guard)
     warnings = access_warnings(host.config, access, redis, loopback=door.guard.loopback)
     app = make_app(db, door.guard, key_guard=guard, functions=functions, not_ready=not_ready)
+    machine = Siblings(host, siblings) if siblings else None
+    if machine is not None:
+        door.front.combine(machine, own_port=int(door.address.rpartition(":")[2]))
     if door.guard.closed:
         log.warning("the admin API is closed", http=door.address, reason=OPEN_ADDRESS)
     async with (
@@ -218,6 +229,11 @@ async def _serving(
                     split_transactions=redis.split_transactions,
                     tls=door.tls,
                     not_ready=not_ready,
-                ),
+                ) as port,
             ):
-                yield Served(host, door.address, address_of(listeners[0]), db=db)
+                bound = address_of(listeners[0])
+                named = bound if redis.address.endswith(":0") else redis.address
+                port.server.sentinel.listen(redis.advertise or named)
+                if machine is not None:
+                    port.server.scripts.share(host, machine)
+                yield Served(host, door.address, bound, db=db)

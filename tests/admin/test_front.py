@@ -10,6 +10,7 @@ import trio
 
 from multiraft import Member
 from multiraft.admin.serve import open_door
+from multiraft.kv.serve import open_kv
 from tests.admin.hosts import config, served
 
 TOKEN = "an-admin-token-of-some-length"
@@ -49,3 +50,23 @@ async def _until(client: httpx.AsyncClient, url: str, status: int) -> httpx.Resp
         while (answer := await client.get(url)).status_code != status:  # noqa: ASYNC110 - a host's state
             await trio.sleep(0.05)
         return answer
+
+
+async def test_an_event_source_gets_no_status_that_would_close_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def check(address: str) -> None:
+        async with httpx.AsyncClient(trust_env=False, verify=False, timeout=30) as client:
+            plain = await client.get(f"http://{address}/changes")
+            stream = await client.get(f"http://{address}/changes", headers={"Accept": "text/event-stream"})
+        assert (plain.status_code, stream.status_code) == (503, 200)
+        assert stream.headers["Content-Type"] == "text/event-stream"
+        assert stream.text == f"event: failed\ndata: {plain.text}\n\n"
+
+    monkeypatch.setattr("multiraft.admin.front.WAIT_S", 0.01)
+    async with open_door(config(tmp_path)) as door:
+        await check(door.address)
+    monkeypatch.undo()
+    async with open_kv(config(tmp_path)) as store:
+        store.host.dismissed = "it was removed"
+        await check(store.http)

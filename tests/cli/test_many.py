@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+import math
 import os
+import re
 import signal
 import socket
 import subprocess
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,6 +24,7 @@ import trio.testing
 from structlog.testing import capture_logs
 
 from multiraft.cli import many, serve
+from multiraft.cli.cpus import cpu_quota
 from multiraft.cli.exits import REMOVED
 from multiraft.cli.many import command_of
 from multiraft.cli.ports import free_ports, reserve
@@ -30,9 +33,11 @@ from multiraft.cluster.bootstrap.dismissal import Dismissed
 from multiraft.config import setting_of
 from multiraft.errors import AddressInUse, ConfigError, MultiraftError
 from multiraft.kv import serve as kv_serve
+from multiraft.kv.config import KvTable
 from multiraft.kv.stopping import Stopping
 from tests.cli.helpers import command_line
 from tests.kv.hosts import config, free_addresses
+from tests.kv.redis.servers import Client, until
 
 HERE = "127.0.0.1:0"
 OPTIONS: dict[str, Any] = dict.fromkeys(
@@ -305,10 +310,14 @@ async def test_hosts_that_were_removed_stay_stopped(tmp_path: Path, monkeypatch:
 def test_two_processes_share_a_port_and_end_together(tmp_path: Path) -> None:
     while not reserve(1 + (base := free_ports(1)[0])):
         pass
-    listen, http = f"127.0.0.1:{base}", f"127.0.0.1:{free_ports(1)[0]}"
+    while not (reserve(1 + (shared := free_ports(1)[0])) and reserve(2 + shared)):
+        pass
+    listen, http = f"127.0.0.1:{base}", f"127.0.0.1:{shared}"
     path = tmp_path / "host.toml"
-    path.write_text(f'listen = "{listen}"\ndata_dir = "data"\n[kv]\ngroups = 2\npeers = ["{listen}"]\n')
-    arguments = ("--hosts", 2, "--config", path, "--http", http)
+    path.write_text(
+        f'listen = "{listen}"\ndata_dir = "data"\n[kv]\nhosts = 2\ngroups = 2\npeers = ["{listen}"]\n'
+    )
+    arguments = ("--config", path, "--http", http, "--redis", f"127.0.0.1:{(redis := free_ports(1)[0])}")
     command = command_line("serve", *arguments, "--set", "tick_interval_s=0.05")
     log = tmp_path / "log"
     with log.open("w") as stderr, subprocess.Popen(command, stderr=stderr) as process:
@@ -326,8 +335,92 @@ def test_two_processes_share_a_port_and_end_together(tmp_path: Path) -> None:
                 if found.status_code == 200:
                     answered[json.loads(found.text)["host"]] += 1
                 time.sleep(0.02)
+            look_like_one_server(base, shared, redis)
             os.kill(process.pid, signal.SIGTERM)
             assert process.wait(timeout=60) == 0
             assert "stopping all hosts" in log.read_text()
         finally:
             process.kill()
+
+
+def look_like_one_server(listen: int, http: int, redis: int) -> None:
+    def get(path: str, port: int = http) -> httpx.Response:
+        return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=30, verify=False, trust_env=False)
+
+    def one_client_each() -> dict[int, Client]:
+        found: dict[int, Client] = {}
+
+        def connect() -> bool:
+            with suppress(ConnectionError, EOFError):
+                client = Client(redis)
+                found[int(re.findall(rb"process_id:(\d+)", client("INFO"))[0])] = client
+            return len(found) == 2
+
+        until(connect)
+        until(lambda: get("/ready").is_success)
+        return found
+
+    (_, one), (pid, other) = one_client_each().items()
+    expected = {f"127.0.0.1:{listen}", f"127.0.0.1:{listen + 1}"}
+    until(
+        lambda: {*re.findall(r'multiraft_groups_stopped{process="(.*)"}', get("/metrics").text)} == expected
+    )
+    assert "process=" not in get("/metrics", http + 1).text
+    digest = other("SCRIPT", "LOAD", "return 7")
+    os.kill(pid, signal.SIGTERM)
+    with pytest.raises((EOFError, ConnectionError)):
+        other.receive()
+    assert one("EVALSHA", digest, 0) == 7
+    clients = one_client_each().values()
+    assert [each("SCRIPT", "EXISTS", digest, "0") for each in clients] == [[1, 0]] * 2
+    assert [each("EVALSHA", digest, 0) for each in clients] == [7, 7]
+    one("SCRIPT", "FLUSH")
+    assert all(str(each("EVALSHA", digest, 0)).startswith("NOSCRIPT") for each in clients)
+
+
+async def test_a_machine_is_ready_when_all_its_remaining_hosts_are(tmp_path: Path) -> None:
+    own, absent, shared = free_addresses(3)
+    siblings = [own, absent]
+    async with (
+        kv_serve.open_kv(config(tmp_path, listen=own), shared_http=shared, siblings=siblings) as served,
+        httpx.AsyncClient(verify=False, trust_env=False, timeout=30) as client,
+    ):
+        while not (await client.get(f"http://{served.http}/ready")).is_success:  # noqa: ASYNC110 - a probe
+            await trio.sleep(0.02)
+        ready = await client.get(f"http://{shared}/ready")
+        assert ready.status_code == 503
+        assert ready.json()["reasons"] == [f"{absent}: it is starting or does not answer"]
+        page = await client.get(
+            f"http://{shared}/metrics", headers={"Accept": "application/openmetrics-text"}
+        )
+        assert f'multiraft_process_up{{process="{absent}"}} 0' in page.text
+        siblings.remove(absent)
+        assert (await client.get(f"http://{shared}/ready")).is_success
+
+
+@pytest.mark.parametrize(
+    ("cgroups", "files", "quota"),
+    [
+        ("", {}, math.inf),
+        ("0::/", {"cpu.max": "max 100000"}, math.inf),
+        ("0::/", {"cpu.max": "250000 100000"}, 2.5),
+        ("0::/a/b", {"a/cpu.max": "200000 100000", "a/b/cpu.max": "400000 100000"}, 2),
+        (
+            "3:cpu,cpuacct:/docker/1\n0::/",
+            {"cpu/cpu.cfs_quota_us": "50", "cpu/cpu.cfs_period_us": "100"},
+            0.5,
+        ),
+        ("3:cpu:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100"}, math.inf),
+    ],
+)
+def test_cpu_quotas_are_found(tmp_path: Path, cgroups: str, files: dict[str, str], quota: float) -> None:
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    assert cpu_quota(cgroups, tmp_path) == quota
+
+
+@pytest.mark.parametrize("hosts", [0, 65, True, "all", 2.0, [2]])
+def test_a_wrong_number_of_hosts_is_refused(hosts: Any) -> None:
+    with pytest.raises(ConfigError, match=r"kv\.hosts"):
+        KvTable(hosts=hosts)

@@ -12,7 +12,7 @@ from multiraft.kv.redis.arity import ARITIES, WRITES, check_command
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.glob import matcher
 from multiraft.kv.redis.wire import Text
-from multiraft.kv.redis.words import Words, Wrong, number
+from multiraft.kv.redis.words import Words, Wrong
 
 if TYPE_CHECKING:
     from multiraft.kv.redis.server import Server
@@ -51,8 +51,8 @@ class About:
                 return words[1] if len(words) == 2 else "PONG"
             case b"ECHO":
                 return words[1]
-            case b"SELECT":
-                return self._select(words[1])
+            case b"ROLE":
+                return [b"master", 0, []]
             case b"TIME":
                 local_us, store_us = time_ns() // 1000, self._server.db.now_ms() * 1000
                 is_outlier = abs(local_us - store_us) > 1_000_000  # otherwise keep the microseconds
@@ -63,12 +63,6 @@ class About:
             case b"CONFIG":
                 return _config(words[1:])
         return self._info(words[1:])
-
-    @staticmethod
-    def _select(word: bytes) -> object:
-        if number(word):
-            raise Wrong("ERR DB index is out of range")
-        return "OK"
 
     def hello(self, client: int, version: int) -> object:
         return {

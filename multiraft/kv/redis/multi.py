@@ -13,6 +13,7 @@ from multiraft.kv.redis import listing, pubsub, scripts
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.commands.plan import AnyPlan, Plan
 from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
+from multiraft.kv.redis.databases import Selection
 from multiraft.kv.redis.limits import (
     COMMAND_BYTES_MAX,
     COMMAND_WORDS_MAX,
@@ -38,6 +39,7 @@ _IN_TRANSACTION: Final = listing.HANDLERS | scripts.HANDLERS
 class Multi:
     """The commands since MULTI, with their names in upper case."""
 
+    selection: Selection
     commands: list[Words] = attrs.Factory(list)
     size: int = 0
     word_count: int = 0
@@ -45,7 +47,7 @@ class Multi:
 
     def add(self, words: Words) -> None:
         """Raises: Wrong."""
-        if words[0] == b"HELLO" or words[0] in pubsub.SUBSCRIBING:
+        if words[0] in {b"HELLO", b"SENTINEL"} or words[0] in pubsub.SUBSCRIBING:
             raise Wrong(f"ERR {words[0].decode()} is not possible in a transaction")
         size = self.size + sum(map(len, words)) + WORD_OVERHEAD_BYTES * len(words)
         if size > COMMAND_BYTES_MAX or self.word_count + len(words) > COMMAND_WORDS_MAX:

@@ -6,14 +6,11 @@ A subscription is known only to its own host, and PUBLISH calls every other host
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import cbor2
-import trio
 
 from multiraft.cbor import loads
-from multiraft.errors import MultiraftError
 from multiraft.kv.redis.arity import wrong_arity
 from multiraft.kv.redis.commands.reply import Push, Reply
 from multiraft.kv.redis.glob import matcher
@@ -21,6 +18,7 @@ from multiraft.kv.redis.limits import MESSAGE_BYTES_MAX, SUBSCRIPTION_BYTES, WOR
 from multiraft.kv.redis.wire import encode
 from multiraft.kv.redis.words import Words, Wrong
 from multiraft.kv.redis.workspace import Workspace
+from multiraft.kv.siblings import ask_each
 from multiraft.ranges import Database
 
 if TYPE_CHECKING:
@@ -93,18 +91,8 @@ class Broker:
     async def ask_all(self, verb: str, kind: bytes, arguments: list[Any]) -> list[Any]:
         """Return the answers of this host and of those that answer in time."""
         host, answers = self._db.cluster.host, [self._answer(verb, kind, arguments)]
-        body = cbor2.dumps([verb, kind, arguments])
-
-        async def ask(address: str) -> None:
-            with suppress(MultiraftError):
-                answers.append(loads(await host.call(address, RPC, body)))
-
-        with trio.move_on_after(ANSWER_S):
-            async with trio.open_nursery() as nursery:
-                for address in self._db.peers():
-                    if not host.is_silent(address):
-                        nursery.start_soon(ask, address)
-        return answers
+        peers = [each for each in self._db.peers() if not host.is_silent(each)]
+        return [*answers, *(await ask_each(host, peers, RPC, [verb, kind, arguments], ANSWER_S)).values()]
 
     def _answer(self, verb: str, kind: bytes, arguments: list[Any]) -> Any:
         subscribers = self._subscribers[kind]

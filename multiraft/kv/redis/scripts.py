@@ -11,20 +11,27 @@ from functools import partial
 from hashlib import sha1
 from typing import TYPE_CHECKING, Any, Final
 
+import cbor2
+
+from multiraft.cbor import loads
+from multiraft.host.host import Host
 from multiraft.kv.redis import listing, pubsub
 from multiraft.kv.redis.arity import ARITIES, CLUSTER_MODE, WRITES, check_command
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.commands.reply import Members, NullArray, Pairs, Reply, float_text
 from multiraft.kv.redis.commands.unsupported import UNSUPPORTED
+from multiraft.kv.redis.databases import Selection
 from multiraft.kv.redis.limits import REPLY_BYTES_MAX
 from multiraft.kv.redis.wire import OK, Raw, ReplyTooLarge, Text, reply_bytes
 from multiraft.kv.redis.words import Words, Wrong, number
 from multiraft.kv.redis.workspace import Workspace, transact
+from multiraft.kv.siblings import Siblings
 from multiraft.ranges import KEY_BYTES_MAX, Refused
 
 if TYPE_CHECKING:
     from multiraft.kv.redis.session import Handler, Session
 
+RPC: Final = "redis-scripts"
 SCRIPTS_MAX: Final = 1000
 SCRIPTS_BYTES_MAX: Final = 32 << 20
 
@@ -37,6 +44,43 @@ _ALLOWED: Final = frozenset({*COMMANDS, *_HANDLERS, *b"PING ECHO SELECT TIME INF
 
 class ScriptCache(dict[bytes, bytes]):
     """Sources by SHA-1. The least recently used is evicted first, and clients then send it again."""
+
+    _siblings: Siblings | None = None
+
+    def share(self, host: Host, siblings: Siblings) -> None:
+        """Act as one cache with the other hosts behind the same port."""
+
+        async def answer(body: bytes) -> bytes:
+            return cbor2.dumps(self._answer(*loads(body)))
+
+        self._siblings = siblings
+        host.answer(RPC, answer)
+
+    async def ask_all(self, verb: str, *arguments: bytes) -> list[Any]:
+        """Return the answers of this cache and of those that it is shared with."""
+        own = self._answer(verb, *arguments)
+        return [own, *(await self._siblings.ask_others(RPC, [verb, *arguments]) if self._siblings else ())]
+
+    def _answer(self, verb: str, *arguments: bytes) -> object:
+        match verb:
+            case "get":
+                return self.get(arguments[0])
+            case "has":
+                return [each in self for each in arguments]
+            case "add":
+                self.add(*arguments)
+            case "flush":
+                self.clear()
+        return None
+
+    async def find(self, digest: bytes) -> bytes:
+        """Another host has the script if it got it in EVAL, or if this one restarted. Raises: Wrong."""
+        if digest in self:
+            return self[digest]
+        for source in await self.ask_all("get", digest):
+            if isinstance(source, bytes):
+                return source
+        raise Wrong("NOSCRIPT No matching script. Please use EVAL.")
 
     def add(self, digest: bytes, source: bytes) -> None:
         is_new = self.pop(digest, None) is None
@@ -83,9 +127,7 @@ async def _eval(session: Session, words: Words, tx: Workspace | None) -> Reply:
     if count > len(words) - 3:
         raise Wrong("ERR Number of keys can't be greater than number of args")
     if words[0].startswith(b"EVALSHA"):
-        if source.lower() not in server.scripts:
-            raise Wrong("NOSCRIPT No matching script. Please use EVAL.")
-        source = server.scripts[source.lower()]
+        source = await server.scripts.find(source.lower())
     declared, arguments = words[3 : 3 + count], words[3 + count :]
     request = [source, await _load(session, source), session.resp3, declared, arguments]
     read_only = words[0].endswith(b"_RO") or b"no-writes" in _flags(source)
@@ -93,7 +135,9 @@ async def _eval(session: Session, words: Words, tx: Workspace | None) -> Reply:
         raise Wrong("ERR Can not execute a script with write flag using *_ro command.")
 
     async def run(workspace: Workspace) -> Reply:
-        return Raw(await server.sandboxes.run(request, partial(_answer, session, workspace, read_only)))
+        return Raw(
+            await server.sandboxes.run(request, partial(_answer, session, workspace, Selection(), read_only))
+        )
 
     names = [key for key in declared if 0 < len(key) <= KEY_BYTES_MAX]
     if tx is not None:
@@ -102,10 +146,12 @@ async def _eval(session: Session, words: Words, tx: Workspace | None) -> Reply:
     return await transact(server, names, run)
 
 
-async def _answer(session: Session, tx: Workspace, read_only: bool, resp3: bool, words: Words) -> object:
+async def _answer(
+    session: Session, tx: Workspace, selection: Selection, read_only: bool, resp3: bool, words: Words
+) -> object:
     """Serve `redis.call`."""
     try:
-        reply = await _run_command(session, tx, read_only, [words[0].upper(), *words[1:]])
+        reply = await _run_command(session, tx, selection, read_only, [words[0].upper(), *words[1:]])
     except Wrong as wrong:
         reply = Refused(str(wrong))
     return _to_lua(
@@ -113,7 +159,9 @@ async def _answer(session: Session, tx: Workspace, read_only: bool, resp3: bool,
     )
 
 
-async def _run_command(session: Session, tx: Workspace, read_only: bool, words: Words) -> Reply:
+async def _run_command(
+    session: Session, tx: Workspace, selection: Selection, read_only: bool, words: Words
+) -> Reply:
     name = words[0]
     if name not in ARITIES and name not in CLUSTER_MODE:
         raise Wrong(UNSUPPORTED.get(name, "ERR Unknown Redis command called from script"))
@@ -123,6 +171,7 @@ async def _run_command(session: Session, tx: Workspace, read_only: bool, words: 
         check_command(name, words)
     except Wrong:
         raise Wrong("ERR Wrong number of args calling Redis command from script") from None
+    selection.check(name, words)
     if read_only and name in WRITES:
         raise Wrong("ERR Write commands are not allowed from read-only scripts.")
     if name in COMMANDS:
@@ -157,12 +206,15 @@ def _to_lua(reply: Any, resp3: bool) -> object:
 async def _script(session: Session, words: Words, _: Workspace | None) -> Reply:
     subcommand, cache = words[1].upper(), session.server.scripts
     if subcommand == b"LOAD":
-        return await _load(session, words[2])
+        digest = await _load(session, words[2])
+        await cache.ask_all("add", digest, words[2])
+        return digest
     if subcommand == b"EXISTS":
-        return [int(each.lower() in cache) for each in words[2:]]
+        answers = await cache.ask_all("has", *map(bytes.lower, words[2:]))
+        return [int(any(each)) for each in zip(*answers, strict=True)]
     if [word.upper() for word in words[2:]] not in ([], [b"ASYNC"], [b"SYNC"]):
         raise Wrong("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-    cache.clear()
+    await cache.ask_all("flush")
     return "OK"
 
 

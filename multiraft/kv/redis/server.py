@@ -14,6 +14,7 @@ from multiraft.kv.redis.limits import Buffered
 from multiraft.kv.redis.pubsub import Broker
 from multiraft.kv.redis.sandbox import Sandboxes
 from multiraft.kv.redis.scripts import ScriptCache
+from multiraft.kv.redis.sentinel import Sentinel
 from multiraft.ranges import Database
 
 if TYPE_CHECKING:
@@ -51,5 +52,6 @@ class Server:
         self.about = About(self, port)
         self.blocked = BlockedClients(db, nursery)
         self.broker = Broker(db)
+        self.sentinel = Sentinel(self)
         self.scripts = ScriptCache()
         self.sandboxes = Sandboxes()

@@ -9,7 +9,7 @@ cdef class Session:
     cdef public int64_t open, open_sets, reply_bytes, _expected_bytes, _sent_bytes, subscription_bytes
     cdef public set deferred
     cdef public object server, number, address, _has_hung_up, _pipeline, wake, name, replies, total
-    cdef public object _repeating, _multi, _watched, blocked, subscriptions
+    cdef public object _repeating, _multi, _selection, _watched, blocked, subscriptions
 
     cpdef held_bytes(self)
     cpdef charge(self, int64_t size)

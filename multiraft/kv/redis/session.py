@@ -15,12 +15,13 @@ from typing import Final
 
 from multiraft.compiled import task_entry
 from multiraft.errors import MultiraftError
-from multiraft.kv.redis import clients, listing, pubsub, scripts
+from multiraft.kv.redis import clients, listing, pubsub, scripts, sentinel
 from multiraft.kv.redis.arity import WRITES, check_command
 from multiraft.kv.redis.blocking import Blocked
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.commands.plan import Blocking, Plan, Procedure, for_each
 from multiraft.kv.redis.commands.reply import Reply
+from multiraft.kv.redis.databases import Selection
 from multiraft.kv.redis.limits import (
     BLOCKED_KEY_BYTES,
     CLIENT_REPLY_BYTES_HIGH,
@@ -49,7 +50,7 @@ WATCHED_MAX: Final = 1_000
 Handler = Callable[["Session", Words, Workspace | None], Awaitable[Reply]]
 """Runs a command, whose name is in upper case, alone or in a transaction. Raises: Wrong."""
 
-_HANDLERS: Final = listing.HANDLERS | scripts.HANDLERS | pubsub.HANDLERS
+_HANDLERS: Final = listing.HANDLERS | scripts.HANDLERS | pubsub.HANDLERS | sentinel.HANDLERS
 _BEFORE_AUTH: Final = frozenset({b"AUTH", b"HELLO", b"QUIT", b"RESET"})
 _WHILE_SUBSCRIBED: Final = frozenset({*pubsub.SUBSCRIBING, b"PING", b"QUIT", b"RESET"})
 _NOT_QUEUED: Final = frozenset({b"EXEC", b"DISCARD", b"MULTI", b"WATCH", b"QUIT", b"RESET"})
@@ -116,6 +117,7 @@ class Session:
         self._sent_bytes = 0
         """Of the commands that have started since `open` was last 0."""
         self._multi: Multi | None = None
+        self._selection = Selection()
         self._watched: dict[bytes, int] = {}
         self.blocked: Blocked | None = None
         self.subscriptions: dict[bytes, dict[bytes, None]] = {}
@@ -267,6 +269,7 @@ class Session:
             (len(words) == 3 if name == b"SET" else name == b"GET" and len(words) == 2)
             and self.allowed
             and self._multi is None
+            and not self._selection.refused
             and not self.subscription_bytes
             and 0 < len(key := words[1]) <= KEY_BYTES_MAX
             and self.server.not_ready() is None
@@ -295,6 +298,7 @@ class Session:
         multi = self._multi
         try:
             check_command(name, words)
+            (self._selection if multi is None else multi.selection).check(name, words)
             if multi is not None and name not in _NOT_QUEUED:
                 multi.add([name, *words[1:]])
                 self.answer(b"+QUEUED\r\n")
@@ -302,6 +306,7 @@ class Session:
         except Wrong:
             if multi is not None:
                 multi.failed = True
+                self._selection.refused |= multi.selection.refused
             raise
         if self.subscription_bytes and not self.resp3 and name not in _WHILE_SUBSCRIBED:
             raise Wrong(
@@ -360,9 +365,12 @@ class Session:
         async with turn_for(self.server, plan.keys if write else ()):
             return await self.server.db.transact(plan.run)
 
-    def _start(self, job: Callable[[], Awaitable[Reply]], write: bool, size: int) -> Pending:
+    def _start(
+        self, job: Callable[[], Awaitable[Reply]], write: bool, size: int, on_data: bool = True
+    ) -> Pending:
         """Run a command of `size` bytes in a task."""
-        self._check_ready()
+        if on_data:
+            self._check_ready()
         pending = Pending(self, write)
         self._alone, self._sent_bytes = True, size
         self.server.nursery.start_soon(task_entry, self._run, job, pending)
@@ -384,7 +392,8 @@ class Session:
         if self.open and name in _AFTER_EARLIER:
             return False
         if name in _HANDLERS:
-            self._start(partial(_HANDLERS[name], self, words, None), name in WRITES, sum(map(len, words)))
+            job = partial(_HANDLERS[name], self, words, None)
+            self._start(job, name in WRITES, sum(map(len, words)), name != b"SENTINEL")
         elif name in pubsub.SUBSCRIBING:
             self.server.broker.change(self, words)
         elif name == b"WATCH":
@@ -404,7 +413,9 @@ class Session:
         if name == b"MULTI" and self._multi is not None:
             raise Wrong("ERR MULTI calls can not be nested")
         if name == b"MULTI":
-            self._multi = Multi()
+            self._multi = Multi(Selection(refused=self._selection.refused))
+        elif name == b"SELECT":
+            self._selection.check(name, words)  # a queued one takes effect only now
         elif name == b"DISCARD":
             self._end_multi("DISCARD")
         elif name == b"UNWATCH":
@@ -415,6 +426,7 @@ class Session:
             self.server.broker.remove_all(self)
             self._multi, self._watched, self.resp3, self.name = None, {}, False, b""
             self.allowed = self.server.password is None
+            self._selection = Selection()
             return "RESET"
         elif name == b"PING" and self.subscription_bytes and not self.resp3 and len(words) <= 2:
             return [b"pong", b"".join(words[1:])]

@@ -99,3 +99,15 @@ def test_a_subscriber_that_does_not_read_is_disconnected(ports):
     publisher, subscriber = Client(ports[0]), Client(ports[0])
     subscriber("SUBSCRIBE", "flood")
     assert next(sent for sent in range(100) if not publisher("PUBLISH", "flood", bytes(1 << 20))) >= 32
+
+
+def test_select_in_transactions_and_scripts(ports):
+    client = Client(ports[0])
+    commands = "SELECT 1,MULTI,SELECT 0,SET order kept,EXEC,GET order,MULTI,SELECT 1,DEL order,EXEC,SELECT 0"
+    replies = client.many([each.split() for each in commands.split(",")])
+    assert replies[4:6] == [[b"OK", b"OK"], b"kept"]
+    assert str(replies[9]).startswith("EXECABORT")
+    assert "SELECT was refused" in str(
+        client("EVAL", "redis.pcall('select', 1) redis.call('del', 'order')", 0)
+    )
+    assert client("GET", "order") == b"kept"

@@ -210,3 +210,26 @@ def test_reads_after_a_deferred_read_are_repeated_and_writes_wait():
         assert session.ready() == expected
     assert session.server.buffered == Buffered()
     assert session.has_capacity()
+
+
+@pytest.mark.parametrize("command", ["SET a 1", "GET a", "DEL a", "FLUSHDB", "SCAN 0", "EVAL x 0", "WATCH a"])
+@pytest.mark.parametrize(
+    "before",
+    [
+        "SELECT 1",
+        "select cache",
+        "SELECT -1,MULTI",
+        "MULTI,SELECT 1",
+        "MULTI,SELECT 1,SELECT 0,EXEC",
+        "SELECT 1,MULTI,SELECT 0,DISCARD",
+    ],
+)
+def test_data_commands_are_refused_after_a_refused_select(before, command):
+    assert replies(*before.split(","), command)[-1].startswith("-ERR the last SELECT was refused")
+
+
+@pytest.mark.parametrize("back", ["SELECT 0", "RESET"])
+def test_a_connection_returns_to_database_0(back):
+    session, waiting = begun("SELECT 1", "PING", "SET a 1", back, "SET a 2")
+    assert session.ready().startswith(b"-ERR DB index is out of range\r\n+PONG")
+    assert len(waiting) == 1
