@@ -276,7 +276,8 @@ class HostConfig:
     forward_proposals: bool = attrs.field(default=True, validator=_kind(bool))
     """Forward proposals to the leader instead of raising `NotLeader`. Default: on."""
     balance_leaders: bool = attrs.field(default=True, validator=_kind(bool))
-    """Spread leaders evenly after splits and restarts. Explicit transfers are respected. Default: on."""
+    """Spread leaders evenly after splits and restarts. Explicit transfers are respected, except by a
+    cluster's rebalancing; turn this off to exempt the host from that too. Default: on."""
     leader_wait_s: float = attrs.field(default=10.0, validator=_at_least(0))
     """How long a call waits while its group has no leader, then `NoLeader`. Default: 10 s."""
 
@@ -315,7 +316,8 @@ class HostConfig:
     snapshot_keep_entries: int = attrs.field(default=1_000, validator=_at_least(0))
     """Entries kept below a snapshot for slow followers. Default: 1,000."""
     max_snapshot_files: int = attrs.field(default=5, validator=_at_least(0))
-    """Snapshot files of a group kept beyond the current one. Default: 5."""
+    """Snapshot files of a group kept beyond the current one, not counting those that a durable machine only
+    sent or received. Default: 5."""
     max_snapshots_sent: int = attrs.field(default=2, validator=_at_least(1))
     """Concurrent outgoing snapshots, or 8 times as many for files up to 256 KiB. Default: 2."""
     max_snapshots_received: int = attrs.field(default=4, validator=_at_least(1))

@@ -189,6 +189,8 @@ class HostHealth:
     """What an operator should fix, such as expiring certificates or ports without credentials."""
     directory: HostHealth | None = None
     """The directory group's share of the counts above, or None if this host has no such group."""
+    incomplete_ranges: int = attrs.field(default=0, kw_only=True)
+    """Ranges of the whole cluster that still wait for replicas on its hosts, as after a restore."""
 
     @property
     def verdict(self) -> Literal["healthy", "degraded", "failing"]:
@@ -200,7 +202,9 @@ class HostHealth:
         """
         if self.without_leader or self.stopped or self.serves_nothing or self.stalled:
             return "failing"
-        degraded = self.under_replicated or self.behind or self.disk or self.clock_outliers
+        degraded = (
+            self.under_replicated or self.incomplete_ranges or self.behind or self.disk or self.clock_outliers
+        )
         expired = any(left <= 0 for name, left in self.certificates.items() if name.endswith(".cert"))
         return "degraded" if degraded or expired or self.stalled_peers else "healthy"
 

@@ -106,9 +106,15 @@ def open_epolls() -> set[int]:
 def sync_all(file: int) -> None:
     """Make a file or directory durable. On macOS, fsync(2) would leave the data in the drive's cache."""
     if hasattr(fcntl, "F_FULLFSYNC"):
-        fcntl.fcntl(file, fcntl.F_FULLFSYNC)
-    else:
-        os.fsync(file)
+        try:
+            fcntl.fcntl(file, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            # Network and FUSE volumes lack it. After a real I/O error, fsync could falsely report success.
+            if error.errno not in {errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL}:
+                raise
+        else:
+            return
+    os.fsync(file)
 
 
 def sync_data(file: int) -> None:

@@ -198,16 +198,22 @@ class SnapshotFiles:
             self._files.sync_folder(self._root)
             self._new.discard(folder)
 
-    def prune(self, group: int, keep: int, needed: Iterable[str] = (), below: int = 0) -> None:
+    def prune(
+        self, group: int, keep: int, needed: Iterable[str] = (), below: int = 0, spent: Iterable[str] = ()
+    ) -> None:
         """Delete all but the newest file and `keep` older ones, and those whose paths are `needed`.
 
-        A newest file that stands below the index `below` is one of the older ones.
+        A newest file that stands below the index `below` is one of the older ones. Paths in `spent` go
+        even if fewer than `keep` remain.
         """
         folder, names = self._folder(group), self._names(group)
         kept = set(needed)
+        gone = set(spent) - kept
+        old = [name for name in names if f"{folder}/{name}" in gone]
+        names = [name for name in names if name not in old]
         if names and int(names[0].partition("-")[0]) >= below:
             keep += 1
-        old = [name for name in names[keep:] if f"{folder}/{name}" not in kept]
+        old += [name for name in names[keep:] if f"{folder}/{name}" not in kept]
         for name in old:
             self._files.remove(f"{folder}/{name}")
         if old:

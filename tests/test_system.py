@@ -1,10 +1,12 @@
 """Hosts without Linux's own calls. The kernel is still Linux, so this tests the fallbacks and not macOS."""
 
+import errno
 import fcntl
+import os
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 
 import httpx
 import pytest
@@ -91,6 +93,20 @@ def test_syncing_flushes_the_drive_where_fsync_does_not(monkeypatch):
     monkeypatch.setattr(fcntl, "fcntl", lambda *arguments: calls.append(arguments))
     system.sync_data(7)
     assert calls == [(7, 51)]
+
+
+@pytest.mark.parametrize("code", [errno.ENOTSUP, errno.ENOTTY, errno.EINVAL, errno.EIO, errno.ENOSPC])
+def test_fsync_replaces_a_full_sync_only_where_that_is_unsupported(monkeypatch, code):
+    def refuse(*_):
+        raise OSError(code, "refused")
+
+    synced, failed = [], code in (errno.EIO, errno.ENOSPC)
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", refuse)
+    monkeypatch.setattr(os, "fsync", synced.append)
+    with pytest.raises(OSError, match="refused") if failed else nullcontext():
+        system.sync_all(7)
+    assert synced == ([] if failed else [7])
 
 
 @pytest.mark.parametrize(

@@ -25,6 +25,7 @@ HEALTH: Final = Record(
         Field("stopped", COUNT, "Groups whose local replica has failed."),
         Field("at_risk", COUNT, "Under-replicated groups that one more failure would stop."),
         Field("under_replicated", COUNT, "Groups that lack a replica, including those at risk."),
+        Field("incomplete_ranges", COUNT, "Ranges of the whole cluster that still wait for replicas."),
         Field("behind", COUNT, "Groups whose local replica is catching up."),
         Field(
             "hosts",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Callable
 from typing import Any, Final
@@ -26,11 +27,12 @@ GROUPS_SHOWN: Final = 20
 Found = dict[str, Any]
 
 
-def _host(_: click.Context, __: click.Parameter, text: str) -> int | str:
-    return int(text) if text.isascii() and text.isdecimal() else text
+def _host(_: click.Context, __: click.Parameter, text: str | None) -> int | str | None:
+    return int(text) if text and text.isascii() and text.isdecimal() else text
 
 
-host_argument = click.argument("which", metavar="HOST", callback=_host)
+host_argument = click.argument("which", metavar="[HOST]", required=False, callback=_host)
+machine_option = click.option("--machine", metavar="NAME", help="All hosts of this machine, instead of HOST.")
 wait_option = click.option(
     "--timeout",
     "timeout_s",
@@ -124,6 +126,7 @@ def configure(changes: tuple[str, ...], api: Api, as_json: bool) -> None:
 
     \b
       multiraft cluster set copies=5 --host 10.0.0.1:8001
+      multiraft cluster set leader_zones=eu-1a,eu-1b --host 10.0.0.1:8001
     """
     values = {}
     for change in changes:
@@ -136,6 +139,8 @@ def configure(changes: tuple[str, ...], api: Api, as_json: bool) -> None:
             value = json.loads(text)
         except ValueError:
             value = None
+        if name == "leader_zones" and not isinstance(value, list):  # also a list whose quotes a shell removed
+            value = [zone for each in text.strip("[] ").split(",") if (zone := each.strip("\"' "))]
         values[name] = text if value is None else value  # and the host says what is wrong with it
     _print(api.post("cluster/settings", values, TIMEOUT_S), as_json)
 
@@ -154,44 +159,118 @@ def pause(off: bool, api: Api, as_json: bool) -> None:
 
 @command.command("drain")
 @host_argument
+@machine_option
 @wait_option
 @asks_host
-def drain(which: int | str, timeout_s: float | None, api: Api, as_json: bool) -> int:
+def drain(
+    which: int | str | None, machine: str | None, timeout_s: float | None, api: Api, as_json: bool
+) -> int:
     """Move all leaders and replicas off a host, so that it can be removed.
 
     Ctrl-C only stops waiting. Use `multiraft cluster resume` to cancel the drain.
 
     \b
       multiraft cluster drain 3 --host 10.0.0.1:8001
+      multiraft cluster drain --machine db3 --host 10.0.0.1:8001
     """
-    return drained(api, which, timeout_s, as_json)
+    if which is not None and machine is None:
+        return drained(api, which, timeout_s, as_json)
+    numbers = [each["number"] for each in _machine_hosts(api, which, machine)]
+    for number in numbers:  # all at once, or replicas would move within the machine
+        found = api.post("cluster/drain", {"host": number}, TIMEOUT_S)
+
+    def is_cancelled(found: Found) -> bool:
+        return any(each["state"] == "up" for each in _rows(found, numbers))
+
+    def is_over(found: Found) -> bool:
+        return is_cancelled(found) or not _replicas_left(found, numbers)
+
+    found = _wait(lambda: api.get("cluster", "hosts", "groups"), found, is_over, numbers, timeout_s, as_json)
+    left = None if is_cancelled(found) else _replicas_left(found, numbers)
+    if as_json:
+        print_json({"machine": machine, "hosts": numbers, "left": left})
+    elif left is None:
+        print(f"the drain of machine {machine} was cancelled")
+    elif left:
+        print(f"machine {machine} still has {count(left, 'replica')}; the drain continues")
+        _print_waiting(found, numbers)
+    else:
+        print(
+            f"machine {machine} is drained: stop it, then run `multiraft cluster remove --machine {machine}`"
+        )
+    return DONE if left == 0 else FAILED
 
 
 @command.command("resume")
 @host_argument
+@machine_option
 @asks_host
-def resume(which: int | str, api: Api, as_json: bool) -> None:
+def resume(which: int | str | None, machine: str | None, api: Api, as_json: bool) -> None:
     """Cancel a drain, so that the host receives replicas again.
 
     \b
       multiraft cluster resume 3 --host 10.0.0.1:8001
     """
-    _print(api.post("cluster/resume", {"host": which}, TIMEOUT_S), as_json)
+    is_one = which is not None and machine is None
+    for host in [which] if is_one else [each["number"] for each in _machine_hosts(api, which, machine)]:
+        found = api.post("cluster/resume", {"host": host}, TIMEOUT_S)
+    _print(found, as_json)
 
 
 @command.command("remove")
 @host_argument
+@machine_option
 @wait_option
 @asks_host
-def remove(which: int | str, timeout_s: float | None, api: Api, as_json: bool) -> int:
+def remove(
+    which: int | str | None, machine: str | None, timeout_s: float | None, api: Api, as_json: bool
+) -> int:
     """Remove a drained or permanently lost host from the cluster.
 
     A lost host's replicas are rebuilt immediately, without waiting for gone_after_s.
 
     \b
       multiraft cluster remove 3 --host 10.0.0.1:8001
+      multiraft cluster remove --machine db3 --host 10.0.0.1:8001
     """
-    return removed(api, which, timeout_s, as_json)
+    if which is not None and machine is None:
+        return removed(api, which, timeout_s, as_json)
+    # Hosts that may be refused, as running with replicas, come first: then nothing has changed yet.
+    rows = sorted(
+        _machine_hosts(api, which, machine),
+        key=lambda each: (each["silent_s"] is not None, each["left"] == 0),
+    )
+    numbers = [each["number"] for each in rows]
+
+    def again() -> Found:
+        found = api.get("cluster", "hosts", "groups")
+        if found["host"] in numbers:
+            raise HostRefused(f"machine {machine} cannot remove itself: ask a host on another machine")
+        for each in _rows(found, numbers):
+            found = api.post("cluster/remove", {"host": each["number"]}, TIMEOUT_S)
+        return found
+
+    found = _wait(again, again(), lambda found: not _rows(found, numbers), numbers, timeout_s, as_json)
+    gone = not _rows(found, numbers)
+    if as_json:
+        print_json({"machine": machine, "hosts": sorted(numbers), "removed": gone})
+    elif gone:
+        print(f"machine {machine} was removed, with {count(len(numbers), 'host')}")
+    else:
+        print(f"the replicas of machine {machine} are still being rebuilt; run the command again to finish")
+        _print_waiting(found, numbers)
+    return DONE if gone else FAILED
+
+
+def _machine_hosts(api: Api, which: int | str | None, machine: str | None) -> list[Found]:
+    """Raises: HostRefused; UsageError unless only `machine` is given."""
+    if which is not None or not machine:
+        raise click.UsageError("give either HOST or --machine NAME")
+    hosts = api.get("cluster", "hosts")["hosts"]
+    if rows := [each for each in hosts if machine in (each["machine"], _machine(each))]:
+        return rows
+    known = ", ".join(sorted({*map(_machine, hosts)} - {""}))
+    raise HostRefused(f"there is no machine {machine!r}; the cluster has {known}")
 
 
 # --- what `multiraft host` does as well -----------------------------------------------------------
@@ -216,7 +295,9 @@ def drained(
         row = _row(found, number)
         return row is None or row["state"] == "up" or not row["left"]
 
-    found = _wait(lambda: api.get("cluster", "hosts", "groups"), found, is_empty, number, timeout_s, as_json)
+    found = _wait(
+        lambda: api.get("cluster", "hosts", "groups"), found, is_empty, [number], timeout_s, as_json
+    )
     row = _row(found, number)
     left = 0 if row is None else row["left"]
     if goes_on and left == 0:
@@ -229,7 +310,7 @@ def drained(
         print(f"host {number} is drained: stop it, then run `multiraft cluster remove {number}`")
     else:
         print(f"host {number} still has {count(left, 'replica')}; the drain continues")
-        _print_waiting(found, number)
+        _print_waiting(found, [number])
     return DONE if left == 0 else FAILED
 
 
@@ -243,7 +324,7 @@ def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) 
     def is_gone(found: Found) -> bool:
         return _row(found, number) is None
 
-    found = _wait(again, again(), is_gone, number, timeout_s, as_json)
+    found = _wait(again, again(), is_gone, [number], timeout_s, as_json)
     gone = is_gone(found)
     if as_json:
         print_json({"host": number, "removed": gone})
@@ -254,7 +335,7 @@ def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) 
             f"the replicas of host {number} are still being rebuilt; run the command again to finish "
             "removing it"
         )
-        _print_waiting(found, number)
+        _print_waiting(found, [number])
     return DONE if gone else FAILED
 
 
@@ -274,24 +355,24 @@ def _wait(
     look: Callable[[], Found],
     found: Found,
     done: Callable[[Found], bool],
-    number: int | str,
+    numbers: list[int],
     timeout_s: float | None,
     as_json: bool,
 ) -> Found:
     """Ask again until `done`, or until time is up; return the last answer. What holds it up is said once."""
     until = None if timeout_s is None else time.monotonic() + timeout_s
     last, since, said = None, 0.0, set[str]()
+    name = f"host {numbers[0]}" if len(numbers) == 1 else "the machine"
     with progress(not as_json) as shown:
         while not done(found) and (until is None or time.monotonic() < until):
-            row = _row(found, number)
-            left = 0 if row is None else row["left"]
-            shown.say(f"host {number}: {count(left, 'replica')} left")
+            left = _replicas_left(found, numbers)
+            shown.say(f"{name}: {count(left, 'replica')} left")
             if left != last:
                 last, since = left, time.monotonic()
-            waiting = _waiting(found, number)
+            waiting = _waiting(found, numbers)
             if waiting and (why := waiting[0]["waits"]) not in said and time.monotonic() - since >= STUCK_S:
                 said.add(why)
-                click.echo(f"host {number} still has {count(left, 'replica')}: {why}", err=True)
+                click.echo(f"{name} still has {count(left, 'replica')}: {why}", err=True)
             time.sleep(POLL_S)
             found = look()
     return found
@@ -307,6 +388,14 @@ def _named(found: Found, which: int | str) -> Found:
         name = which if isinstance(which, int) else f"at {which}"
         raise HostRefused(f"there is no host {name}; `multiraft cluster status` lists all")
     return row
+
+
+def _rows(found: Found, numbers: list[int]) -> list[Found]:
+    return [row for number in numbers if (row := _row(found, number)) is not None]
+
+
+def _replicas_left(found: Found, numbers: list[int]) -> int:
+    return sum(each["left"] or 0 for each in _rows(found, numbers))
 
 
 def _row(found: Found, which: int | str) -> Found | None:
@@ -329,11 +418,22 @@ def _print(found: Found, as_json: bool, *, all_groups: bool = False) -> None:
             each["leading"],
             None if each["load"] is None else f"{each['load']:,.0f}",
             each["zone"],
+            _machine(each),
             each["not_ready"],
         )
         for each in found["hosts"]
     ]
-    columns = ("number", "address", "state", "replicas", "leading", "ops/s", "zone", "not a target because")
+    columns = (
+        "number",
+        "address",
+        "state",
+        "replicas",
+        "leading",
+        "ops/s",
+        "zone",
+        "machine",
+        "not a target because",
+    )
     print_table("Hosts (* this one)", columns, hosts, reasons=True)
     print(
         "Settings: " + ", ".join(f"{name}={json.dumps(value)}" for name, value in found["settings"].items())
@@ -352,22 +452,28 @@ def _print(found: Found, as_json: bool, *, all_groups: bool = False) -> None:
         _print_waiting(found)
 
 
+def _machine(host: Found) -> str:
+    """A detected name is a random UUID, and its beginning is enough."""
+    name = str(host["machine"])
+    return name[:8] if re.fullmatch(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{21}", name) else name
+
+
 def _state(host: Found) -> str:
     silent_s = host["silent_s"]
     return str(host["state"]) if silent_s is None else f"{host['state']}, {silence(silent_s)}"
 
 
-def _waiting(found: Found, number: int | str | None) -> list[Found]:
-    """Groups that wait; `number`: those that have to do with that host."""
+def _waiting(found: Found, numbers: list[int] | None) -> list[Found]:
+    """Groups that wait; `numbers`: those that have to do with these hosts."""
     return [
         each
         for each in found["groups"]
-        if each["waits"] and (number is None or number in each["hosts"] + each["target"])
+        if each["waits"] and (numbers is None or {*numbers} & {*each["hosts"], *each["target"]})
     ]
 
 
-def _print_waiting(found: Found, number: int | str | None = None) -> None:
-    waiting = _waiting(found, number)
+def _print_waiting(found: Found, numbers: list[int] | None = None) -> None:
+    waiting = _waiting(found, numbers)
     if waiting:
         _print_groups(waiting[:GROUPS_SHOWN])
     if len(waiting) > GROUPS_SHOWN:

@@ -62,6 +62,8 @@ def status(api: Api, as_json: bool) -> int:
     )
     print_hosts(data["hosts"])
     known = {each["address"] for each in health["hosts"]}
+    if len(known) == 1 and data["groups"]:
+        print("  nothing is replicated: this host has the only replica of its groups")
     reasons = _broken_links(body["statistics"]["transport"])
     reasons |= {each["address"]: each["refused"] for each in health["hosts"] if each.get("refused")}
     for address, reason in reasons.items():
@@ -228,6 +230,8 @@ def verdict_line(health: dict[str, Any]) -> str:
     told += [f"{number:,} of {count(data['groups'], 'group')} {what}" for number, what in _problems(data)]
     if health.get("directory"):
         told += [f"the directory group is {what}" for _, what in _problems(health["directory"])]
+    if incomplete := health.get("incomplete_ranges"):
+        told.append(f"{count(incomplete, 'range')} with too few replicas (see `multiraft cluster status`)")
     told += [f"{' and '.join(silent)} unreachable"] if silent else []
     told += [
         f"the clock of {address} is {duration(abs(ahead_s))} {'ahead' if ahead_s > 0 else 'behind'}"

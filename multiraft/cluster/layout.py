@@ -34,6 +34,8 @@ class HostView(NamedTuple):
     """Hosts that are up, and that it cannot talk with."""
     burden: Burden = Burden.NONE
     """Such a host is not ready, and yet its copies may move: that is how it gets rid of some."""
+    balances_leaders: bool = True
+    """`HostConfig.balance_leaders`."""
 
     @property
     def takes_part(self) -> bool:

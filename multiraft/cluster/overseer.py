@@ -11,6 +11,7 @@ from __future__ import annotations
 import shutil
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from math import inf
 from time import thread_time
@@ -24,6 +25,7 @@ from multiraft import cbor
 from multiraft.cluster.layout import ROOM_MAX
 from multiraft.cluster.loads import Loads
 from multiraft.cluster.machines import DIRECTORY
+from multiraft.cluster.mergeable import Verdicts
 from multiraft.cluster.pace import BESIDE_LEADERS, Brake, pace_of_copies, pace_of_leaders
 from multiraft.cluster.planner import Plan, plan
 from multiraft.cluster.presence import (
@@ -42,7 +44,7 @@ from multiraft.cluster.reconciler import Reconciler, propose
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.splitter import Splitter
-from multiraft.cluster.standing import leads, present
+from multiraft.cluster.standing import leads, present, reclaim_leaders
 from multiraft.cluster.status import ClusterStatus, Judged, status_of
 from multiraft.cluster.table import GroupRow, HostState, Table
 from multiraft.cluster.uniter import Uniter
@@ -61,6 +63,8 @@ COPIES: Final = "cluster-copies"
 LEAD: Final = "lead"
 CALLS_PROTOCOL: Final = 6
 """Hosts of this version of the protocol, and of later ones, take reports with `Report.calls` and more."""
+PLACEMENT_PROTOCOL: Final = 9
+"""The same for `Report.balances_leaders` and `Report.merges`."""
 PLAN_S: Final = 1.0
 """Between two rounds of the planner, while copies stay where they are."""
 PLANNING_SHARE: Final = 100
@@ -143,6 +147,7 @@ class Overseer:
         self.starting = False
         """The program does not answer for its groups yet: others are to lead them."""
         self._loads = Loads(self._host)
+        self._verdicts = Verdicts(self._host)
         self._timings = self._host.timings()
         """As of the last report."""
         self._wakes, self._late_s = 0, 0.0
@@ -190,12 +195,20 @@ class Overseer:
             self._late_s += trio.current_time() - began - AGAIN_S
             if (news := self._news()) != before:
                 reported_at, before = -inf, news
-            due = reported_at + report_s(self._router.table.settings or Settings()) - AGAIN_S / 2
+            settings = self._router.table.settings or Settings()
+            self._follow_zones(settings)
+            due = reported_at + report_s(settings) - AGAIN_S / 2
             # One that closes says so at once, or it would be given leaders to the end.
             is_due = trio.current_time() >= due or self._host.is_closing
             starting = self.starting
             if is_due and await self._report() and not starting:
                 reported_at = trio.current_time()
+
+    def _follow_zones(self, settings: Settings) -> None:
+        """Outside the preferred zones, the engine must not ask for leaderships after a restart or split."""
+        if (directory := self._host.groups.get(DIRECTORY)) is not None:
+            own = self._reconciler.own if settings.leader_zones else None
+            reclaim_leaders(directory, wanted=own is None or own.zone in settings.leader_zones)
 
     def _news(self) -> tuple[object, tuple[int, ...]]:
         """What has to be reported at once: that the directory has a new leader, and whom this host misses."""
@@ -251,6 +264,8 @@ class Overseer:
             not_ready = STARTING if self.starting else CLOSING
         elif not_ready is None:
             not_ready = await run_in_thread(_no_room, self._host.config.data_dir)
+        is_current = directory.older_host(PLACEMENT_PROTOCOL) is None
+        merges = await self._verdicts.current(self._router.table.settings or Settings()) if is_current else {}
         self._loads.look()
         is_old = directory.older_host(CALLS_PROTOCOL) is not None
         rates, reads = self._loads.rates, {} if is_old else dict(self._loads.reads)
@@ -275,6 +290,8 @@ class Overseer:
             reads,
             None if is_old else self._splitter.sizes.total(),
             {} if is_old else self._splitter.hot,
+            self._host.config.balance_leaders or not is_current,
+            merges,
         )
 
     def _number_at(self, address: str) -> int:
@@ -346,6 +363,11 @@ class Overseer:
         # replicated while the loss of its first host would stop all joins and moves for good.
         if self._awaits_voters(group, self._presence, now):
             return False
+        if (heir := self._preferred(group, self._presence, table.settings, now)) is not None:
+            with suppress(MultiraftError), trio.move_on_after(CALL_S):  # a failure must not hold up repairs
+                await group.transfer_leadership(heir)
+            if not leads(group):
+                return False
         return await self._plan(nursery, self._presence, table, table.settings)
 
     def _awaits_voters(self, group: Group, presence: Presence, now: float) -> bool:
@@ -371,6 +393,23 @@ class Overseer:
         numbers = {member: places.get(group.members[member].address, 0) for member in group.successors()}
         return next((member for member, number in numbers.items() if presence.reaches_all(number)), None)
 
+    def _preferred(self, group: Group, presence: Presence, settings: Settings, now: float) -> MemberId | None:
+        """A healthy voter of the directory group in the preferred zones, if this host is outside them."""
+        own = self._reconciler.own
+        if not settings.leader_zones or own is None or own.zone in settings.leader_zones:
+            return None
+        for member in group.successors():
+            host = self._router.table.host_at(group.members[member].address)
+            if (
+                host is not None
+                and host.zone in settings.leader_zones
+                and host.state is HostState.UP
+                and presence.not_ready(host.number, now) is None
+                and presence.reaches_all(host.number)
+            ):
+                return member
+        return None
+
     async def _plan(
         self, nursery: trio.Nursery, presence: Presence, table: Table, settings: Settings
     ) -> bool:
@@ -390,7 +429,7 @@ class Overseer:
                 del self._handed[group]
             elif group in leaders:
                 leaders[group] = host, leaders[group][1]
-        small = small_neighbours(table.in_order(), presence.small(settings, now))
+        small = small_neighbours(table.in_order(), presence.small(settings, now), presence.refused(now))
         most = max(1, copies_max) + len(self._refused)  # one at least, to know whether any are left
         made, self._took_s = await run_in_thread(
             partial(_planned, self._views, hosts, rows, places, leaders, settings, self._turn, small, most)

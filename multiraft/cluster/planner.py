@@ -3,7 +3,7 @@
 Every plan lowers one score, which is compared part by part:
 
     copies missing or too many; copies that cannot arrive; copies on draining hosts; copies too close
-    together; small neighbours on different hosts; imbalance
+    together; leaders outside the preferred zones; small neighbours on different hosts; imbalance
 
 No later part may cost an earlier one, and what is moved for balance has to be worth more than the move. So
 the score only falls, and no group comes back to where it was. What is on its way counts as arrived: else each
@@ -123,6 +123,8 @@ class _Planner:
         self.random = random.Random(turn)
         self.plan = Plan({}, {}, Counter())
         self.up = [number for number, host in hosts.items() if host.state is UP]
+        self.preferred = {number for number in self.up if hosts[number].zone in settings.leader_zones}
+        """Hosts in `leader_zones`. Balance takes neither a leader nor a group's last replica from there."""
         self.circles = circles(hosts)
         rows = groups.values()
         self.small = small
@@ -154,9 +156,10 @@ class _Planner:
             return self.plan
         copies, leaders = (
             self.lacking(self.copies, self.copies_mean),
-            self.lacking(self.leaders, self.leaders_mean),
+            0 if self.preferred else self.lacking(self.leaders, self.leaders_mean),
         )
         self.lead_elsewhere()
+        self.lead_in_zones()
         self.adopt()
         copies = max(copies, self.mend())
         self.gather()
@@ -238,8 +241,22 @@ class _Planner:
                 continue
             ready = [h for h in others if self.hosts[h].ready] or others
             if ready:
-                target = min(ready, key=lambda h: self.leaders[h] / self.hosts[h].capacity)
-                self.hand_over(group, target, f"move a leader off a {why} host")
+                self.hand_over(group, self.best_leader(ready), f"move a leader off a {why} host")
+
+    def best_leader(self, hosts: Sequence[int]) -> int:
+        return min(hosts, key=lambda h: (h not in self.preferred, self.leaders[h] / self.hosts[h].capacity))
+
+    def lead_in_zones(self) -> None:
+        """Only to hosts that `lead_elsewhere` would leave a leader on, or it would go back and forth."""
+        healthy = {h for h in self.preferred if self.hosts[h].takes_part}
+        for group, row in self.groups.items() if healthy else ():
+            if row.leader and row.leader not in self.preferred and group not in self.plan.leaders:
+                fit = [h for h in self.successors(row) if h in healthy and self.reaches_all(h, row)]
+                if fit:
+                    self.hand_over(group, self.best_leader(fit), "move a leader to a preferred zone")
+
+    def leaves_zones(self, before: Sequence[int], after: Sequence[int]) -> bool:
+        return not self.preferred.isdisjoint(before) and self.preferred.isdisjoint(after)
 
     def reaches_all(self, host: int, row: GroupView) -> bool:
         """Whether the host can talk with those of all copies, as far as they are up."""
@@ -278,9 +295,11 @@ class _Planner:
         shares = {h: self.leaders[h] / hosts[h].capacity / self.leaders_mean for h in self.up}
         loads = {h: self.load[h] / hosts[h].capacity / self.load_mean for h in self.up}
         few, little = min(shares.values()), min(loads.values())
-        for source in sorted(self.up, key=lambda h: -shares[h])[:FULLEST_MAX]:
+        balancing = [h for h in self.up if hosts[h].balances_leaders]
+        for source in sorted(balancing, key=lambda h: -shares[h])[:FULLEST_MAX]:
             if shares[source] - few < LEADERS_BAND and loads[source] - little < LOAD_BAND:
                 continue
+            takers = {h for h in balancing if hosts[h].ready and not self.leaves_zones([source], [h])}
             for group in self.some(len(self.up)):
                 row = self.groups[group]
                 if row.leader != source or not row.settled:
@@ -289,7 +308,7 @@ class _Planner:
                     continue
                 best, target = 0.0, 0
                 for other in self.successors(row):
-                    if hosts[other].ready and self.reaches_all(other, row):
+                    if other in takers and self.reaches_all(other, row):
                         gain = self.benefit(source, other, 0, 1, row.load * (1 - FOLLOWS))
                         if gain > best:
                             best, target = gain, other
@@ -378,7 +397,14 @@ class _Planner:
         others = [each for each in on if each != host]
         close = crowding(self.hosts, on) - crowding(self.hosts, others)
         stays = view.state is not GONE, host not in self.stranded(row), view.state is UP, view.takes_part
-        return *stays, -close, host not in row.coming, host == row.leader, -self.fullness(host)
+        return (
+            *stays,
+            -close,
+            self.leaves_zones(on, others),
+            host not in row.coming,
+            host == row.leader,
+            -self.fullness(host),
+        )
 
     def mend(self) -> int:
         """Copies that are missing, cannot arrive, are on draining hosts, too close together, or too many; in
@@ -470,7 +496,10 @@ class _Planner:
         for source in sources:
             stay = [h for h in row.hosts if h != source]
             least = crowding(self.hosts, stay)
-            for fullness, target in emptiest:
+            candidates = emptiest
+            if self.preferred and self.preferred.isdisjoint(stay):
+                candidates = sorted(emptiest, key=lambda each: each[1] not in self.preferred)
+            for fullness, target in candidates:
                 if target not in row.hosts and (
                     not self.hosts[target].parted or self.can_reach(row, stay, [target])
                 ):
@@ -579,6 +608,10 @@ class _Planner:
             if not self.hosts[target].parted.isdisjoint(row.hosts if leads else (row.leader,)):
                 continue  # another would have to lead, which is not weighed here; or nobody could
             after = (target, *stay) if leads else (*stay, target)  # the first named gets the vote
+            if not full and (
+                self.leaves_zones([source], [target]) if leads else self.leaves_zones(row.hosts, after)
+            ):
+                continue
             if crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):
                 best, found = gains[moved], (group, after)
         return found

@@ -47,6 +47,8 @@ WAITS_MAX: Final = 100
 """Moves that wait, in one report."""
 SMALL_AGAIN: Final = 1.1
 """It may take a new leader so many times as long as a group has to be small: it looks now and then."""
+REFUSAL_S: Final = 86_400.0
+"""How long a refused merge is remembered once no host has both ranges. Asking again costs moves."""
 
 STARTING: Final = "it is starting"
 CLOSING: Final = "it is closing"
@@ -105,12 +107,18 @@ class Report:
     """Of the groups that are led there, about. None: not known."""
     hot: Mapping[GroupId, bytes] = attrs.field(factory=dict)
     """Busy groups led there that are not divided, and the key that has most of their requests."""
+    balances_leaders: bool = True
+    """`HostConfig.balance_leaders`."""
+    merges: Mapping[GroupId, bool] = attrs.field(factory=dict)
+    """Whether `check_merge` lets each range merge into its left neighbour, where the host has both."""
 
     def encoded(self) -> list[Any]:
         loads = [round(load, 1) for load in self.leads.values()]
         reads = {group: round(rate, 1) for group, rate in self.reads.items()}
         later = [[*self.misses], [*self.calls], reads, self.led_bytes, dict(self.hot)]
         said = [self.misses, self.calls[0], reads, self.led_bytes is not None, self.hot]
+        later += [self.balances_leaders, dict(self.merges)]
+        said += [not self.balances_leaders, self.merges]
         while said and not said.pop():  # earlier versions refuse a row that has more
             later.pop()
         return [
@@ -141,7 +149,7 @@ class Report:
         calls, total_ms = later[1] if later[1:] else (0, 0.0)
         reads = later[2] if later[2:] else {}
         added = tuple(misses), (calls, total_ms), reads, later[3] if later[3:] else None
-        return cls(number, not_ready, tuple(hears), leads, *load, *added, later[4] if later[4:] else {})
+        return cls(number, not_ready, tuple(hears), leads, *load, *added, *later[4:7])
 
 
 class Presence:
@@ -169,6 +177,7 @@ class Presence:
         """Operations a second, by host."""
         self._were_small: dict[GroupId, float] = {}
         """Small groups that others lead by now, and when that was seen. Their new leaders judge anew."""
+        self._refused_at: dict[GroupId, float] = {}
         self._parted_since: dict[tuple[int, int], float] = {}
         """Pairs of hosts of which the first does not hear the second, though others do."""
         self._awaited: dict[int, float] = {}
@@ -183,6 +192,11 @@ class Presence:
         if before is not None:
             self._were_small |= dict.fromkeys({*before.small} - report.leads.keys(), now)
         self.reports[report.number] = report
+        for group, accepted in report.merges.items():
+            if accepted:
+                self._refused_at.pop(group, None)
+            else:
+                self._refused_at[group] = now
         for number in (report.number, *report.hears):
             if not self._is_stopped(number):
                 self._heard[number] = now
@@ -380,6 +394,11 @@ class Presence:
         self._were_small = {group: at for group, at in self._were_small.items() if now - at < wait_s}
         heard = (each for each in self.reports.values() if each.number not in self.silent)
         return {group for each in heard for group in each.small} | self._were_small.keys()
+
+    def refused(self, now: float) -> AbstractSet[GroupId]:
+        """Ranges that their left neighbour will not merge with."""
+        self._refused_at = {group: at for group, at in self._refused_at.items() if now - at < REFUSAL_S}
+        return self._refused_at.keys()
 
     def hot(self) -> dict[GroupId, bytes]:
         """`Report.hot`, of all hosts that are heard."""

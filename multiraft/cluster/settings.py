@@ -7,14 +7,16 @@ from typing import Any, Final
 
 import attrs
 
+from multiraft.cluster.site import NAME_MAX
 from multiraft.errors import ConfigError
 
 COPIES_MAX: Final = 15
+ZONES_MAX: Final = 64
 SPLIT_BYTES: Final = 64 << 20
 SHARES: Final = frozenset({"split_share", "split_load_share"})
 SHARES_PROTOCOL: Final = 7
 """From which version of the protocol on hosts know these settings."""
-PROTOCOLS: Final = dict.fromkeys(SHARES, SHARES_PROTOCOL) | {"idempotency_s": 8}
+PROTOCOLS: Final = dict.fromkeys(SHARES, SHARES_PROTOCOL) | {"idempotency_s": 8, "leader_zones": 9}
 """The first protocol version with each setting that not all versions have."""
 
 
@@ -32,6 +34,16 @@ def _number(lowest: float, highest: float) -> Any:
 def _flag(_: object, field: attrs.Attribute[Any], value: object) -> None:
     if not isinstance(value, bool):
         raise ConfigError(field.name, f"{value!r} is neither true nor false")
+
+
+def _zones(value: object) -> tuple[str, ...]:
+    if not isinstance(value, (list, tuple)) or not all(
+        isinstance(each, str) and each.strip() and each.isprintable() for each in value
+    ):
+        raise ConfigError("leader_zones", f"{value!r:.80} is not a list of zone names; [] means any zone")
+    if len(value) > ZONES_MAX or any(len(each) > NAME_MAX for each in value):
+        raise ConfigError("leader_zones", f"at most {ZONES_MAX} zones of {NAME_MAX} characters are allowed")
+    return tuple(dict.fromkeys(value))
 
 
 @attrs.frozen(kw_only=True)
@@ -67,6 +79,8 @@ class Settings:
     none do by themselves. Default: 600."""
     idempotency_s: float = attrs.field(default=86_400.0, validator=_number(1, 366 * 86_400))
     """How long a database remembers an idempotency key. Default: 86400, one day."""
+    leader_zones: tuple[str, ...] = attrs.field(default=(), converter=_zones)
+    """A range is led in one of these zones while it has a healthy voter there. Default: any zone."""
     paused: bool = attrs.field(default=False, validator=_flag)
     """Nothing moves, divides or unites by itself. What is on its way arrives. Default: false."""
 
@@ -78,7 +92,7 @@ class Settings:
     def encoded(self) -> dict[str, Any]:
         """Without shares that are as by default: earlier versions refuse a table with names they lack."""
         fields = attrs.fields_dict(Settings)
-        values = attrs.asdict(self).items()
+        values = attrs.asdict(self, recurse=False).items()
         return {
             name: value for name, value in values if name not in PROTOCOLS or value != fields[name].default
         }

@@ -148,3 +148,8 @@ def committed(group: Group) -> Index:
 def key_range(group: Group) -> KeyRange | None:
     """The keys it was made for. None: for none, as the directory."""
     return group.membership.key_range
+
+
+def reclaim_leaders(group: Group, *, wanted: bool) -> None:
+    """Set whether the group's host asks for its share of leaderships, if `balance_leaders` is on."""
+    group.host.reclaims_leaders = wanted

@@ -147,6 +147,17 @@ def status_of(
     )
 
 
+def incomplete_ranges(table: Table) -> int:
+    """Count the ranges with fewer replicas or voters than the settings ask for and the hosts allow."""
+    up = sum(host.state is HostState.UP for host in table.hosts.values())
+    wanted = min((table.settings or Settings()).copies, up)
+    voters = voters_for(wanted)
+    return sum(
+        len(row.members) < wanted or [each.role for each in row.members].count(Role.VOTER) < voters
+        for row in table.groups.values()
+    )
+
+
 def _without_room(
     group: GroupPlace, up: Set[int], not_ready: Mapping[int, str], settings: Settings
 ) -> GroupPlace:
@@ -235,6 +246,11 @@ def warnings(hosts: Mapping[int, HostRow], settings: Settings) -> list[str]:
             f"groups have {count(settings.copies, 'replica')}, but the hosts are on "
             f"{count(len(machines), 'machine')}: one machine failure loses several replicas"
         )
+    found += [
+        f"leader_zones names {zone!r}, but no host in that zone is up"
+        for zone in settings.leader_zones
+        if zone not in zones
+    ]
     if "" in zones and len(zones) > 1:
         nowhere = [host.number for host in up if not host.zone]
         found.append(f"{_hosts(sorted(nowhere))} named no zone, and others did")

@@ -30,6 +30,7 @@ def host_views(
             parted=parted.get(number, frozenset()),
             room=room,
             burden=presence.burden(number, now),
+            balances_leaders=number not in presence.reports or presence.reports[number].balances_leaders,
         )
         for number, host in hosts.items()
     }
@@ -53,14 +54,19 @@ def group_view(row: GroupRow, places: Places) -> GroupView:
     )
 
 
-def small_neighbours(rows: Iterable[GroupRow], small: Set[GroupId]) -> list[list[GroupId]]:
-    """Those of the small ones that have small neighbours, together with these; `rows` by their keys."""
+def small_neighbours(
+    rows: Iterable[GroupRow], small: Set[GroupId], refused: Set[GroupId] = frozenset()
+) -> list[list[GroupId]]:
+    """Those of the small ones that have small neighbours, together with these; `rows` by their keys.
+
+    `refused`: ranges that their left neighbour will not merge with.
+    """
     found: list[list[GroupId]] = [[]]
     reached: bytes | None = None
     for row in rows if small else ():
         if row.id not in small:
             continue
-        if row.key_range.start != reached or not found[-1]:
+        if row.key_range.start != reached or not found[-1] or row.id in refused:
             found.append([])
         found[-1].append(row.id)
         reached = row.key_range.end

@@ -33,6 +33,7 @@ from multiraft.types import GroupId, KeyRange
 
 TERM: Final = 2
 """Of a range's file. Term 1 would mark the start of a group that was split off."""
+PROBLEMS_NAMED: Final = 100
 _RANGE_FILE: Final = re.compile(rf"[0-9]+(\{SUFFIX}|\{INCREMENT_SUFFIX})(\.part)?")
 
 
@@ -100,31 +101,43 @@ def why_incomplete(folder: Path, *, all_keys: bool = False) -> str | None:
         ConfigError: The directory contains no backup, or its index is unreadable.
     """
     if os.path.exists(folder / MANIFEST) or (range_files(folder) and not has_group_snapshots(folder)):
-        try:
-            for link, manifest in read_chain(folder):
-                for saved in manifest.ranges:
-                    for _ in saved_chunks(manifest.file(link, saved), saved):
-                        pass
-        except ConfigError as error:
-            return error.reason
-        return None
+        problems = [*_problems_of_chain(folder)]
+    else:
+        problems = [*_problems_of_groups(folder, all_keys=all_keys)]
+    if len(problems) > PROBLEMS_NAMED:
+        problems[PROBLEMS_NAMED:] = [f"and {len(problems) - PROBLEMS_NAMED} more"]
+    return "; ".join(problems) or None
+
+
+def _problems_of_chain(folder: Path) -> Iterator[str]:
+    try:
+        chain = read_chain(folder)
+    except ConfigError as error:
+        yield error.reason
+        return
+    for link, manifest in chain:
+        for saved in manifest.ranges:
+            try:
+                for _ in saved_chunks(manifest.file(link, saved), saved):
+                    pass
+            except ConfigError as error:
+                yield error.reason
+
+
+def _problems_of_groups(folder: Path, *, all_keys: bool) -> Iterator[str]:
     files, index = groups_in(folder), read_index(folder)
     missing = [] if index is None else sorted(index.groups - files.keys())
-    problems = [f"{file_of(folder, group)} is missing" for group in missing[:3]]
-    if len(missing) > len(problems):
-        problems.append(f"{len(missing)} files are missing in total")
+    for group in missing:
+        yield f"{file_of(folder, group)} is missing"
     if (all_keys or missing or index is None or index.all_keys) and (key := first_lacking(files)) is not None:
-        problems.append(f"{folder} lacks the keys from {key!r} on")
-    if problems:
-        return "; ".join(problems)
+        yield f"{folder} lacks the keys from {key!r} on"
     for group, file in files.items():
         try:
             open_snapshot_file(_ReadOnly(), str(file))
             for _ in read_chunks(_ReadOnly(), str(file)):
                 pass
         except (MultiraftError, OSError) as error:
-            return f"group {group}: {error}"
-    return None
+            yield f"group {group}: {error}"
 
 
 def overlapping(files: Mapping[GroupId, Path]) -> tuple[GroupId, GroupId] | None:

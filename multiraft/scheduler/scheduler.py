@@ -380,7 +380,7 @@ class Scheduler(HostState):
         self._staging.tick()
         self.splits.tick()
         self._bindings.tick()
-        if self.config.balance_leaders and not self.disk_full:
+        if self.config.balance_leaders and self.reclaims_leaders and not self.disk_full:
             for group in self._balance.tick():
                 group.raft.transfer_leadership(group.member_id, WELCOME)
                 self.mark_dirty(group)

@@ -98,6 +98,8 @@ class Snapshots:
         """Groups with durable machines for which somebody wants a file all the same."""
         self._pinned: dict[Group, list[str]] = {}
         """Paths of received files that are not installed yet."""
+        self._transferred: dict[Group, set[str]] = {}
+        """Paths of a durable machine's files that exist only for a transfer. They go once outdated."""
         self.taken = 0
 
     @property
@@ -147,6 +149,8 @@ class Snapshots:
         """Have a snapshot taken soon; `waiter` gets its SnapshotFile."""
         if waiter is not None:
             group.capture_waiters.append(waiter)
+        elif group in self._told:
+            return  # Raft asks again and again while its file is written, and afterwards if that will not do
         if group.machine.snapshot_on_demand:
             self._files_wanted.add(group)
         self._enqueue(group)
@@ -226,15 +230,24 @@ class Snapshots:
             if file is not None and file.snapshot.index < below:
                 group.snapshot_file = None  # no log goes on from there
 
+        spent = self._spent(group)
+
         def prune() -> None:
             # The newest files need not be the ones that count: what was received may not be in the
             # log yet, or never get there.
             file = group.snapshot_file
             needed = [*self._pinned.get(group, ()), *([] if file is None else [file.path])]
             # Nor need the newest one be known here: the worker may just have written it.
-            self.store.prune(group.id, keep, needed, below)
+            self.store.prune(group.id, keep, needed, below, spent)
 
         self._executor.submit(prune, self._pruned)
+
+    def _spent(self, group: Group) -> set[str]:
+        """Take the transferred files that a newer one has replaced, or that the log has left behind."""
+        paths, file = self._transferred.pop(group, set()), group.snapshot_file
+        if needed := paths & {*self._pinned.get(group, ()), *([] if file is None else [file.path])}:
+            self._transferred[group] = needed
+        return paths - needed
 
     def pin(self, group: Group, file: SnapshotFile) -> None:
         """Keep a received file until it is installed, or not wanted."""
@@ -251,6 +264,7 @@ class Snapshots:
     def forget(self, group: Group) -> None:
         """The group stopped: nothing is captured or installed in it any more."""
         self._pinned.pop(group, None)
+        self._transferred.pop(group, None)
         self._queue.pop(group, None)
 
     def install(self, group: Group, file: SnapshotFile, done: Callable[[], None]) -> None:
@@ -285,6 +299,8 @@ class Snapshots:
             self._host.stop_group(group, failure_in(group.id, "restore", error))
             return
         group.snapshot_file = file
+        if group.machine.snapshot_on_demand:
+            self._transferred.setdefault(group, set()).add(file.path)
         group.machine_at = group.applied = file.snapshot.index
         group.snapshot_index = file.snapshot.index
         _count_anew(group)
@@ -310,6 +326,12 @@ class Snapshots:
                 self._host.pending_calls.fail(waiter, failure)
         else:
             assert file is not None
+            if waiters:
+                self._transferred.get(group, set()).discard(file.path)
+            elif (
+                group.failed is None and group.machine.snapshot_on_demand and file is not group.snapshot_file
+            ):
+                self._transferred.setdefault(group, set()).add(file.path)
             self._installed(group, file)
             for waiter in waiters:
                 self._host.pending_calls.resolve(waiter, file)

@@ -94,3 +94,17 @@ async def test_a_store_is_restored_from_an_increment(tmp_path, monkeypatch, how)
         open_kv(host_config(tmp_path / "other"), join=[served.host.address]) as other,
     ):
         assert [each async for each in other.db.scan()] == [(b"a", b"3"), (b"z", b"2")]
+
+
+@pytest.mark.parametrize("options", [(), ("--per-group",)])
+async def test_every_bad_file_is_named(tmp_path, capsys, options):
+    folder = tmp_path / "backup"
+    async with open_kv(host_config(tmp_path / "a"), groups=5) as served:
+        await served.db.put(b"a", b"1")
+        assert await cli("backup", folder, *options, "--host", served.http) == 0
+        (folder / "1.snap").unlink()
+        for file in (folder / f"{group}.snap" for group in (2, 4, 5)):
+            file.write_bytes(file.read_bytes()[:-9])
+        capsys.readouterr()
+        assert await cli("restore", folder, "--host", served.http) == 1
+    assert {*re.findall(r"(\d)\.snap", capsys.readouterr().err)} == {*"1245"}

@@ -293,7 +293,9 @@ def test_a_report_is_the_same_at_the_other_end() -> None:
     sized = attrs.evolve(report, led_bytes=0)
     assert Report.decoded(sized.encoded()) == sized
     hot = attrs.evolve(report, hot={7: b"counter"})
-    assert Report.decoded([*hot.encoded(), "of a later version"]) == hot
+    assert Report.decoded(hot.encoded()) == hot
+    placed = attrs.evolve(hot, balances_leaders=False, merges={3: False})
+    assert Report.decoded([*placed.encoded(), "of a later version"]) == placed
     heard = attrs.evolve(report, misses=())
     assert Report.decoded(report.encoded()[:-1]) == Report.decoded(heard.encoded()) == heard
     assert len(heard.encoded()) == 10, "earlier versions refuse more, and hosts of both may be together"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable
+from unittest.mock import patch
 
 import pytest
 
@@ -11,9 +12,10 @@ from multiraft.errors import SnapshotInvalid, StorageFull
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.messages import EntryKind, MessageType, Run
 from multiraft.snapshots.take import WORTH_BYTES
+from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.types import Role
 from tests.host.machines import Journal
-from tests.scheduler.bench_host import Answer, BenchHost
+from tests.scheduler.bench_host import Answer, BenchHost, HeldExecutor
 from tests.sim.stage import Stage
 
 TERM = 2
@@ -279,3 +281,29 @@ def test_a_transfer_that_a_newer_one_has_replaced_is_not_retried():
         host.settle()
         answer()
         assert len(host.wires.transfers) == transfers
+
+
+def test_a_transfer_writes_one_file_and_leaves_only_those_that_were_asked_for() -> None:
+    host = BenchHost(machines=lambda _: KeptJournal(), snapshot_keep_entries=0)
+    group, store = host.create(), SnapshotFiles(host.files, "/data")
+
+    def write() -> None:
+        host.propose(group, b"a")
+        host.settle()
+
+    write()
+    host.scheduler.want_snapshot(group, asked := Answer())
+    host.settle()
+    for _ in range(3):
+        write()
+        index = group.applied
+        with patch.object(host, "snapshot_executor", HeldExecutor()):  # the real one stands still
+            for _ in range(3):
+                host.scheduler.want_snapshot(group, None)
+                host.settle()
+                write()
+        host.settle()
+        assert [each.snapshot.index for each in store.files(7)] == [index, asked.value.snapshot.index]
+    host.scheduler.make_durable(group)
+    host.settle()
+    assert [each.path for each in store.files(7)] == [asked.value.path]
