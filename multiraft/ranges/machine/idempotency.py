@@ -26,6 +26,10 @@ def _row(keys: Keyspace, anchor: bytes, key: bytes) -> bytes:
 
 def check_unused(keys: Keyspace, token: Token) -> None:
     """Raises: Rejected, with the stored result if this is a repeat."""
+    if not token.digest:
+        if keys.pending is not None and keys.pending.clients is not None:
+            keys.pending.clients.check_unused(token.key, token.issued_ms)
+        return
     row = keys.rows.find(_row(keys, token.anchor, token.key))
     if row is not None:
         digest, _, *stored = cbor2.loads(row[NUMBER.size :])
@@ -38,6 +42,10 @@ def check_unused(keys: Keyspace, token: Token) -> None:
 
 
 def remember(keys: Keyspace, token: Token, results: bytes) -> None:
+    if not token.digest:
+        assert keys.pending is not None
+        keys.pending.own_clients().remember(token.key, token.issued_ms, (dumps(token.results), results))
+        return
     keys.allocate_side()
     record = cbor2.dumps((token.digest, token.issued_ms, dumps(token.results), results))
     keys.state.writes[_row(keys, token.anchor, token.key)] = NUMBER.pack(token.expires_ms) + record

@@ -9,7 +9,7 @@ cdef class Pending:
     cdef public SharedState _state
     cdef public dict receipts
     cdef public list _free
-    cdef public object _prefix, horizon, uuid_horizon, torn, locks, _slots
+    cdef public object _prefix, horizon, uuid_horizon, torn, clients, locks, _slots
 
     cpdef _store(self, record)
     cpdef _erase(self, slot)

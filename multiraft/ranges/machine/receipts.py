@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from multiraft import native
+from multiraft.ranges.machine.clients import CLIENT, Clients
 from multiraft.ranges.model.item import Effect
 from multiraft.ranges.model.locks import ConflictIndex, Footprint, Lock
 from multiraft.ranges.model.spans import Span
@@ -54,6 +55,7 @@ class Pending:
         "_prefix",
         "_slots",
         "_state",
+        "clients",
         "horizon",
         "locks",
         "receipts",
@@ -69,6 +71,7 @@ class Pending:
         self.torn: int | None = None
         self.receipts: dict[bytes, Receipt] = {}
         self.locks: ConflictIndex[Lock] | None = None
+        self.clients: Clients | None = None
         used = {HORIZONS_SLOT}
         for row, value in rows:
             slot = NUMBER.unpack(row[-NUMBER.size :])[0]
@@ -78,6 +81,8 @@ class Pending:
                 self.horizon, self.uuid_horizon, self.torn = [*record, None][:3]
             elif kind == RECEIPT:
                 self.receipts[record[0]] = Receipt(slot, *record[1:4])
+            elif kind == CLIENT:
+                self.own_clients().records[record[0]] = record[1], slot
             else:
                 self._index(Lock.decode(record, slot))
         self._slots = max(used)
@@ -90,6 +95,14 @@ class Pending:
             slot = self._slots = self._slots + 1
         self._state.writes[self._prefix + NUMBER.pack(slot)] = native.dumps(record)
         return slot
+
+    def _load(self, slot: int) -> Any:
+        return native.loads(self._state.find(self._prefix + NUMBER.pack(slot)) or b"")
+
+    def own_clients(self) -> Clients:
+        if self.clients is None:
+            self.clients = Clients(self)
+        return self.clients
 
     def _erase(self, slot: int) -> None:
         self._state.writes[self._prefix + NUMBER.pack(slot)] = None
@@ -190,6 +203,12 @@ class Pending:
         """Give `other` the records for the keys from `start` on. None: this host drops them."""
         if other is not None:
             other.raise_horizons(self.horizon, self.uuid_horizon)
+        if self.clients is not None:
+            if other is not None:
+                for record in self.clients.stored():
+                    other.own_clients().remember(*record)
+            while not start and self.clients.records:  # a merge leaves nothing here
+                self._erase(self.clients.records.popitem()[1][1])
         for id_, receipt in [*self.receipts.items()]:
             if receipt.anchor >= start:
                 if other is not None:

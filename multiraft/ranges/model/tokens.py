@@ -34,13 +34,24 @@ class Token(NamedTuple):
     anchor: bytes
     key: bytes
     digest: bytes
-    """Of the request's arguments."""
+    """Of the request's arguments. Empty for a stamp, whose slot and time are in `key` and `issued_ms`."""
     issued_ms: int
     """The timestamp of a UUIDv7, else 0."""
     expires_ms: int
     results: Any = None
     """The results that the committing range does not compute itself: those of prepared calls by position,
     or a list with the result of a transaction's function. A number is their size if they were staged."""
+
+
+class ClientToken(Token):
+    """Marks a connected client's write, which may be as large as an embedded one even in the store."""
+
+    __slots__ = ()
+
+
+def stamp_token(anchor: bytes, slot: bytes, time_us: int) -> Token:
+    """For a write that its client has named (machine/clients.py). Only in entries of format 3."""
+    return ClientToken(anchor, slot, b"", time_us, 0)
 
 
 def make_token(

@@ -37,7 +37,7 @@ from multiraft.ranges.model.commands import (
 )
 from multiraft.ranges.model.limits import SKEW_MS
 from multiraft.ranges.model.outcomes import AHEAD, REPLAYED, Rejected, code_of
-from multiraft.ranges.model.tokens import Token, replayed
+from multiraft.ranges.model.tokens import ClientToken, Token, replayed
 from multiraft.ranges.model.values import Refused, dumps, loads
 from multiraft.ranges.requests.counts import Counts
 from multiraft.ranges.requests.legacy import Answer, LegacyClient
@@ -314,7 +314,7 @@ class _Writes:
         except ProposalTooLarge as error:
             if len(self._batch.requests) > 1:
                 raise
-            if sender.proposer.large_values and first.calls:
+            if (sender.proposer.large_values or type(first.token) is ClientToken) and first.calls:
                 await sender._coordinate(first)
             elif not sender.legacy.fits(first, error.limit):
                 raise
