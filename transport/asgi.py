@@ -13,15 +13,15 @@ from __future__ import annotations
 import os
 import socket
 import ssl
-from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Final, cast
 
 import h2.settings
 import trio
 from hypercorn.config import Config
-from hypercorn.events import Event, RawData
+from hypercorn.events import Closed, Event, RawData
 from hypercorn.protocol.h2 import H2Protocol
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
@@ -45,7 +45,7 @@ FRAME_BYTES: Final = 256 << 10
 App = Callable[[Any, Any, Any], Awaitable[None]]
 """Any ASGI app."""
 
-_connection: ContextVar[TCPServer] = ContextVar("multiraft_connection")
+_connection: ContextVar[_Connection] = ContextVar("multiraft_connection")
 
 
 class ErrorLog:
@@ -74,12 +74,14 @@ class _Connection(TCPServer):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._reading = trio.CancelScope()
+        self._has_read = trio.Event()
 
     async def _read_data(self) -> None:
         with self._reading:
             await super()._read_data()
         self._reading.cancel()
         await self.idle_task.stop()
+        self._has_read.set()
 
     async def _idle_timeout(self) -> None:
         if not self._reading.cancel_called:
@@ -225,6 +227,19 @@ class HttpServer:
         server = _Connection(self._app, self._config, self._context, ConnectionState({}), secure)
         _connection.set(server)
         await server
+
+
+@asynccontextmanager
+async def take_connection() -> AsyncIterator[tuple[trio.abc.Stream, float]]:
+    """Take the current HTTP/1.1 connection from hypercorn. Yields its stream and its idle timeout."""
+    server = _connection.get()
+    server._reading.cancel()
+    await server._has_read.wait()
+    await server.protocol.handle(Closed())  # so that it sends nothing more
+    stream: Any = server.stream
+    with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+        yield stream._stream if isinstance(stream, UnreadStream) else stream, server.config.keep_alive_timeout
+    await trio.aclose_forcefully(stream)
 
 
 async def open_window() -> None:

@@ -20,6 +20,7 @@ from werkzeug.exceptions import RequestEntityTooLarge, RequestTimeout
 
 from multiraft.admin.guard import Header
 from multiraft.admin.memory import BUSY, DECODED_FACTOR, SMALL_BYTES, MemoryBudget, Reservation
+from multiraft.admin.upgrade import serve_handshake
 from multiraft.admin.uploads import Upload
 from multiraft.errors import ProposalDropped
 from multiraft.transport.visits import kept, lasting, present
@@ -116,6 +117,8 @@ class HttpApp(QuartTrio):
         self._arriving: dict[Upload, float] = {}
         self.body_limits: dict[str, int] = {}
         """Paths that have another limit than `body_bytes_max`."""
+        self.upgrades: set[str] = set()
+        """Paths whose GET route can `accept` a WebSocket (upgrade.py)."""
         self._under_way = 0
         self._idle = trio.lowlevel.ParkingLot()
         self._at_close: list[Callable[[], None]] = []
@@ -162,7 +165,10 @@ class HttpApp(QuartTrio):
         _exchange.set(exchange)
         try:
             with exchange.stay:
-                await super().__call__(scope, exchange.receive, exchange.send)
+                if scope["type"] == "websocket" and scope["path"] in self.upgrades:
+                    await serve_handshake(self, scope, send)
+                else:
+                    await super().__call__(scope, exchange.receive, exchange.send)
         finally:
             upload.clear()
             self.memory.running.release(exchange.running)
