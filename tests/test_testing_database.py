@@ -1,10 +1,6 @@
 """`check_database` passes a correct application, and finds mistakes with a seed that replays them."""
 
-import datetime
-import itertools
-import random
 import re
-import time
 import uuid
 
 import pytest
@@ -17,20 +13,12 @@ from tests.ranges.hosts import add, listed, push
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 ACCOUNTS = [b"account %d" % n for n in range(6)]
-COUNTER = itertools.count()
-SOURCES = {
-    "random": lambda: random.random(),
-    "uuid": lambda: uuid.uuid4(),
-    "clock": lambda: int(time.time()) // 86_400,
-    "global": lambda: next(COUNTER),
-    "date": lambda: datetime.datetime.now().date(),
-    "set order": lambda: [*set("abcdefghijklmnop")],
-}
 
 
 @function("stamp")
-def stamp(item, source):
-    item.fields.put(b"stamp", str(SOURCES[source]()).encode())
+def stamp(item):
+    item.value = uuid.uuid4().bytes
+    return item.value
 
 
 async def deposit(db):
@@ -46,13 +34,11 @@ def test_a_correct_application_passes_and_meets_every_fault():
         (source, target), amount = random.sample(ACCOUNTS, 2), random.randrange(700)
         await db.batch([(add, source, -amount), (add, target, amount), (push, source, target)])
 
-    clock = time.time
     report = check_database([add, push, listed], transfer, setup=deposit, verify=audit, seeds=3)
     assert report.faults.keys() == {"crash", "partition", "split", "merge"}
     assert report.outcomes.keys() >= {"completed", "interrupted", "Abort"}
     assert report.outcomes["completed"] > 50
-    assert report.single_process == ["listed"]
-    assert time.time is clock
+    assert report.calls.keys() == {"add", "push"}
 
 
 def test_a_transfer_that_is_not_atomic_is_found_and_replays_exactly():
@@ -68,10 +54,12 @@ def test_a_transfer_that_is_not_atomic_is_found_and_replays_exactly():
     assert str(again.value) == str(first.value)
 
 
-@pytest.mark.parametrize("source", SOURCES)
-def test_a_function_that_is_not_deterministic_is_named(source):
-    with pytest.raises(AssertionError, match=r"(?s)'stamp' is not deterministic.*seeds=\[4\]"):
-        check_database([stamp], lambda db, _: db.call(stamp, b"k", source), seeds=[4], seconds=0.5)
+def test_a_function_may_use_random_numbers():
+    async def issue(db, random):
+        key = random.randbytes(8)
+        assert await db.call(stamp, key) == await db.get(key)
+
+    assert check_database([stamp], issue, seeds=1, seconds=2).calls["stamp"]
 
 
 async def refuses(*_):

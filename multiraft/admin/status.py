@@ -145,6 +145,12 @@ STATISTICS: Final = Record(  # more counters come with every version, so none is
         Field("timings", Open(), "How long writes, reads, passes, syncs and applying took."),
         Field("store", Open(), "Metrics of the state store. Empty on a host without one."),
         Field("transactions", Open(), "Commits, conflicts, recoveries and locks. Empty without a database."),
+        Field("functions", Open(), "Calls, failures and seconds of each function that has run here."),
+        Field(
+            "unswitched",
+            Maybe(Many(Address(), 1 << 20)),
+            "Hosts that may still run logged calls. Null without a database.",
+        ),
     ),
 )
 STATUS: Final = Record(

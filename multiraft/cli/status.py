@@ -58,6 +58,7 @@ def status(api: Api, as_json: bool) -> int:
             "passes": f"{scheduler['passes']:,}, longest {scheduler['pass_ms_max']:.1f} ms",
             "log": f"{files} of {_mib(log['bytes'])}, {_mib(log['live_bytes'])} live",
             "syncs": f"{log['syncs']:,}",
+            **_functions(body["statistics"].get("unswitched")),
         },
     )
     print_hosts(data["hosts"])
@@ -75,6 +76,12 @@ def status(api: Api, as_json: bool) -> int:
         print(f"warning: {warning}")
     print(verdict_line(health))
     return VERDICTS[health["verdict"]]
+
+
+def _functions(unswitched: list[str] | None) -> dict[str, str]:
+    if unswitched:
+        return {"functions": f"do not change them yet; waiting for {', '.join(unswitched)}"}
+    return {} if unswitched is None else {"functions": "safe to change"}
 
 
 def without_directory(health: dict[str, Any]) -> dict[str, Any]:

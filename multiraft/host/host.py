@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Any
 
 import attrs
 
@@ -60,6 +61,10 @@ class HostStatistics:
     store: Mapping[str, float] = attrs.field(factory=dict)
     """Metrics of the store given to `Host.watch_store`."""
     transactions: Mapping[str, float] = attrs.field(factory=dict)
+    functions: Mapping[str, Mapping[str, float]] = attrs.field(factory=dict)
+    """For each function of a database that has run here: "calls", "failures" and "seconds"."""
+    unswitched: tuple[str, ...] | None = None
+    """Hosts of a database that may still run logged calls. Functions can be changed once there are none."""
 
 
 class Host(RecoveryCalls):
@@ -94,6 +99,8 @@ class Host(RecoveryCalls):
         self._store = store
         self._young = young
         self._transactions: Callable[[], Mapping[str, float]] = dict
+        self._database: Callable[[], Mapping[str, Any]] = dict
+        """Further fields of the statistics, set by a database."""
         self._calls = calls
         self._health = HealthCheck(scheduler, scheduler.questions, transport.address)
 
@@ -335,6 +342,7 @@ class Host(RecoveryCalls):
             self.timings(),
             {} if (store := self._scheduler.stalls.store) is None else store.metrics(),
             self._transactions(),
+            **self._database(),
         )
 
     def __repr__(self) -> str:

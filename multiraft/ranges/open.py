@@ -29,6 +29,7 @@ from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.replica import Replicas
 from multiraft.ranges.requests.scans import SCAN, serve_page
 from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.requests.switch import Switch
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.shared import open_directory
@@ -147,6 +148,11 @@ async def running(
             nursery.start_soon(job)
         nursery.start_soon(housekeeping.watch_history)
         nursery.start_soon(sender.counts.run, machines)
+        nursery.start_soon((switch := Switch(replicas, peers, machines)).run)
+        host._database = lambda: {
+            "functions": {name: attrs.asdict(each) for name, each in [*machines.runner.usage.items()]},
+            "unswitched": tuple(switch.waiting_for()),
+        }
         await peers.refresh()
         yield database
         with trio.move_on_after(CLEANUP_S):

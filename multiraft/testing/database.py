@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from math import inf
 from random import Random
@@ -20,7 +20,6 @@ from multiraft.config import HostConfig
 from multiraft.ranges import Abort, Conflict, Database
 from multiraft.ranges.model.functions import AnyFunction, by_name
 from multiraft.ranges.state.rows import KEY_AT, NUMBER
-from multiraft.testing.determinism import IN_SECOND_PROCESS, Determinism
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.network import FleetNetwork
 from multiraft.testing.simulator.node import simulated_threads, without_real_resources
@@ -46,9 +45,8 @@ class Report:
     Attributes:
         outcomes: How calls of the workload ended: "completed", "interrupted" by a crash, or an error's name.
         faults: How many times a "crash", "partition", "split" or "merge" happened.
-        calls: For each function, the number of different inputs that it ran with.
-        single_process: Functions that were not compared with a second process, because they were never
-            called or cannot be imported from the top level of a module.
+        calls: For each function, how many times it ran.
+        single_process: Always empty.
     """
 
     outcomes: Counter[str]
@@ -84,7 +82,7 @@ def check_database(
         seconds: Simulated time with faults in each run.
 
     Raises:
-        AssertionError: A function is not deterministic, or a callback failed or hung. Names the seed.
+        AssertionError: A callback failed or hung. Names the seed.
     """
     functions, seeds = [*functions], [*(range(seeds) if isinstance(seeds, int) else seeds)]
     by_name(functions)
@@ -92,16 +90,13 @@ def check_database(
         raise ValueError(
             "check_database needs at least one seed, one client and a positive number of seconds"
         )
-    if IN_SECOND_PROCESS in os.environ:
-        raise RuntimeError("check_database was called while its functions were imported")
     with suppress(RuntimeError):
         trio.current_time()
         raise TypeError("check_database runs its own event loop: call it from a test that is not async")
-    observer = Determinism(functions)
-    report = Report(Counter(), Counter(), observer.calls, [])
+    report = Report(Counter(), Counter(), Counter(), [])
+    functions = [_counted(each, report.calls) for each in functions]
     for seed in seeds:
-        observer.begin(seed)
-        run = _Run(World(seed), observer, report)
+        run = _Run(World(seed), functions, report)
         try:
             with (
                 without_real_resources(),
@@ -109,17 +104,24 @@ def check_database(
             ):
                 run_tasks(run.world, partial(run.main, setup, workload, verify, clients, seconds))
         except (Exception, Violation) as error:
-            problem = observer.problem or f"{run.phase} failed: {type(error).__name__}: {error}"
+            problem = f"{run.phase} failed: {type(error).__name__}: {error}"
             raise _failure(problem, seed, run.events) from error
         except BaseException as error:  # pytest.fail, for example
             error.add_note(str(_failure(f"in {run.phase}", seed, run.events)))
             raise
     if not report.outcomes["completed"]:
         raise _failure(f"no call of the workload completed: {dict(report.outcomes)}", seeds[0], [])
-    report.single_process.extend(observer.compare_with_second_process())
-    if observer.problem is not None:
-        raise _failure(observer.problem, observer.seed, [])
     return report
+
+
+def _counted(function: AnyFunction, calls: Counter[str]) -> AnyFunction:
+    def run(*arguments: Any) -> Any:
+        calls[function.name] += 1
+        return function.run(*arguments)
+
+    counted = copy(function)
+    counted.run = run
+    return counted
 
 
 def _failure(problem: str, seed: int, events: list[str]) -> AssertionError:
@@ -132,8 +134,8 @@ class _Run:
 
     latency_s, jitter_s, lossy = 0.001, 0.005, False
 
-    def __init__(self, world: World, observer: Determinism, report: Report) -> None:
-        self.world, self._observer, self._report = world, observer, report
+    def __init__(self, world: World, functions: list[AnyFunction], report: Report) -> None:
+        self.world, self._report = world, report
         self.network = FleetNetwork(world, self, lambda *_: None)
         self.nursery: trio.Nursery | None = None
         self.boundaries: tuple[bytes, ...] = ()
@@ -143,7 +145,7 @@ class _Run:
         self._running = 0
         self._hosts = [DatabaseProcess(self, number + 1) for number in range(HOSTS)]
         for host in self._hosts:
-            host.functions, host.join = observer.functions, () if host.number == 1 else ("h1:1",)
+            host.functions, host.join = functions, () if host.number == 1 else ("h1:1",)
             host.wall_clock = self
             host.config = HostConfig(
                 data_dir=DATA_DIR,
@@ -180,9 +182,7 @@ class _Run:
             self.nursery.cancel_scope.cancel()
 
     async def _pass(self, seconds: float) -> None:
-        await run_until(self.world, self.world.now + seconds, lambda: self._observer.problem is not None)
-        if self._observer.problem is not None:
-            raise Violation("a function is not deterministic")
+        await run_until(self.world, self.world.now + seconds)
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         deadline = self.world.now + TIMEOUT_S

@@ -109,10 +109,12 @@ async def test_a_host_without_replicas_serves_every_key_and_can_take_one_over(tm
 
 
 @pytest.mark.full
-async def test_a_function_is_refused_while_a_host_lacks_it(tmp_path):
+async def test_a_function_is_refused_where_the_leader_lacks_it(tmp_path):
     async with two_hosts(tmp_path, [add]) as (a, b):
-        await until(lambda: a._local.peers._lacking)
-        with pytest.raises(UnknownFunction, match=b.cluster.host.address):
+        assert await a.call(push, b"a", b"x") == 1
+        await a.cluster.move(group := a.range_of(b"a"), [b.cluster.host.address])
+        await until(lambda: group not in a.cluster.host.groups)
+        with pytest.raises(UnknownFunction, match="push"):
             await a.call(push, b"a", b"x")
         assert await a.call(add, b"a", 1) == 1
 

@@ -12,6 +12,7 @@ import trio
 
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.ranges import Abort, BackupFailed, Conflict, function
+from multiraft.ranges.model.item import OverLimit
 from multiraft.testing.simulator.world import Violation, between
 from tests.sim.clients import CERTAIN, LEFT
 from tests.sim.database_backups import backups
@@ -50,6 +51,24 @@ def add(item, amount):
 
 
 FUNCTIONS = [append, read, add]
+
+
+def edition(random):
+    """The functions of one start of a host. They store other bytes than anywhere else, and some are slow."""
+    fee = random.randrange(1, 4)
+
+    def edited(original):
+        def run(item, argument):
+            if random.random() < 0.03 and item._fields_max < inf:
+                raise OverLimit
+            result = original(item, argument)
+            if item.value:
+                item.value += b" " * random.randint(0, fee)
+            return result
+
+        return function(original.name, max_fields=None)(run)
+
+    return [edited(append), read, edited(add)]
 
 
 class DatabaseClients:
@@ -153,8 +172,10 @@ class DatabaseClients:
             for key in record.writes:
                 if key in seen:
                     tx.put(key, (seen[key] or b"") + b" " + record.value)
-                else:
+                elif scans:
                     tx.call(append, key, record.value)
+                else:
+                    seen[key] = await tx.preview(append, key, record.value)
             return seen
 
         token = record.value if self._random.random() < 0.2 else None

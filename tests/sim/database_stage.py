@@ -57,6 +57,8 @@ class Held:
 class Stage(DatabaseFleet):
     """One host without random faults. Its ranges start at 0x40, 0x80 and 0xC0."""
 
+    edits_functions = False
+
     @property
     def db(self):
         return self.hosts[0].server

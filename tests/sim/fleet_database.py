@@ -10,11 +10,11 @@ from multiraft.cluster.routing.router import Router
 from multiraft.errors import OutcomeUnknown
 from multiraft.ranges.requests import housekeeping, proposer
 from multiraft.ranges.state.rows import KEY_AT
-from multiraft.ranges.transactions import coordinator
+from multiraft.ranges.transactions import coordinator, transaction
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.world import Violation
 from tests.sim.database_backups import make_deterministic
-from tests.sim.database_clients import FUNCTIONS, WORKLOADS, DatabaseClients
+from tests.sim.database_clients import FUNCTIONS, WORKLOADS, DatabaseClients, edition
 from tests.sim.fleet import run_fleet
 from tests.sim.fleet_store import StoreFleet, StoreHost, draw_store_plan
 
@@ -36,19 +36,25 @@ BUSY = {
 
 class DatabaseHost(StoreHost):
     functions = FUNCTIONS
-    _factory = DatabaseProcess._factory
     _running = DatabaseProcess._running
+
+    def _factory(self):
+        if self.fleet.edits_functions:
+            self.functions = edition(self.world.random(f"{self.name}/functions {self.incarnation}"))
+        return DatabaseProcess._factory(self)
 
 
 class DatabaseFleet(StoreFleet):
     option = "--database "
     host_type = DatabaseHost
     clients_type = DatabaseClients
+    edits_functions = True
 
     def __init__(self, plan, sink, patch):
         super().__init__(plan, sink, patch)
         ids = self.world.random("process ids")
         patch.setattr(proposer, "random", SimpleNamespace(SystemRandom=lambda: ids))
+        patch.setattr(transaction, "random", proposer.random)
         make_deterministic(patch, self.world)
         if plan.seed % 2:  # any timing must be safe
             patch.setattr(housekeeping, "INTERVAL_S", 0.1)
