@@ -219,6 +219,10 @@ class StateMachine:
         """
         return False
 
+    def _recovery_entry(self, now_ms: int) -> bytes | None:  # noqa: ARG002 - for those who override it
+        """Internal: a proposal that is applied first after a restore or forced recovery."""
+        return None
+
     def sync(self) -> None:
         """Make all that was applied durable. Called before the log is compacted past it.
 

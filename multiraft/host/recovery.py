@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from typing import Final
 
 from multiraft.environment import Environment
 from multiraft.errors import GroupFailed, GroupNotFound, MultiraftError, StateMachineFailed, StorageFailed
@@ -27,6 +28,11 @@ from multiraft.messages import EntryKind, HardState, Run
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.snapshots.take import Standing, standing_of
 from multiraft.types import GroupId, MemberId
+
+FIRST_ENTRY_PROTOCOL: Final = 9
+"""An older host that joined the group would stop at the machine's first entry."""
+NO_SEQUENCE: Final = (1 << 40) - 1
+"""No proposal has this number, so none takes that entry's result."""
 
 
 class Recovery:
@@ -74,6 +80,14 @@ class Recovery:
         self.registry.reserve({group_id: [meta.generation]}, waiter)
         restoring = _Restoring(self, group_id, meta, write, waiter)
         self.registry.make_machines([group_id], waiter, restoring.have_machine)
+
+    def first_entries(self, machine: StateMachine, member: MemberId, index: int, term: int) -> list[Run]:
+        """What a machine wants to apply before it serves anything in its new generation."""
+        payload = machine._recovery_entry(self.scheduler.clocks.now_ms())
+        peers = self.scheduler._sender.peers.values()
+        if payload is None or any(0 < peer.protocol < FIRST_ENTRY_PROTOCOL for peer in peers):
+            return []
+        return [Run.of([payload], first=index, term=term, origin=member, sequence=NO_SEQUENCE)]
 
     def restore_machine(
         self,
@@ -170,9 +184,10 @@ class _Forcing:
         run = Run.of([payload], EntryKind.CONF_CHANGE_V2, first=last + 1, term=term)
         batch = self._store.batch()
         batch.meta(self._id, meta.encode())
-        batch.append(self._id, [run])
+        runs = [run, *self._recovery.first_entries(machine, self._member, last + 2, term)]
+        batch.append(self._id, runs)
         # Everything in the log is committed: no other member is left that would have to agree.
-        batch.hard_state(self._id, HardState(term, self._member, last + 1))
+        batch.hard_state(self._id, HardState(term, self._member, runs[-1].last))
         self._scheduler.submit(batch, partial(self._done, log, machine, standing))
 
     def _done(self, log: GroupLog, machine: StateMachine, standing: Standing) -> None:
@@ -217,6 +232,8 @@ class _Restoring:
         batch = self._recovery.env.store.batch()
         point = file.snapshot
         batch.create(self._id, self._meta.encode(), HardState(point.term, commit=point.index), point)
+        if runs := self._recovery.first_entries(machine, self._meta.member_id, point.index + 1, point.term):
+            batch.append(self._id, runs)
         self._scheduler.submit(batch, partial(self._created, machine, file))
 
     def _created(self, machine: StateMachine, file: SnapshotFile) -> None:

@@ -68,6 +68,9 @@ def expire(item: Item, when_ms: int, condition: str) -> int:
     return int(allowed)
 
 
+expire.trusts_expiry = True
+
+
 @function("contents", read_only=True, frees_space=True)
 def contents(item: Item) -> list[object] | Refused | None:
     """Return version, expiry and data of a string or hash. Hosts before protocol 8 run scripts on this."""

@@ -58,6 +58,9 @@ def get_and_expire(item: Item, expires_ms: int) -> bytes | None:
     return item.value
 
 
+put.trusts_expiry = get_and_expire.trusts_expiry = True
+
+
 @typed(STRING, "add")
 def add(item: Item, amount: int) -> int | Refused:
     total = integer_sum(item.value, amount)

@@ -6,8 +6,9 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from multiraft.cluster.machines import NOT_MINE
-from multiraft.ranges.machine import idempotency
+from multiraft.ranges.machine import deletions, idempotency
 from multiraft.ranges.machine.execution import effects_of, run_calls, validate
+from multiraft.ranges.machine.expiry import delaying_expiry, expire_held, next_expiry
 from multiraft.ranges.machine.guards import recorded, written_keys
 from multiraft.ranges.machine.history import History, Retention
 from multiraft.ranges.machine.receipts import Pending
@@ -21,6 +22,7 @@ from multiraft.ranges.model.commands import (
     Expected,
     Expire,
     Prepare,
+    Recover,
     Resolve,
     Retain,
     Rewind,
@@ -55,10 +57,14 @@ from multiraft.ranges.model.outcomes import (
     Rejected,
 )
 from multiraft.ranges.model.spans import lower, outside
+from multiraft.ranges.model.timing import Timing, timing_in
 from multiraft.ranges.model.values import Refused, dumps
 
 if TYPE_CHECKING:
     from multiraft.ranges.machine.machine import RangeMachine
+
+WRONG_CLOCK_MARKS: Final = 1 << 40
+"""What a recovery skips if its clock is behind that of an earlier one."""
 
 
 class _Unencodable(Exception):
@@ -68,7 +74,7 @@ class _Unencodable(Exception):
 def apply(machine: RangeMachine, command: Command) -> object:
     """An unexpected exception stops the replica. One that continued would skip what the others apply."""
     key, span = command.key, machine.span
-    if key < span.start or (span.end is not None and key >= span.end):
+    if (key < span.start or (span.end is not None and key >= span.end)) and type(command) is not Recover:
         return NOT_MINE
     try:
         return KINDS[type(command)](machine, machine.keys.pending or machine._pending(), command)
@@ -159,13 +165,19 @@ def _is_plainly_admitted(machine: RangeMachine, pending: Pending, body: Body) ->
 
 def _advance(machine: RangeMachine, now: int) -> bool:
     keys = machine.keys
-    keys.time = max(keys.time, now)
+    if now > keys.time:
+        keys.advance(now)
     return keys.time <= now + SKEW_MS
 
 
-def _admit(machine: RangeMachine, pending: Pending, footprint: Footprint, id_: bytes) -> None:
+def _admit(
+    machine: RangeMachine, pending: Pending, footprint: Footprint, id_: bytes, timing: Timing | None = None
+) -> None:
     machine.check_keys(footprint)
-    if pending.locks is not None and pending.blocking_write(footprint, id_):
+    if pending.locks is not None and (
+        pending.blocking_write(footprint, id_)
+        or delaying_expiry(machine.keys, footprint, 0, lambda lock: lock.id == id_, timing)
+    ):
         raise Rejected(BLOCKED)
 
 
@@ -258,19 +270,23 @@ def _run(
 def prepare(machine: RangeMachine, pending: Pending, entry: Prepare) -> list[Any]:
     """Validate, lock, run the calls and keep their effects as intents.
 
-    Returns a list of the outcome and, after a success, the bytes that the calls wrote.
+    Returns a list of the outcome and, after a success, the bytes that the calls wrote. With a `Timing`,
+    the range's time and the next expiry of a locked item follow.
     """
     keys, id_, body = machine.keys, entry.id, entry.body
     footprint = with_locks(_footprint(machine, body), entry.locks)
     if entry.now and not _advance(machine, entry.now):
         return [[AHEAD, keys.time]]
+    timing = timing_in(body.checks)
     try:
-        _admit(machine, pending, footprint, id_)
+        _admit(machine, pending, footprint, id_, timing)
         # A locked item does not expire, so one that already has must go before the lock would revive it.
         if keys.mixed:
             for key in footprint.points:
                 keys.sweep(key)
             if footprint.spans and not keys.purge(footprint.__contains__):
+                return [[AGAIN, None]]
+            if timing is not None and timing.held and not expire_held(keys, footprint, timing.time):
                 return [[AGAIN, None]]
         results, effects, size = _run(
             machine, pending, id_, body, max(BYTES_MAX, len(body.data)), entry.expected
@@ -281,7 +297,7 @@ def prepare(machine: RangeMachine, pending: Pending, entry: Prepare) -> list[Any
         Lock(id_, entry.anchor, entry.coordinator, entry.age, keys.mark, footprint, effects, body.chunk)
     )
     machine.machines.unresolved[machine.group] = machine
-    return [results, size]
+    return [results, size] if timing is None else [results, size, keys.time, next_expiry(keys, footprint)]
 
 
 def settle(machine: RangeMachine, pending: Pending, entry: Settle) -> list[Any]:
@@ -327,6 +343,7 @@ def rewind(machine: RangeMachine, _: Pending, entry: Rewind) -> bool:
         if not keys.purge(lambda _: True):
             return False
         keys.time = entry.now
+        keys.forget_past()
     return True
 
 
@@ -358,6 +375,22 @@ def trim(machine: RangeMachine, _: Pending, entry: Trim) -> None:
         history.save()
 
 
+def recover(machine: RangeMachine, pending: Pending, entry: Recover) -> None:
+    """Raise the mark to the time in microseconds, which no log outruns.
+
+    A fixed step would give two restores of one backup the same versions.
+    """
+    keys = machine.keys
+    step = 1000 * entry.now - keys.mark if 1000 * entry.now > keys.mark else WRONG_CLOCK_MARKS
+    machine._ahead += step
+    keys.mark = keys.deleted = keys.mark + step
+    pending.tear(keys.mark)
+    # Any key may have come and gone in the lost writes, and any feed may have delivered them.
+    deletions.record_clear(keys.state, machine.group, keys.mark)
+    if keys.history is not None:
+        keys.history.clear(keys.mark)
+
+
 KINDS: Final[dict[type[Command], Callable[[RangeMachine, Pending, Any], object]]] = {
     Write: write,
     Prepare: prepare,
@@ -369,6 +402,7 @@ KINDS: Final[dict[type[Command], Callable[[RangeMachine, Pending, Any], object]]
     Sweep: sweep,
     Retain: retain,
     Trim: trim,
+    Recover: recover,
 }
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from multiraft.ranges.machine.execution import packed_effect, run_calls
+from multiraft.ranges.machine.expiry import is_outdated
 from multiraft.ranges.machine.forecast import Forecast, is_predictable
 from multiraft.ranges.machine.runner import TURN_S
 from multiraft.ranges.model.commands import (
@@ -31,7 +32,8 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.effects import SPLICE_BYTES, splice, unpack
 from multiraft.ranges.model.item import Effect, Item
 from multiraft.ranges.model.limits import BYTES_MAX, FIELDS_MAX
-from multiraft.ranges.model.outcomes import AGAIN, SLOW, TOO_LARGE, Rejected
+from multiraft.ranges.model.outcomes import AGAIN, ALONE, LATE, SLOW, TOO_LARGE, Rejected
+from multiraft.ranges.model.timing import timing_in
 from multiraft.ranges.model.values import dumps
 
 if TYPE_CHECKING:
@@ -136,9 +138,9 @@ class Evaluator:
         command.requests = requests
         return encode(command, FORMAT_EFFECTS)
 
-    def _send_back(self, body: Body, code: int) -> Body:
+    def _send_back(self, body: Body, code: int, detail: str | None = None) -> Body:
         self._sent_back = True
-        return evaluated_body(body, (), [code, None], (), 0)
+        return evaluated_body(body, (), [code, detail], (), 0)
 
     def _request(self, forecast: Forecast, id_: bytes, body: Body, stores: bool) -> Body:
         machine, self._sent_back = self._machine, False
@@ -158,6 +160,12 @@ class Evaluator:
             if rejected.code == SLOW:
                 return self._send_back(body, SLOW)
             made, effects = evaluated_body(body, guards, rejected.outcome, (), 0), []
+        for item in items.values():
+            if item._version_used and item._version == forecast.mark:
+                return self._send_back(body, AGAIN, ALONE)
+        timing = timing_in(body.checks) if body.checks else None
+        if timing is not None and is_outdated(forecast.keys, items.values(), timing, forecast.time):
+            made, effects = evaluated_body(body, guards, [LATE, None], (), 0), []
         growth = len(made.data) - len(body.data)
         if growth > self._most:
             return self._send_back(body, SLOW)
@@ -179,9 +187,9 @@ class Evaluator:
                 if key < span.start or (span.end is not None and key >= span.end):
                     return None
                 item = items[key] = forecast.load(key)
-                if not forecast.is_sure(item.version, forecast.base):
+                if not forecast.is_sure(item._version, forecast.base):
                     return None
-                guards[key] = [key, item.version, False, 0]
+                guards[key] = [key, item._version, False, 0]
             if function is None or not function.read_only:
                 guards[key][2] = True
         pending = forecast.keys.pending
@@ -208,6 +216,7 @@ class Evaluator:
     ) -> Body:
         """Fills `effects`. Raises: Rejected."""
         machine, before = self._machine, [item._value for item in items.values()]
+        timing = timing_in(body.checks) if body.checks else None
         results = run_calls(
             forecast.keys,
             machine.functions,
@@ -215,7 +224,7 @@ class Evaluator:
             items,
             inline_fields=FIELDS_MAX,
             runner=machine.machines.runner,
-            time=forecast.time,
+            time=forecast.time if timing is None else timing.time,
         )
         logged, size = [], 0
         for at, (key, _, _, intent) in enumerate(guards):

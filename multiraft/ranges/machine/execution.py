@@ -18,11 +18,13 @@ from multiraft.ranges.model.outcomes import (
     ABORTED,
     CHANGED,
     FAILED,
+    LATE,
     SLOW,
     TOO_LARGE,
     UNKNOWN_FUNCTION,
     Rejected,
 )
+from multiraft.ranges.model.timing import Timing
 from multiraft.ranges.model.values import copied, dumps
 
 RESULT_BYTES_MAX: Final = 64 << 20
@@ -30,6 +32,7 @@ RESULT_BYTES_MAX: Final = 64 << 20
 LOCAL_ERRORS: Final = (StorageFailed, MemoryError, RecursionError, KeyboardInterrupt)
 """These can happen on one replica and not on another. As an outcome they would make replicas diverge
 in a range that has not switched."""
+_PASSED_ON: Final = (OverLimit, ReadFailed, Rejected, *LOCAL_ERRORS)
 
 
 def validate(keys: Keyspace, checks: Sequence[Check], *, lock_free: bool = False) -> None:
@@ -40,6 +43,10 @@ def validate(keys: Keyspace, checks: Sequence[Check], *, lock_free: bool = False
             trace, so any deletion in the range invalidates a read of a missing key or of a span.
     """
     for check in checks:
+        if len(check) == 1:
+            if 0 < Timing(*check[0]).deadline <= keys.time:
+                raise Rejected(LATE)
+            continue
         if len(check) == 2:
             key, version = check
             valid = keys.version(key) == max(version, 0)
@@ -83,7 +90,7 @@ def run_calls(
         now: A reader's clock.
         inline_fields: A request that touches more fields is rejected as `SLOW`.
         runner: Runs the application's functions. None in apply.
-        time: In place of the range's.
+        time: `Item.now_ms`, in place of the range's time. None in apply.
         read_only: The caller will store nothing, whatever this host's functions declare.
         results: An empty list to fill. After a failure, its length tells which call it was.
 
@@ -96,9 +103,11 @@ def run_calls(
         item = items.get(key)
         if item is None:
             item = items[key] = keys.load(key, now)
+        if time is not None:
+            item._now_ms = time
         if name == VERSION:
             version = item.version or (arguments and keys.version_since(key, arguments[0]))
-            results.append(version or -1 - keys.mark)
+            results.append(version or -1 - item.mark)
             continue
         function, writes, expires = functions.get(name), item._writes, item._expires_ms
         if function is None:  # in apply, `footprint_of` has stopped the replica
@@ -123,7 +132,8 @@ def run_calls(
                 raise _failed(runner, name, FAILED, f"{name} is declared read_only, but changed its item")
             is_new = item._expires_ms != expires and name != EFFECT
             if item._value is None or (
-                is_new and 0 < item._expires_ms <= (keys.time if time is None else time)
+                is_new
+                and (0 < item._expires_ms <= keys.time if time is None else expires_at_once(function, item))
             ):
                 item.delete()
         inline_fields -= len(item._touched or ())
@@ -135,6 +145,11 @@ def run_calls(
     return results
 
 
+def expires_at_once(function: AnyFunction, item: Item) -> bool:
+    """Whether the expiry that a call has just set deletes the item before the request's next call."""
+    return 0 < item._expires_ms <= (1 if function.trusts_expiry else item.now_ms)
+
+
 def _call_in_apply(function: AnyFunction, item: Item, key: bytes, arguments: Sequence[Any]) -> object:
     """Receipts hold these errors, so their texts must stay as earlier releases made them."""
     try:
@@ -142,7 +157,7 @@ def _call_in_apply(function: AnyFunction, item: Item, key: bytes, arguments: Seq
             return copied(function.run(item, *arguments))
         except Abort as abort:
             raise Rejected(ABORTED, dumps(copied(abort.value))) from None
-    except (OverLimit, ReadFailed, Rejected, *LOCAL_ERRORS):
+    except _PASSED_ON:
         raise
     except BaseException as error:
         raise Rejected(FAILED, describe(function.name, key, error)) from None

@@ -70,10 +70,12 @@ class Forecast:
             if layer.last.field_count and not layer.replaced:
                 item._stored = keys.stored_fields(key)
             layer.cover(item)
-            item.version = layer.version
+            item._version = layer.version
         if item._expires_ms and keys.has_expired(key, item._expires_ms, self.time):
-            item = Item(key)
-        item.mark, item.now_ms = self.mark, self.time
+            expired_ms, item = item._expires_ms, Item(key)
+            item._expired_ms = expired_ms
+        # This entry can still create a missing item, which a watch made from the mark has to notice.
+        item.mark, item._now_ms = self.mark - (not item._version), self.time
         return item
 
     def version(self, key: bytes) -> int:

@@ -9,9 +9,10 @@ cdef class Keyspace:
     cdef public SharedState state
     cdef public bint mixed, counted, switched
     cdef public object rows, group, side, history, _pinned_locks, mark, deleted, time, _births
-    cdef public object next_moment, next_token_expiry, parts, space, count
+    cdef public object next_moment, next_token_expiry, parts, space, count, last_expired, _past
 
     cpdef begin(self, mark)
+    cpdef advance(self, now)
     cpdef head(self, key)
     cpdef version(self, key, now=*)
     cpdef load(self, key, now=*)

@@ -1,11 +1,13 @@
 """The items of one range as rows.
 
 The range's time decides whether an item has expired, not a clock. Entries carry that time, so all replicas
-decide alike. An item does not expire while it is locked.
+decide alike. An item does not expire while it is locked (expiry.py).
 """
 
 from __future__ import annotations
 
+from array import array
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from copy import copy
 from itertools import islice
@@ -42,6 +44,10 @@ PURGE_KEYS: Final = 1000
 """Expired items that one entry deletes."""
 CACHED_ROW_BYTES: Final = 160
 """Bounds `SharedState.ordered` in bytes."""
+BIRTH_MARKS: Final = 1 << 44
+"""A birth has room for this many marks. Those after a recovery are higher, and wrap around."""
+PAST_MAX: Final = 64
+"""Samples for `mark_at`."""
 NO_PARTS: Final = Parts()
 
 
@@ -98,6 +104,7 @@ class Keyspace:
         history: None unless it has a retained span.
         mark: Of the latest entry. It grows for every key, also through splits and merges.
         deleted: No item was deleted after this mark. In memory only, so it starts at `mark`.
+        last_expired: No deleted item expired after this time. In memory only, so it starts at `time`.
         count: Of the items. Unless `counted`, only its changes mean something (counts.py).
         mixed: False while all items are plain values. A put then need not read what it replaces.
         next_moment, next_token_expiry: No item, and no idempotency key, expires earlier. Local hints.
@@ -105,12 +112,14 @@ class Keyspace:
 
     __slots__ = (
         "_births",
+        "_past",
         "_pinned_locks",
         "count",
         "counted",
         "deleted",
         "group",
         "history",
+        "last_expired",
         "mark",
         "mixed",
         "next_moment",
@@ -135,7 +144,9 @@ class Keyspace:
         self.history: History | None = None
         self._pinned_locks: tuple[Footprint, ...] = ()
         self.mark = self.deleted = mark
-        self.time = time
+        self.time = self.last_expired = time
+        self._past: tuple[array[int], array[int]] | None = None
+        """Earlier times, and the last mark of each."""
         self.mixed = self.switched = False
         self.count, self.counted = 0, parts is NO_PARTS
         self._births = self.next_moment = self.next_token_expiry = 0
@@ -160,10 +171,30 @@ class Keyspace:
         self.mark = mark
         self._births = 0
 
+    def advance(self, now: int) -> None:
+        """Move the time forward at the start of an entry."""
+        times, marks = self._past = self._past or (array("q"), array("q"))
+        if len(times) == PAST_MAX:  # the older they are, the sparser they become
+            del times[::2], marks[::2]
+        times.append(self.time)
+        marks.append(self.mark - 1)
+        self.time = now
+
+    def forget_past(self) -> None:
+        self._past, self.last_expired = None, self.time
+
+    def mark_at(self, time: int) -> int:
+        """A mark that the range had before its time passed `time`. Replicas can differ in this."""
+        if self.time <= time:
+            return self.mark
+        at = 0 if self._past is None else bisect_right(self._past[0], time)
+        return self._past[1][at - 1] if self._past and at else 0
+
     def pinned(self) -> Keyspace:
         """A read-only copy of the present state, for another thread."""
         self.state.flush()
         pinned = copy(self)
+        pinned._past = self._past and (self._past[0][:], self._past[1][:])
         pinned.rows, pinned.pending = _PinnedRows(self.state.database), None
         if self.pending is not None:
             pinned._pinned_locks = tuple(lock.footprint for lock in self.pending.locks or ())
@@ -215,8 +246,9 @@ class Keyspace:
         if head.expires and self.has_expired(key, head.expires, now):
             if head.expires > self.time:
                 raise Rejected(SLOW, [key])
+            item._expired_ms = head.expires
             return item
-        item.version, item._expires_ms, item._tag, item._value, birth, item._count = head
+        item._version, item._expires_ms, item._tag, item._value, birth, item._count = head
         item._replaced = False
         if birth:
             item._stored = _StoredFields(self.rows, self.parts.of(key).fields_of(key, birth))
@@ -266,6 +298,8 @@ class Keyspace:
             state.ordered.discard(row)
             self.count -= 1
             self.deleted = self.mark
+            if self.last_expired < head.expires <= self.time:
+                self.last_expired = head.expires
             if self.history is not None:
                 self.history.record(self.mark, key, None)
 
@@ -285,7 +319,7 @@ class Keyspace:
             self.count += 1
         if count and not birth:
             self._births += 1  # one entry can create an item, delete it and create it again
-            birth = NUMBER.pack(self.mark << 20 | self._births)
+            birth = NUMBER.pack(self.mark % BIRTH_MARKS << 20 | self._births)
         writes[space.keys + key] = Head(self.mark, expires, tag, value, birth or b"", count).encode()
         if expires:
             writes[space.moment_row(expires, key)] = b""

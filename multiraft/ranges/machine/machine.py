@@ -26,10 +26,15 @@ from multiraft.ranges.machine.keyspace import NO_PARTS, Keyspace
 from multiraft.ranges.machine.receipts import HORIZONS_SLOT, Pending
 from multiraft.ranges.machine.runner import Runner
 from multiraft.ranges.model.commands import (
+    FORMAT_EFFECTS as COMMANDS_FORMAT,
+)
+from multiraft.ranges.model.commands import (
     Malformed,
     MalformedCheck,
+    Recover,
     UnknownCommand,
     decode,
+    encode,
     switches,
 )
 from multiraft.ranges.model.functions import AnyFunction
@@ -239,6 +244,9 @@ class RangeMachine(Divisible):
         except (Malformed, UnknownCommand):
             return False
 
+    def _recovery_entry(self, now_ms: int) -> bytes:
+        return encode(Recover(b"", now_ms), COMMANDS_FORMAT)
+
     def query(self, request: object) -> object:
         """Answer with `request(machine)`. Going through the group checks that it is running."""
         if not callable(request):
@@ -414,6 +422,7 @@ class RangeMachine(Divisible):
             state.writes[side_row(self.group)] = keys.side.encode()
         _applied(self, self.keys, entry.index)
         keys.mark = keys.deleted = self.mark
+        keys.forget_past()
         keys.next_moment = keys.next_token_expiry = 0
         self.aging = None
         self._register()
@@ -471,7 +480,7 @@ def _apply_all(machine: RangeMachine, entries: Sequence[Entry]) -> list[object]:
     assert entries[0].index > machine.seen, "the log is applied once, in order"
     keys, state = machine.keys, machine.keys.state
     before = machine.seen, keys.time, keys.mixed, keys.side, keys.history, keys.parts
-    count, counted = keys.count, keys.counted
+    count, counted, ahead = keys.count, keys.counted, machine._ahead
     try:
         if keys.space is NOWHERE:
             keys.allocate()
@@ -481,7 +490,7 @@ def _apply_all(machine: RangeMachine, entries: Sequence[Entry]) -> list[object]:
         state.stage(machine)
     except BaseException:
         machine.seen, keys.time, keys.mixed, keys.side, keys.history, parts = before
-        keys.count, keys.counted = count, counted
+        keys.count, keys.counted, machine._ahead = count, counted, ahead
         keys.lie_in(parts)
         state.roll_back()
         raise

@@ -31,7 +31,7 @@ from multiraft.ranges.model.values import dumps, loads
 FORMAT: Final = 2
 FORMAT_EFFECTS: Final = 3
 """A range *switches* to the rules of this format at its first such entry."""
-WRITE, PREPARE, SETTLE, RESOLVE, CLOSE, EXPIRE, REWIND, SWEEP, RETAIN, TRIM, CALLS = range(11)
+WRITE, PREPARE, SETTLE, RESOLVE, CLOSE, EXPIRE, REWIND, SWEEP, RETAIN, TRIM, CALLS, RECOVER = range(12)
 """In format 3, a WRITE with calls for the leader to run is a CALLS. The leader need not decode the others."""
 
 Call = Sequence[Any]
@@ -39,7 +39,7 @@ Call = Sequence[Any]
 Check = Sequence[Any]
 """A read that must still be valid: `[key, version]`, or `[start, end, mark, number of keys]`. The version of
 a missing key is 0, or `-1 - mark` with the range's mark at the time of the read. `[key, 0, mark]` is a
-watched key that must have been missing ever since `mark`."""
+watched key that must have been missing ever since `mark`. The last one can be a `Timing`."""
 Put = Sequence[Any]
 """A key and its value, where None deletes. It has no class, because an entry can hold hundreds."""
 
@@ -213,7 +213,17 @@ class Trim(NamedTuple):
     mark: int
 
 
-Command = Write | Prepare | Settle | Resolve | Close | Expire | Rewind | Sweep | Retain | Trim
+class Recover(NamedTuple):
+    """The first entry after a restore or forced recovery. It skips the versions of lost writes.
+
+    Any range applies it, whatever `key` is.
+    """
+
+    key: bytes
+    now: int
+
+
+Command = Write | Prepare | Settle | Resolve | Close | Expire | Rewind | Sweep | Retain | Trim | Recover
 
 _make: Final = tuple.__new__
 """Makes a record from all its fields, in a third of the time of its constructor."""
@@ -232,10 +242,10 @@ def footprint_of(
     footprint = Footprint()
     points = footprint.points
     for check in checks:
-        if len(check) < 4:
-            points[check[0]] = False
-        else:
+        if len(check) >= 4:
             footprint.spans.append((check[0], check[1], False))
+        elif len(check) != 1:
+            points[check[0]] = False
     for call in calls:
         function = functions.get(call[0])
         if function is None:
@@ -362,7 +372,7 @@ def decode(data: bytes) -> Command | None:
     if entry[1] == PREPARE:
         expected = _take_expected(entry, 10)
         return _decode_prepare(entry[2:], expected)
-    if entry[1] not in _KINDS:
+    if entry[1] not in _KINDS or (entry[1] == RECOVER and entry[0] == FORMAT):
         raise UnknownCommand(f"kind {entry[1]} of format {entry[0]}")
     kind, shape = _KINDS[entry[1]]
     _require(_has_shape(entry[2:], shape))
@@ -521,6 +531,7 @@ def _is_time(value: Any) -> bool:
 _is_any, _is_bool, _is_bytes, _is_int, _is_list, _is_str = map(
     _instance_of, (object, bool, bytes, int, list, str)
 )
+_is_timing = _array(_is_time, _is_time, _is_bool)
 _is_span = _array(_is_bytes, _is_optional_bytes)
 
 
@@ -542,6 +553,7 @@ def _is_check(check: Any) -> bool:
         _has_shape(check, (_is_key, _is_int))
         or _has_shape(check, (_is_key, _is_int, _is_int))
         or _has_shape(check, (_is_bytes, _is_optional_bytes, _is_int, _is_int))
+        or _has_shape(check, (_is_timing,))
     )
 
 
@@ -584,5 +596,6 @@ _KINDS: Final = {
     SWEEP: _kind(Sweep, keys=_list_of(_is_key)),
     RETAIN: _kind(Retain, end=_is_optional_bytes, epoch=_is_bytes, ms=_is_time),
     TRIM: _kind(Trim, mark=_is_int),
+    RECOVER: _kind(Recover),
 }
 _NUMBERS: Final = {kind: number for number, (kind, _) in _KINDS.items()}

@@ -60,36 +60,37 @@ class Item:
 
     Attributes:
         key: The key.
-        now_ms: The range's time in milliseconds since 1970.
-        version: A number that grows with every write of the key, as of the start of the request. 0 if the
-            item was missing.
-        mark: No item of the range has a higher version, and later requests write none below it.
+        mark: At least `version`. If the item is missing, it gets a higher version when it is created.
     """
 
     __slots__ = (
         "_changes",
         "_count",
+        "_expired_ms",
         "_expires_ms",
         "_fields_max",
+        "_now_ms",
         "_replaced",
         "_stored",
         "_tag",
+        "_time_used",
         "_touched",
         "_value",
+        "_version",
+        "_version_used",
         "_watchdog",
         "_writes",
         "_written_bytes",
         "key",
         "mark",
-        "now_ms",
-        "version",
     )
 
     def __init__(self, key: bytes, now_ms: int = 0) -> None:
         self.key = key
-        self.now_ms = now_ms
-        self.mark = 0
-        self.version = self._tag = self._expires_ms = self._count = self._writes = self._written_bytes = 0
+        self._now_ms = now_ms
+        self._time_used = self._version_used = False
+        self.mark = self._expired_ms = 0
+        self._version = self._tag = self._expires_ms = self._count = self._writes = self._written_bytes = 0
         self._value: bytes | None = None
         self._stored: StoredFields | None = None
         self._changes: dict[bytes, bytes | None] = {}
@@ -98,6 +99,29 @@ class Item:
         self._watchdog: Interruptible | None = None
         self._touched: set[bytes] | None = None
         """Names of the fields that the current call has used."""
+
+    @property
+    def now_ms(self) -> int:
+        """The time in milliseconds since 1970. All calls of a batch or transaction get the same one."""
+        self._time_used = True
+        return self._now_ms
+
+    @now_ms.setter
+    def now_ms(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+
+    @property
+    def version(self) -> int:
+        """Identifies the item's state before this batch or transaction; 0 if it was missing.
+
+        A later state of the key has a higher version, also after a restore.
+        """
+        self._version_used = True
+        return self._version
+
+    @version.setter
+    def version(self, version: int) -> None:
+        self._version = version
 
     @property
     def value(self) -> bytes | None:

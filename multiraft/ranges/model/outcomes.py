@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from multiraft.errors import MultiraftError
 from multiraft.ranges.model import errors
+from multiraft.ranges.model.timing import Late
 from multiraft.ranges.model.values import loads
 
 # Rejections after which the sender tries again.
@@ -17,9 +18,11 @@ MOVED: Final = 0
 BLOCKED: Final = 1
 """It conflicts with a lock."""
 AGAIN: Final = 2
-"""It is behind another rejected request, or the entry has done enough work. Detail: `STALE` or null."""
+"""It is behind another rejected request, or the entry has done enough work. Detail: one below, or null."""
 STALE: Final = "stale"
 """The leader has not run the calls on the state that they met."""
+ALONE: Final = "alone"
+"""A function has read a version that later writes of the same entry would share."""
 BARRED: Final = 3
 """The id has a tombstone or is not above the horizon. Detail: the horizon."""
 AHEAD: Final = 4
@@ -30,7 +33,7 @@ SLOW: Final = 5
 # Final rejections.
 REPLAYED: Final = 6
 """The idempotency key is known. Detail: the stored result."""
-CHANGED, ABORTED, FAILED, TOO_LARGE, REUSED, TIMED_OUT, UNKNOWN_FUNCTION = range(7, 14)
+CHANGED, ABORTED, FAILED, TOO_LARGE, REUSED, TIMED_OUT, UNKNOWN_FUNCTION, LATE = range(7, 15)
 
 APPLIED, BARRED_NOW, BARRED_EARLIER, FORGOTTEN = range(4)
 """Verdicts of SETTLE. FORGOTTEN: the id is at or below the horizon, so its receipt may have expired."""
@@ -41,6 +44,7 @@ _ERRORS: Final[dict[int, type[MultiraftError]]] = {
     REUSED: errors.IdempotencyError,
     TIMED_OUT: errors.Conflict,
     UNKNOWN_FUNCTION: errors.UnknownFunction,
+    LATE: Late,
 }
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from multiraft.groups.group import Group
 from multiraft.ranges.machine.execution import packed_effect, run_calls
+from multiraft.ranges.machine.expiry import report
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.machine.runner import TURN_S, Runner
@@ -23,6 +24,7 @@ from multiraft.ranges.model.functions import STAGED
 from multiraft.ranges.model.limits import check_key
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import AGAIN, SLOW, TOO_LARGE, Rejected
+from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.replica import INLINE_FIELDS, Replicas
@@ -89,15 +91,15 @@ class Previews:
         """By key and name, oldest first. `version` holds the size."""
         self._kept_bytes = 0
 
-    async def serve(self, group: Group, key: bytes, data: bytes, age: bytes) -> object:
-        """Answers the versions of the keys, followed by the fields of `Previewed`."""
+    async def serve(self, group: Group, key: bytes, data: bytes, age: bytes, timing: Sequence[Any]) -> object:
+        """Answers the versions of the keys, the `report` on the time, and the fields of `Previewed`."""
         preview = Preview(*loads(data))
         footprint = Footprint(dict.fromkeys(preview.keys(), False))
-        run = partial(self._attempt, preview, footprint)
+        run = partial(self._attempt, preview, Timing(*timing), footprint)
         return [await self._replicas.consistently(group, key, footprint, age, run)]
 
     async def _attempt(
-        self, preview: Preview, footprint: Footprint, machine: RangeMachine, now: int
+        self, preview: Preview, timing: Timing, footprint: Footprint, machine: RangeMachine, now: int
     ) -> bytes:
         machine.check_keys(footprint)
         layers: dict[bytes, Layer] = {}
@@ -105,9 +107,9 @@ class Previews:
             # Taken out, so that a repeat of this request cannot use it in another thread.
             layer = self._take((base[0], base[1])) if len(base) == 2 else _grown(None, base)
             if layer is None:
-                return dumps([[], [AGAIN, None], [], []])
+                return dumps([[], [False, False], [AGAIN, None], [], []])
             layers[base[0]] = layer
-        run, runner = partial(_run, machine, preview.calls, layers, now), machine.machines.runner
+        run, runner = partial(_run, machine, preview.calls, layers, timing, now), machine.machines.runner
         answer = None
         if preview.name is not None and runner.spent_s <= TURN_S:
             try:
@@ -117,12 +119,12 @@ class Previews:
                     raise
         if answer is None:
             answer = await self._replicas.in_worker(machine, partial(run, machine.keys.pinned(), inf))
-        versions, previewed = answer
+        versions, reported, previewed = answer
         if preview.name is not None and previewed.failure is None:
             for effect in previewed.effects:
                 layers[effect[0]] = _grown(layers.get(effect[0]), effect)
             self._keep(layers, preview.name)
-        return dumps([versions, *previewed])
+        return dumps([versions, reported, *previewed])
 
     def _take(self, name: tuple[bytes, bytes]) -> Layer | None:
         layer = self._kept.pop(name, None)
@@ -154,18 +156,18 @@ def _run(
     machine: RangeMachine,
     calls: Sequence[Call],
     layers: dict[bytes, Layer],
+    timing: Timing,
     now: int,
     keys: Keyspace,
     inline_fields: float,
     runner: Runner,
-) -> tuple[list[int], Previewed]:
+) -> tuple[list[int], list[bool], Previewed]:
     """Raises: Rejected with `SLOW`. A failure is returned with the versions: it tells about the keys too."""
     items = {key: keys.load(key, now) for key in dict.fromkeys(call[1] for call in calls)}
     versions, results = [item.version or -1 - keys.mark for item in items.values()], list[object]()
     for key in layers.keys() & items.keys():
         layers[key].cover(items[key], True)  # if the stored item changes, the transaction cannot commit
     try:
-        time = max(keys.time, now)
         run_calls(
             keys,
             machine.functions,
@@ -173,7 +175,7 @@ def _run(
             items,
             inline_fields=inline_fields,
             runner=runner,
-            time=time,
+            time=timing.time,
             results=results,
         )
         effects = [packed_effect(key, item) for key, item in items.items() if item._writes]
@@ -181,16 +183,18 @@ def _run(
         written = sum(each[0] for each in sizes) + sum(len(each[1] or b"") for each in effects)
         check_effect_bytes(written, sum(each[1] for each in sizes))
     except TransactionTooLarge as error:
-        return versions, Previewed([TOO_LARGE, str(error)], [None] * len(results), [])
+        previewed = Previewed([TOO_LARGE, str(error)], [None] * len(results), [])
     except Rejected as rejected:
         if rejected.code == SLOW:
             raise
-        return versions, Previewed(rejected.outcome, [None] * len(results), [])
-    return versions, Previewed(None, results, effects)
+        previewed = Previewed(rejected.outcome, [None] * len(results), [])
+    else:
+        previewed = Previewed(None, results, effects)
+    return versions, report(keys, items.values(), timing, Footprint()), previewed
 
 
 async def preview_ranges(
-    proposer: Proposer, preview: Preview, age: bytes
+    proposer: Proposer, preview: Preview, age: bytes, window: Window
 ) -> tuple[Previewed, dict[bytes, int], int]:
     """Preview in all ranges in parallel. Also returns the keys' versions, and the number of reads."""
     router, retry, reads = proposer.router, Retry(), 0
@@ -202,13 +206,14 @@ async def preview_ranges(
         part = Preview([preview.calls[at] for at in positions], (), preview.name)
         keys = part.keys()
         data = dumps([part.calls, [bases[key] for key in keys if key in bases], part.name])
-        arguments = [keys[0], data, age if retry.queued else b""]
+        arguments = [keys[0], data, age if retry.queued else b"", [*timing]]
         (outcome,) = await router.at_key(keys[0], PREVIEW, arguments, again=True)
         if type(outcome) is list:
             proposer.check_retry(retry, keys[0], *outcome)
             left.extend(positions)
             return False
-        found, failure, some, changed = loads(outcome)
+        found, reported, failure, some, changed = loads(outcome)
+        window.note(timing.time, *reported)
         versions.update(zip(keys, found, strict=False))
         effects.extend(changed)
         if failure is not None:
@@ -217,11 +222,12 @@ async def preview_ranges(
             results[at] = result
         return True
 
-    while left:
-        parts: dict[object, list[int]] = {}
-        for at in sorted(left):
-            parts.setdefault(router.ranges.find(preview.calls[at][1]), []).append(at)
-        left.clear()
-        reads += sum(await gather(preview_part, [*parts.values()]))
+    with window.reading(preview.keys()) as timing:
+        while left:
+            parts: dict[object, list[int]] = {}
+            for at in sorted(left):
+                parts.setdefault(router.ranges.find(preview.calls[at][1]), []).append(at)
+            left.clear()
+            reads += sum(await gather(preview_part, [*parts.values()]))
     previewed = Previewed(failures[min(failures)], [], []) if failures else Previewed(None, results, effects)
     return previewed, versions, reads

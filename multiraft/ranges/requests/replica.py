@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from math import inf
 from typing import Any, Final, TypeVar, cast
 
 from multiraft.cluster.machines import NOT_MINE
@@ -14,6 +15,8 @@ from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.ranges.machine import idempotency
 from multiraft.ranges.machine.execution import run_calls, validate
+from multiraft.ranges.machine.expiry import delaying_expiry, next_expiry, report
+from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.machine.runner import TURN_S, Runner
 from multiraft.ranges.model.commands import (
@@ -32,9 +35,11 @@ from multiraft.ranges.model.commands import (
     with_locks,
 )
 from multiraft.ranges.model.functions import VERSION
+from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.legacy import encode_operations
 from multiraft.ranges.model.locks import Footprint, Lock
 from multiraft.ranges.model.outcomes import AGAIN, BLOCKED, SLOW, UNKNOWN_FUNCTION, Rejected
+from multiraft.ranges.model.timing import timing_in
 from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.pause import Pause
@@ -85,7 +90,13 @@ def intents_in(machine: RangeMachine, footprint: Footprint) -> list[Lock]:
     return [] if pending is None else pending.blocking_read(footprint)
 
 
-def read_now(machine: RangeMachine, body: Sequence[Any], now: int) -> list[object]:
+def blocking_read(machine: RangeMachine, footprint: Footprint, now: int, age: bytes) -> list[Lock]:
+    return intents_in(machine, footprint) or delaying_expiry(
+        machine.keys, footprint, now, lambda lock: lock.age == age
+    )
+
+
+def read_now(machine: RangeMachine, body: Sequence[Any], now: int, age: bytes = b"") -> list[object]:
     """Serve a read after its barrier. A `now` of 0 makes it a stale read. Raises: Rejected."""
     calls, checks, token = body
     keys = machine.keys
@@ -95,7 +106,7 @@ def read_now(machine: RangeMachine, body: Sequence[Any], now: int) -> list[objec
         machine.check_keys(footprint)
         if token is not None:
             idempotency.check_unused(keys, Token(*token))
-        elif now and intents_in(machine, footprint):
+        elif now and has_locks and blocking_read(machine, footprint, now, age):
             raise Rejected(BLOCKED)
         validate(keys, checks, lock_free=True)
     elif len(calls[0]) == 2 and (function := machine.functions.get(calls[0][0])) and function.returns_value:
@@ -106,19 +117,36 @@ def read_now(machine: RangeMachine, body: Sequence[Any], now: int) -> list[objec
             return [row and row[HEAD_BYTES:]]
     if calls:
         machine.read.append(calls[0][1])
-    runner, read_only = machine.machines.runner, _is_query(machine, calls)
+    runner = machine.machines.runner
     if runner.spent_s > TURN_S and not are_built_in(calls):
         raise Rejected(SLOW)
-    return run_calls(
+    return _run_read(machine, keys, body, now, INLINE_FIELDS, runner)
+
+
+def _run_read(
+    machine: RangeMachine, keys: Keyspace, body: Sequence[Any], now: int, inline_fields: float, runner: Runner
+) -> list[object]:
+    """With a `Timing`, one more result has the time, the next expiry of a checked item, and the `report`."""
+    calls, checks, _ = body
+    items: dict[bytes, Item] = {}
+    timing = timing_in(checks) if checks else None
+    results = run_calls(
         keys,
         machine.functions,
         calls,
-        {},
+        items,
         now=now,
-        inline_fields=INLINE_FIELDS,
+        inline_fields=inline_fields,
         runner=runner,
-        read_only=read_only,
+        time=None if timing is None else timing.time,
+        read_only=_is_query(machine, calls),
     )
+    if timing is not None:
+        checked = footprint_of((), checks, {})
+        results.append(
+            [max(keys.time, now), next_expiry(keys, checked), *report(keys, items.values(), timing, checked)]
+        )
+    return results
 
 
 def _is_query(machine: RangeMachine, calls: Sequence[Call]) -> bool:
@@ -211,8 +239,12 @@ class Replicas:
             footprint = Footprint({key: True})
 
         def blockers() -> list[Lock]:
-            pending = self.machine(group, key, leading=True).keys.pending
-            return [] if pending is None else pending.blocking_write(footprint, entry.id)
+            keys = self.machine(group, key, leading=True).keys
+            timing = timing_in(entry.body.checks) if type(entry) is Prepare else None
+            locks = [] if keys.pending is None else keys.pending.blocking_write(footprint, entry.id)
+            return locks or delaying_expiry(
+                keys, footprint, entry.now, lambda lock: lock.id == entry.id, timing
+            )
 
         machine.check_keys(footprint)
         with self._queue.enter(footprint, age, takes_locks=type(entry) is Prepare) as place:
@@ -251,15 +283,12 @@ class Replicas:
 
         async def attempt(machine: RangeMachine, now: int) -> bytes:
             try:
-                return dumps(read_now(machine, body, now))
+                return dumps(read_now(machine, body, now, age))
             except Rejected as rejected:
                 if rejected.code != SLOW or rejected.detail:
                     raise
-            run = partial(run_calls, machine.keys.pinned(), machine.functions, body[0], {}, now=now)
-            read_only = _is_query(machine, body[0])
-            return await self.in_worker(
-                machine, lambda runner: dumps(run(runner=runner, read_only=read_only))
-            )
+            run = partial(_run_read, machine, machine.keys.pinned(), body, now, inf)
+            return await self.in_worker(machine, lambda runner: dumps(run(runner)))
 
         return await self.consistently(group, key, footprint, age, attempt, stale=stale)
 
@@ -277,11 +306,11 @@ class Replicas:
         *,
         stale: bool = False,
     ) -> T:
-        """Start `read(machine, now)` after a barrier, at a moment when `footprint` has no intents.
+        """Start `read(machine, now)` after a barrier, at a moment when no lock blocks `footprint`.
 
         Args:
             age: With an age the read queues at the leader, so that it cannot starve. With `YOUNGEST` it
-                waits here. If it is empty, intents reject the read as `BLOCKED`.
+                waits here. If it is empty, such locks reject the read as `BLOCKED`.
         """
         if stale:
             return await read(self.machine(group, key), 0)
@@ -291,11 +320,11 @@ class Replicas:
         await reachable(group).read_barrier()
         now = self.host.now_ms()
         while True:
-            if intents_in(machine(), footprint):
+            if blocking_read(machine(), footprint, now, age):
                 if not age:
                     raise Rejected(BLOCKED)
                 with self._queue.enter(footprint.cut(machine().span), age) as place:
-                    await self._queue.wait_turn(place, lambda: intents_in(machine(), footprint))
+                    await self._queue.wait_turn(place, lambda: blocking_read(machine(), footprint, now, age))
             try:
                 return await read(machine(), now)
             except Rejected as rejected:

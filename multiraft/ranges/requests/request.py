@@ -19,6 +19,7 @@ from multiraft.ranges.model.functions import PUT, AnyFunction, Function
 from multiraft.ranges.model.limits import BYTES_MAX, KEYS_MAX, check_key
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.spans import lower
+from multiraft.ranges.model.timing import Timing
 from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.model.values import SCALARS, copied
 from multiraft.ranges.requests.retry import Retry
@@ -90,7 +91,7 @@ class Request(Routed):
         calls: Sequence[Call],
         write: bool,
         waiter: Waiter,
-        reads: Sequence[Read] = (),
+        reads: Sequence[Read | Timing] = (),
         token: Token | None = None,
     ) -> None:
         self.calls, self.reads, self.token, self.write, self.waiter = calls, reads, token, write, waiter
@@ -125,7 +126,7 @@ class Request(Routed):
             self.body, self.size = (calls, checks, token and [*token]), sum(map(len, footprint.points))
 
 
-def keys_of(calls: Sequence[Call], reads: Sequence[Read]) -> Footprint:
+def keys_of(calls: Sequence[Call], reads: Sequence[Read | Timing]) -> Footprint:
     points = [call[1] for call in calls] + [read.key for read in reads if isinstance(read, Seen)]
     spans = [(read.key, read.end, False) for read in reads if isinstance(read, SeenSpan)]
     return Footprint(dict.fromkeys(points, False), spans)

@@ -7,7 +7,7 @@ from typing import Any, Final
 import attrs
 
 from multiraft.errors import MultiraftError, ProposalDropped
-from multiraft.ranges.model.outcomes import AGAIN, BARRED, BLOCKED, REPLAYED, SLOW, STALE, error_of
+from multiraft.ranges.model.outcomes import AGAIN, ALONE, BARRED, BLOCKED, REPLAYED, SLOW, STALE, error_of
 
 LIMIT_S_MIN: Final = 1.0
 STALE_MAX: Final = 5
@@ -52,7 +52,7 @@ class Retry:
         self.queued |= code == BLOCKED
         self._stale = 0 if code == BLOCKED else self._stale + (code == AGAIN and detail == STALE)
         self.slow |= code == SLOW or self._stale >= STALE_MAX
-        self.alone |= code == BLOCKED or self.slow
+        self.alone |= code == BLOCKED or self.slow or (code == AGAIN and detail == ALONE)
         self.settled |= code == BARRED and detail is None
         if code == AGAIN and self.batched:
             return

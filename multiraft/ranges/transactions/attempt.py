@@ -31,9 +31,10 @@ from multiraft.ranges.model.errors import (
     UpgradeInProgress,
 )
 from multiraft.ranges.model.functions import EFFECT, PUT, STAGED, frees_space
-from multiraft.ranges.model.limits import BYTES_MAX
+from multiraft.ranges.model.limits import BYTES_MAX, TIME_MAX
 from multiraft.ranges.model.outcomes import BARRED_NOW, REPLAYED, code_of, error_of
 from multiraft.ranges.model.spans import Span
+from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.model.tokens import Replayed, Token, replayed
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.previews import Preview, preview_ranges
@@ -103,8 +104,17 @@ class Work:
                 later.locks.append(self.locks.pop())
         return later
 
-    def encode(self, token: Token | None = None, max_bytes: int | None = None) -> Body:
-        return body_of([*self.calls.values()], [read.encode() for read in self.reads], token, max_bytes)
+    def used(self) -> list[bytes | Span]:
+        """The keys and spans whose contents matter to it."""
+        return [
+            *(call[1] for call in self.calls.values() if call[0] not in (PUT, EFFECT, STAGED)),
+            *((read.key, read.end) if isinstance(read, SeenSpan) else read.key for read in self.reads),
+            *self.locks,
+        ]
+
+    def encode(self, timing: Timing | None, token: Token | None = None, max_bytes: int | None = None) -> Body:
+        checks = [read.encode() for read in self.reads] + ([] if timing is None else [timing.encode()])
+        return body_of([*self.calls.values()], checks, token, max_bytes)
 
     def hull(self) -> Span:
         return with_locks(keys_of([*self.calls.values()], self.reads), self.locks).hull()
@@ -121,12 +131,20 @@ class Attempt:
     """
 
     def __init__(
-        self, proposer: Proposer, recovery: Recovery, tasks: Tasks, age: bytes, anchor: bytes = b""
+        self,
+        proposer: Proposer,
+        recovery: Recovery,
+        tasks: Tasks,
+        age: bytes,
+        anchor: bytes = b"",
+        time: int = 0,
     ) -> None:
         self._proposer, self._recovery, self._tasks = proposer, recovery, tasks
         self._host, self._ranges = proposer.router.host, proposer.router.ranges
         self.id, self.age, self.anchor = proposer.new_id(), age, anchor
         self.failed = self.shared = self.slow = False
+        self.window = Window(self._host.now_ms, time)
+        self._catches_up = False
         self._spans: dict[Range, Span] = {}
         """Where it may have locks."""
         self._results: dict[int, Any] = {}
@@ -162,10 +180,23 @@ class Attempt:
 
     async def lock(self, locks: Sequence[bytes | Span]) -> None:
         """Lock keys and spans before they are read."""
-        work = Work(locks=[*locks])
-        self.anchor = self.anchor or work.hull()[0]
+        if work := Work(locks=[lock for lock in dict.fromkeys(locks) if not self.window.holds(lock)]):
+            self.anchor = self.anchor or work.hull()[0]
+            await self._lock(work)
+
+    async def _lock(self, work: Work) -> None:
+        used = work.used()
         while work:
             work = await self._prepare_all(work.by_range(self._ranges), Work())
+        self.window.hold(used)
+
+    async def lock_first(self, locks: Sequence[bytes | Span]) -> None:
+        """Lock before anything is read, and bring these items to one time. None can make it `Late` then."""
+        await self.lock(locks)
+        if self.window.start >= self.window.end:
+            self.window.end, self._catches_up = TIME_MAX, True
+            await self._lock(Work(locks=[*locks]))
+            self._catches_up = False
 
     async def held_its_locks(self) -> bool:
         """Abort the attempt, and return whether nobody had done so before: then its reads were consistent."""
@@ -194,14 +225,15 @@ class Attempt:
     async def _preview(self, calls: Sequence[Call], reads: Sequence[Read]) -> tuple[list[Any], list[Call]]:
         """Return the calls' results, and built-in calls that do the same."""
         frees = {call[1]: True for call in calls if call[0] not in (PUT, EFFECT)}
-        self.shared, work = False, Work(reads=[*reads], locks=[*frees])
+        self.shared = False
         # The locks come first: nothing else keeps the items as they are until the effects commit.
-        while work:
-            work = await self._prepare_all(work.by_range(self._ranges), Work())
+        await self._lock(Work(reads=[*reads], locks=[*frees]))
+        self.window.check()
         previewed = [call for call in calls if call[1] in frees]
         (failure, found, effects), _, ranges = await preview_ranges(
-            self._proposer, Preview(previewed, (), None), self.age
+            self._proposer, Preview(previewed, (), None), self.age, self.window
         )
+        self.window.check()
         if failure is not None:
             # One read is consistent without the locks, and a runaway function must not run again.
             if (ranges > 1 or reads) and not await self.held_its_locks():
@@ -221,12 +253,16 @@ class Attempt:
         if token is not None and token.results is None:
             token = token._replace(results=self._results)
         while True:
+            self.window.check()
             home, parts = self._ranges.find(self.anchor), work.by_range(self._ranges)
             own = parts.pop(home, Work())
             if parts:
                 work = await self._prepare_all(parts, own)
                 continue
-            request, spans = own.encode(token, self._max_bytes - self._written_bytes), [*self._spans.values()]
+            request, spans = (
+                own.encode(self._timing(own), token, self._max_bytes - self._written_bytes),
+                [*self._spans.values()],
+            )
             size = len(request.data) + len(dumps(spans)) + self._proposer.drops_max * DROP_BYTES
             if size > self._room(home):
                 if own:
@@ -239,7 +275,7 @@ class Attempt:
                     )
                 continue
             entry = self._proposer.write_entry(
-                home.group, self.anchor, self._host.now_ms(), self.id, [request], spans=spans
+                home.group, self.anchor, self.window.entry_time(), self.id, [request], spans=spans
             )
             self._committed = None
             outcome, *rest = await self._proposer.write(entry, self.age if self._retry.queued else None)
@@ -251,6 +287,13 @@ class Attempt:
             if outcome[0] == REPLAYED:
                 return replayed(outcome[1])
             self._check_retry(self.anchor, outcome)
+
+    def _timing(self, work: Work) -> Timing | None:
+        if not self._proposer.peers.current or not (used := work.used()):
+            return None
+        if work.calls or not work.locks:
+            return self.window.for_entry(used)
+        return Timing(self.window.start, 0, self._catches_up)
 
     def _check_retry(self, key: bytes, outcome: Sequence[Any]) -> None:
         self._proposer.check_retry(self._retry, key, *outcome)
@@ -291,13 +334,14 @@ class Attempt:
                     # An aborted attempt has lost its intents, so the call may have missed an earlier write.
                     if not await self.held_its_locks():
                         raise Restart("another request has aborted the transaction")
+                    self.window.check()
                     raise errors[0]
 
     async def _prepare(self, left: Work, part: tuple[Range, Work]) -> Exception | None:
         """Add to `left` what is not prepared. Returns the error of a call that failed."""
         (range_, work), host = part, self._host
         while True:
-            request, span = work.encode(), work.hull()
+            request, span = work.encode(self._timing(work)), work.hull()
             locks = [[each] if self.shared else each for each in work.locks]
             size = len(request.data) + len(span[0]) + len(host.address) + len(dumps(locks))
             if (fits := size <= self._room(range_)) or len(work) == 1:
@@ -309,7 +353,7 @@ class Attempt:
                 left.calls[at] = await self._stage_call(at, call)
                 return None
         try:
-            results = await self._send_prepare(range_, span, request, locks)
+            results = await self._send_prepare(range_, span, request, locks, work.used())
         except CALL_ERRORS as error:
             left.add(work)
             return error
@@ -349,12 +393,21 @@ class Attempt:
                 sent += size
         return len(data)
 
-    async def _send_prepare(self, range_: Range, span: Span, request: Body, locks: Sequence[Any]) -> Any:
+    async def _send_prepare(
+        self,
+        range_: Range,
+        span: Span,
+        request: Body,
+        locks: Sequence[Any],
+        used: Sequence[bytes | Span] = (),
+    ) -> Any:
         """Returns the results, or None if the request has to be sent again."""
         host = self._host
         earlier = self._spans.get(range_)
         self._spans[range_] = span if earlier is None else Work(locks=[span, earlier]).hull()
-        entry = Prepare(span[0], host.now_ms(), self.id, self.anchor, host.address, self.age, request, locks)
+        entry = Prepare(
+            span[0], self.window.entry_time(), self.id, self.anchor, host.address, self.age, request, locks
+        )
         try:
             outcome, *rest = await self._proposer.propose(entry, self.age)
         except (OutcomeUnknown, trio.Cancelled) as error:
@@ -369,4 +422,9 @@ class Attempt:
         self._retry.progress()
         self._has_prepared = True
         self._written_bytes += rest[0]
+        if rest[1:]:
+            # Items that were locked already have stayed as they were, however late the range's time is now.
+            is_held = all(map(self.window.holds, used))
+            if self._catches_up or not is_held:
+                self.window.narrow(0 if is_held else rest[1], rest[2])
         return loads(outcome)

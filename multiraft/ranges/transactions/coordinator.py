@@ -8,9 +8,11 @@ from functools import partial
 from typing import Any, Final
 
 from multiraft.errors import HostClosed, OutcomeUnknown
-from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.commands import Call, are_built_in
 from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, WatchConflict
-from multiraft.ranges.model.limits import BYTES_MAX, KEYS_MAX
+from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY, KEYS_MAX
+from multiraft.ranges.model.spans import Span
+from multiraft.ranges.model.timing import Late, Timing
 from multiraft.ranges.model.tokens import Replayed, Token
 from multiraft.ranges.model.values import copied
 from multiraft.ranges.requests.recovery import Recovery
@@ -23,6 +25,8 @@ from multiraft.ranges.transactions.transaction import HostTransaction, Transacti
 ATTEMPTS_MAX: Final = 100
 OPTIMISTIC_ATTEMPTS: Final = 3
 """Later attempts lock what they read, so the oldest transaction always finishes."""
+LATE_TO_LOCK, LATE_TO_LOCK_RANGES = 2, 6
+"""After so many `Late` attempts, the next one first locks the keys of the last one, or their whole ranges."""
 
 Body = Callable[[Transaction], Awaitable[Any]]
 
@@ -52,9 +56,14 @@ class Coordinator:
         check_size(request.size - min(len(request.calls), KEYS_MAX) * OVERHEAD_BYTES, limit)
         token, age = request.token, request.age or self._sender.proposer.new_id()
         slow = request.retry is not None and request.retry.slow
+        seen, first = [each for each in request.reads if isinstance(each, Seen)], list[bytes | Span]()
 
         async def attempt(_: int) -> list[Any]:
-            return await self._commit(request.calls, request.reads, token, age, slow=slow)
+            try:
+                return await self._commit(request.calls, seen, token, age, slow=slow, first=first)
+            except Late:
+                first[:] = Work(dict(enumerate(request.calls)), [*seen]).used()
+                raise
 
         return await self._repeat(attempt, token)
 
@@ -66,44 +75,59 @@ class Coordinator:
         age: bytes,
         *,
         slow: bool = False,
+        time: int = 0,
+        first: Sequence[bytes | Span] = (),
     ) -> list[Any]:
         await self._sender.replicas.pause.wait()
-        with self._new_attempt(age, b"" if token is None else token.anchor) as attempt, suppress(Slow):
+        with self._new_attempt(age, b"" if token is None else token.anchor, time) as attempt, suppress(Slow):
             attempt.slow = slow
+            await attempt.lock_first(first)
             return await attempt.commit(calls, reads, token)
         assert not slow, "built-in calls are never slow"
-        return await self._commit(calls, reads, token, age, slow=True)
+        return await self._commit(calls, reads, token, age, slow=True, time=time, first=first)
 
     async def transact(self, body: Body, token: Token | None) -> Any:
         age, has_written, slow = self._sender.proposer.new_id(), False, False
+        late, first = 0, list[bytes | Span]()
 
         async def run(locking: Attempt | None) -> list[Any]:
-            nonlocal has_written, slow
+            nonlocal has_written, slow, late, first
             tx = HostTransaction(self._sender, age, locking)
+            # A lock of the last attempt can still keep an item from expiring, so even one read is validated.
+            tx._read_requests += has_written
             try:
                 return await self._run_body(body, tx, token)
             except Slow:
                 slow = True
                 raise
+            except Late:
+                late += 1
+                first = tx._used() if late < LATE_TO_LOCK_RANGES else self._ranges_of([*first, *tx._used()])
+                raise
             finally:
                 has_written |= bool(tx._written)
 
         async def attempt(number: int) -> list[Any]:
-            if number < OPTIMISTIC_ATTEMPTS or not self._sender.peers.upgraded:
+            if (number < OPTIMISTIC_ATTEMPTS and late < LATE_TO_LOCK) or not self._sender.peers.upgraded:
                 return await run(None)
             await self._sender.replicas.pause.wait()
             with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
                 # Readers with exclusive locks would run one at a time, and writers queue behind them all.
                 locking.shared, locking.slow = not has_written, slow
+                await locking.lock_first(first)
                 return await run(locking)
 
         return (await self._repeat(attempt, token))[0]
+
+    def _ranges_of(self, locks: list[bytes | Span]) -> list[bytes | Span]:
+        ranges = Work(locks=locks).by_range(self._sender.router.ranges)
+        return [(each.start or FIRST_KEY, each.end) for each in ranges]
 
     async def _repeat(self, attempt: Callable[[int], Awaitable[list[Any]]], token: Token | None) -> list[Any]:
         for number in range(ATTEMPTS_MAX):
             try:
                 results = await attempt(number)
-            except Restart:
+            except (Restart, Late):
                 self.conflicts += 1
             except (OutcomeUnknown, HostClosed):
                 raise
@@ -156,25 +180,25 @@ class Coordinator:
         if not calls and token is None:
             await self._check_consistent(tx)
             return ()
+        tx._window.check()
+        time = tx._window.time
+        timings = [Timing(time)] if time and not are_built_in(calls) else []
         try:
-            return await sender.request(calls, True, reads, token, age=tx._age, is_piece=True)
+            return await sender.request(calls, True, [*reads, *timings], token, age=tx._age, is_piece=True)
         except SpansRanges:
-            return await self._commit(calls, reads, token, tx._age)
+            return await self._commit(calls, reads, token, tx._age, time=time)
 
     async def _check_consistent(self, tx: HostTransaction) -> None:
-        """Raise `Restart` unless the attempt's reads were all true at one moment."""
+        """Raise `Restart` or `Late` unless the attempt's reads were all true at one moment."""
         if tx._locking is not None:
-            try:
-                held = await tx._locking.held_its_locks()
-            except OutcomeUnknown:
-                held = False
-            if not held:
+            if not await tx._locking.held_its_locks():
                 raise Restart("another request has aborted the transaction")
-        elif tx._read_requests > (0 if tx._written else 1):
+        elif tx._read_requests > (0 if tx._written or tx._window.time else 1):
             try:
-                await read_ranges(self._sender, Work(reads=tx._reads()), tx._age)
+                await read_ranges(self._sender, Work(reads=tx._reads()), tx._age, tx._window, validates=True)
             except WatchConflict as error:
                 raise Restart(str(error)) from None
+        tx._window.check()
 
 
 async def _read_batch(request: Request, tx: Transaction) -> list[Any]:

@@ -11,6 +11,7 @@ from typing import Any, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
+from multiraft.ranges.machine.execution import expires_at_once
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer, field_bytes, unpack
 from multiraft.ranges.model.errors import Abort, FunctionFailed, TransactionTooLarge, WatchConflict
@@ -18,7 +19,8 @@ from multiraft.ranges.model.functions import EFFECT, GET, PUT, VERSION, AnyFunct
 from multiraft.ranges.model.item import Effect, Item, Pair, overlay
 from multiraft.ranges.model.limits import KEYS_MAX, check_bytes, check_key
 from multiraft.ranges.model.outcomes import AGAIN, error_of
-from multiraft.ranges.model.spans import within
+from multiraft.ranges.model.spans import Span, within
+from multiraft.ranges.model.timing import Window
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.requests.previews import Preview, Previewed, preview_ranges
 from multiraft.ranges.requests.request import (
@@ -272,7 +274,7 @@ class Copy:
         if function.read_only:
             return result
         if item._writes and (
-            item.value is None or (item.expires_ms != expires_ms and 0 < item.expires_ms <= now_ms)
+            item.value is None or (item.expires_ms != expires_ms and expires_at_once(function, item))
         ):
             item.delete()
         effect, position = item._effect(key) if item._writes else None, tx._writes.reserve(1)
@@ -294,23 +296,36 @@ class HostTransaction(Transaction):
         self._sender, self._age, self._locking = sender, age, locking
         self._versions: dict[Seen, None] = {}
         self._spans: list[SeenSpan] = []
-        self._locked: set[bytes] = set()
+        self._window = Window(sender.host.now_ms) if locking is None else locking.window
+        self._scanned: list[Span] = []
+        """What its scans lock, or would."""
         self._read_requests = 0
 
     async def _page(self, start: bytes, end: bytes | None, limit: int) -> Page:
         await self._sender.peers.require_upgrade("a scan in a transaction")
+        _, _, last = next(self._sender.router.ranges.cut(start, end))
+        self._scanned.append((start, last))
         if self._locking is not None:
-            _, _, end = next(self._sender.router.ranges.cut(start, end))
+            end = last
             await self._locking.lock([(start, end)])
         page = await read_page(self._sender, start, end, limit, age=self._age)
         self._spans.append(SeenSpan(start, page.end, page.mark, [key for key, _ in page.items]))
         self._read_requests += 1
+        await self._check_time(self._spans[-1])
         return page
 
+    async def _check_time(self, span: SeenSpan) -> None:
+        """Note if a scan has missed items that had not expired at the time that a function has used."""
+        window = self._window
+        if window.time and not (window.time >= window.start and window.holds((span.key, span.end))):
+            try:
+                await read_ranges(self._sender, Work(reads=[span]), self._age, window)
+            except WatchConflict:
+                window.note(window.time, True, True)
+
     async def _lock(self, keys: Sequence[bytes]) -> None:
-        if self._locking is not None and (new := [key for key in keys if key not in self._locked]):
-            await self._locking.lock(new)
-            self._locked.update(new)
+        if self._locking is not None:
+            await self._locking.lock(keys)
 
     def _commits_effects(self) -> bool:
         return self._sender.peers.current
@@ -320,7 +335,9 @@ class HostTransaction(Transaction):
         if not await self._sender.peers.is_upgraded() or not self._commits_effects():
             return None
         await self._lock(preview.keys())
-        previewed, versions, reads = await preview_ranges(self._sender.proposer, preview, self._age)
+        previewed, versions, reads = await preview_ranges(
+            self._sender.proposer, preview, self._age, self._window
+        )
         self._read_requests += reads
         self._versions |= {Seen(*each): None for each in versions.items()}
         return previewed
@@ -330,21 +347,28 @@ class HostTransaction(Transaction):
         try:
             return await self._read(keys, calls)
         except (Abort, FunctionFailed, TransactionTooLarge):
-            # A failure also tells the body something about the keys, but comes without their versions. So
-            # read those, and fail again between that read and its validation.
+            # A failure also tells the body something about the keys, but comes without their versions, and
+            # from any of the ranges. A preview has the versions, and the first failure.
+            previewed = await self._preview(Preview(calls, (), b""))
+            if previewed is not None and previewed.failure is not None:
+                raise error_of(*previewed.failure) from None
+            # Otherwise read the versions, and fail again between that read and its validation.
             await self._read(keys, ())
             self._read_requests += 1
             return await self._read(keys, calls)
 
     async def _read(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         work = Work(dict(enumerate([*((VERSION, key) for key in keys), *calls])))
-        results, requests = await read_ranges(self._sender, work, self._age)
+        results, requests = await read_ranges(self._sender, work, self._age, self._window)
         self._read_requests += requests
         self._versions |= {Seen(key, results[at]): None for at, key in enumerate(keys)}
         for at, call in enumerate(calls, len(keys)):
             if call[0] == VERSION and len(call) > 2 and results[at] < 0:  # the watch lasts until the commit
                 self._versions[Seen.of(call[1], results[at])] = None
         return [results[at] for at in range(len(keys), len(results))]
+
+    def _used(self) -> list[bytes | Span]:
+        return Work(dict(enumerate(self._calls)), [*self._versions], [*self._scanned]).used()
 
     def _reads(self) -> list[Read]:
         return [*self._versions, *self._spans]

@@ -42,7 +42,7 @@ def _expire(name: str, size: int, relative: bool) -> Planner:
         if number(amount) * size < -INTEGER_MAX - 1 or at > INTEGER_MAX:
             raise Wrong(f"ERR invalid expire time in '{name}' command")
         condition = "".join(sorted(option.decode().lower() for option in chosen))
-        return one(keys.expire, key, max(at, 1), condition)
+        return one(keys.expire, key, at if at > now else 1, condition)
 
     return plan
 

@@ -30,13 +30,13 @@ _UNITS: Final = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), 
 
 
 def _expiry(word: bytes, unit: bytes, now: int, name: str) -> int:
-    """Turn an option of SET or GETEX into an expiry time. Raises: Wrong."""
+    """Turn an option of SET or GETEX into an expiry time, which is 1 if it has passed. Raises: Wrong."""
     size, relative = _UNITS[unit]
     amount = number(word)
     at = amount * size + (now if relative else 0)
     if amount <= 0 or at > INTEGER_MAX:
         raise Wrong(f"ERR invalid expire time in '{name}' command")
-    return at
+    return at if at > now else 1
 
 
 def _set(words: Words, now: int) -> Plan:
