@@ -73,6 +73,20 @@ def test_pods_have_a_token_and_a_probe_port(tmp_path: Path) -> None:
     ports = dict(re.findall(r"name: (\w+), containerPort: (\d+)", text))
     probed = [f"0.0.0.0:{ports[name]}" for name in re.findall(r"httpGet: .*port: (\w+)", text)]
     assert probed == [config.host.probe_http] * 2
+    assert config.redis is not None
+    assert (config.redis.address, config.redis.password) == (
+        f"0.0.0.0:{ports['redis']}",
+        "redis-password" * 4,
+    )
+    for kind in ("name: multiraft-store", "kind: NetworkPolicy"):
+        assert f"port: {ports['redis']}" in next(each for each in text.split("---") if kind in each)
+
+
+@pytest.mark.parametrize("recipe", [DEPLOY / "Containerfile", DEPLOY.parent / "deploy.md"])
+def test_recipes_install_lua(recipe: Path) -> None:
+    steps = re.findall(r"pip (?:install|wheel) .*", recipe.read_text())
+    assert steps
+    assert all("[scripts]" in step for step in steps)
 
 
 def test_the_user_of_the_image_may_write_the_volume_of_a_pod() -> None:

@@ -1,6 +1,6 @@
 # Three hosts of the key-value store; with more replicas, further ones join them. See docs/deploy.md.
 #   kubectl create secret generic multiraft --from-literal=token=$(openssl rand -hex 32) \
-#     --from-literal=http-token=$(openssl rand -hex 32)
+#     --from-literal=http-token=$(openssl rand -hex 32) --from-literal=redis-password=$(openssl rand -hex 32)
 #   kubectl apply -f kubernetes.yaml
 apiVersion: v1
 kind: Service
@@ -21,6 +21,7 @@ spec:
   selector: {app: multiraft}
   ports:
     - {name: http, port: 8001}
+    - {name: redis, port: 6379}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -38,7 +39,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {multiraft-client: "true"}
-      ports: [{port: 8001}]
+      ports: [{port: 8001}, {port: 6379}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -96,6 +97,8 @@ spec:
           env:
             - {name: MULTIRAFT_ADMIN_TOKEN_FILE, value: /run/secrets/multiraft/token}
             - {name: MULTIRAFT_KV_HTTP_TOKEN_FILE, value: /run/secrets/multiraft/http-token}
+            - {name: MULTIRAFT_KV_REDIS, value: "0.0.0.0:6379"}
+            - {name: MULTIRAFT_KV_REDIS_PASSWORD_FILE, value: /run/secrets/multiraft/redis-password}
             - {name: MULTIRAFT_PROBE_HTTP, value: "0.0.0.0:9001"}
           resources:
             requests: {cpu: "1", memory: 512Mi}
@@ -103,6 +106,7 @@ spec:
           ports:
             - {name: hosts, containerPort: 7001}
             - {name: http, containerPort: 8001}
+            - {name: redis, containerPort: 6379}
             - {name: probes, containerPort: 9001}  # cleartext even with http_tls
           readinessProbe:
             httpGet: {path: /ready, port: probes}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import resource
+import sys
 from contextlib import closing
 
 import pytest
@@ -64,3 +65,16 @@ async def test_a_process_that_was_killed_is_replaced(sandboxes):
     sandboxes._idle[0].popen.kill()
     sandboxes._idle[0].popen.wait()
     assert await run(sandboxes, "return 2") == b":2\r\n"
+
+
+async def test_lua_limits_its_own_memory_where_the_system_refuses_to(sandboxes, monkeypatch):
+    program = (
+        "import resource; resource.setrlimit = lambda *_: int('refused');"
+        "from multiraft.kv.redis.lua.process import main; main()"
+    )
+    monkeypatch.setattr(
+        "multiraft.kv.redis.sandbox.python_command", lambda _: [sys.executable, "-c", program]
+    )
+    with pytest.raises(TransactionTooLarge, match=TOO_MUCH):
+        await run(sandboxes, "local t, s = {}, string.rep('x', 1e7) for i = 1, 30 do t[i] = i .. s end")
+    assert await run(sandboxes, "return #redis.call('hgetall', 'a')") == b":2000\r\n"

@@ -31,6 +31,16 @@ def _no_attributes(*_: object) -> str:
     raise AttributeError("Python objects are not accessible")
 
 
+@cache
+def _limit_memory() -> bool:
+    """Return whether the system enforces the limit. macOS refuses it, and so does a lower hard limit."""
+    try:
+        resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+    except (ValueError, OSError):
+        return False
+    return True
+
+
 def _interpreter() -> Any:
     from lupa import lua51
 
@@ -40,6 +50,7 @@ def _interpreter() -> Any:
         register_builtins=False,
         unpack_returned_tuples=True,
         attribute_filter=_no_attributes,
+        max_memory=None if _limit_memory() else MEMORY_BYTES_MAX,
     )
 
 
@@ -100,7 +111,7 @@ def _receive(host: BufferedRWPair) -> Any:
 
 
 def main() -> None:
-    resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+    _limit_memory()
     sock = socket.socket(fileno=0)
     sock.setblocking(True)
     host = sock.makefile("rwb")
