@@ -87,6 +87,7 @@ nav:
       - Guarantees: consistency.md
       - Comparison: comparison.md
       - Clusters: cluster.md
+      - Tenants: tenants.md
       - Architecture: architecture.md
       - Database protocol: ranges-protocol.md
       - Heartbeats and idle groups: liveness.md

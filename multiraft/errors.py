@@ -163,6 +163,33 @@ class OutcomeUnknown(MultiraftError):
     """The proposal or call may have taken effect, or may still do so."""
 
 
+class NoSuchRange(MultiraftError):
+    """No range owns the key: none was created, or it was dropped. The request was not applied."""
+
+
+class IdempotencyError(MultiraftError):
+    """An idempotency key was used before with other arguments, or is a UUIDv7 that is too old to check."""
+
+
+class EntriesCompacted(MultiraftError):
+    """The log of `group` lacks the requested entries. It can be read after `index`."""
+
+    def __init__(self, group: int, index: int) -> None:
+        super().__init__(
+            f"the log of group {group} can only be read after index {index}: earlier entries were compacted "
+            "(see snapshot_keep_entries), or precede the split that created it"
+        )
+        self.group, self.index = group, index
+
+
+class RangeChanged(MultiraftError):
+    """A split or merge ended a stream of entries. It is at `index` in the log of `group`, if known."""
+
+    def __init__(self, reason: str, group: int, index: int | None) -> None:
+        super().__init__(reason)
+        self.group, self.index = group, index
+
+
 class HostUnreachable(MultiraftError):
     """A call to another host was certainly not delivered."""
 

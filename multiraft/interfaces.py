@@ -223,6 +223,15 @@ class StateMachine:
         """Internal: a proposal that is applied first after a restore or forced recovery."""
         return None
 
+    def find_receipt(self, receipt_id: bytes, /) -> bytes | None:  # noqa: ARG002 - for those who override it
+        """Return the `data` of the stored `Receipt` with this id, or None.
+
+        Durable machines implement this to accept idempotency keys. For each `entry.receipt(result)` that is
+        not None, `apply` deletes the receipts with `expires_ms <= receipt.time_ms` and stores the new one, in
+        the entry's transaction. Receipts are part of the state in snapshots, splits and merges.
+        """
+        return None
+
     def sync(self) -> None:
         """Make all that was applied durable. Called before the log is compacted past it.
 

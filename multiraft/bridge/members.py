@@ -48,6 +48,7 @@ class GroupMembers(Proxy):
     set_key_range = Awaited(Group.set_key_range)
     stale_query = Plain(Group.stale_query)
     status = Plain(Group.status)
+    entries = Iterated(Group.entries)
     leadership = Iterated(Group.leadership)
 
 
@@ -83,6 +84,8 @@ class ClusterMembers(Proxy):
     propose = Awaited(Cluster.propose)
     propose_many = Awaited(Cluster.propose_many)
     query = Awaited(Cluster.query)
+    create_range = Awaited(Cluster.create_range)
+    drop_range = Awaited(Cluster.drop_range)
     split = Awaited(Cluster.split)
     merge = Awaited(Cluster.merge)
     move = Awaited(Cluster.move)
@@ -93,6 +96,7 @@ class ClusterMembers(Proxy):
     overview = Awaited(Cluster.overview)
     status = Plain(Cluster.status)
     hosts_of = Plain(Cluster.hosts_of)
+    entries = Iterated(Cluster.entries)
     scan = Iterated(Cluster.scan)
 
 

@@ -195,9 +195,10 @@ def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int
     # The directory describes the old cluster alone.
     ids = [row["id"] for row in api.groups() if row["id"] != DIRECTORY]
     ranges = _ranges(api)
+    all_keys = bool(ranges) and not api.get("cluster", "groups").get("sparse")
     # Before the snapshots, so that an interrupted backup is recognised as incomplete.
     if ids:
-        _extend_index(folder, ids, all_keys=bool(ranges))
+        _extend_index(folder, ids, all_keys=all_keys)
     status = for_each(ids, save, as_json, nothing=_saved_before(folder))
     if _ranges(api) != ranges or (not ranges and _divided(ids, api)):
         raise HostRefused(
@@ -214,7 +215,7 @@ def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int
         )
         click.echo(more, err=as_json)
         return INCOMPLETE
-    if (key := first_lacking(groups_in(folder))) is not None:
+    if all_keys and (key := first_lacking(groups_in(folder))) is not None:
         raise HostRefused(
             f"{folder} lacks the keys from {key!r} on, because ranges merged during the backup: start again "
             "with another directory"

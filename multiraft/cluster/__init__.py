@@ -13,6 +13,7 @@ __all__ = [
     "Cluster",
     "ClusterConfig",
     "Dismissed",
+    "NoSuchRange",
     "Node",
     "PeersConfig",
     "Ranges",
@@ -25,6 +26,7 @@ _MODULES = {
     "Dismissed": "bootstrap.dismissal",
     "FIRST_GROUP": "partition",
     "GROUPS_MAX": "partition",
+    "NoSuchRange": "provisioning",
     "Ranges": "partition",
     "Site": "site",
 }
@@ -42,6 +44,7 @@ if TYPE_CHECKING:
     from multiraft.cluster.partition import GROUPS_MAX as GROUPS_MAX
     from multiraft.cluster.partition import Ranges as Ranges
     from multiraft.cluster.site import Site as Site
+    from multiraft.errors import NoSuchRange as NoSuchRange
 else:
 
     def __getattr__(name: str) -> Any:

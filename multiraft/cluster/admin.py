@@ -300,10 +300,11 @@ async def described(
     return {
         "host": status.host,
         "settings": attrs.asdict(status.settings),
-        "warnings": [*dict.fromkeys([*[UNLED] * is_unled, *status.warnings])],
+        "warnings": [*dict.fromkeys([*[UNLED] * is_unled, *status.warnings, *cluster.host.slow_groups])],
         "hosts": hosts,
         "total": len(status.groups),
         "waiting": len(waiting),
+        **({"sparse": True} if cluster.router.table.allocation.vacant else {}),
         "groups": [
             {
                 "id": each.id,

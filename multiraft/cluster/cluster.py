@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, Final
+from uuid import UUID
 
 import attrs
 import trio
@@ -17,19 +18,21 @@ from multiraft.cluster.overseer import COPIES, Overseer, Overview
 from multiraft.cluster.range_list import RangeList
 from multiraft.cluster.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, propose
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.routing.verbs import PROGRAM_VERBS, READING, VERBS, propose_in_order
+from multiraft.cluster.routing.verbs import PROGRAM_VERBS, READING, VERBS, propose_in_order, propose_once
 from multiraft.cluster.routing.wire import plain
 from multiraft.cluster.settings import PROTOCOLS, Settings
 from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.standing import key_range, present, stamp
 from multiraft.cluster.status import ClusterStatus
 from multiraft.cluster.table import HostRow, HostState
+from multiraft.cluster.tailing import ENTRIES, RangeEntries, Tailing
 from multiraft.cluster.uniter import Uniter
 from multiraft.config import dialable
 from multiraft.errors import (
     HostClosed,
     MembershipRejected,
     MultiraftError,
+    NoSuchRange,
 )
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
@@ -70,20 +73,32 @@ class Cluster(Joining):
         self.router.register("forget", self.reconciler.forget)
         for name, method in (VERBS | (PROGRAM_VERBS if runs == PROGRAM else {})).items():
             self.router.register(name, method, reads=name in READING)
+        self.tailing = Tailing(router)
+        router.register(ENTRIES, self.tailing.answer, reads=True)
         host.keep(self)
 
     # --- what programs call -----------------------------------------------------------------------
 
-    async def propose(self, key: bytes, data: bytes) -> Any:
+    async def propose(
+        self, key: bytes, data: bytes, *, idempotency_key: bytes | str | UUID | None = None
+    ) -> Any:
         """Apply `data` in the range that owns `key`, and return the result of its `apply`.
 
+        With an `idempotency_key`, a repeat for the same `key` through any host returns the first result, for
+        `idempotency_s` (a cluster setting). Durable machines need `StateMachine.find_receipt` for that.
+
         Raises:
+            NoSuchRange: No range owns the key.
+            IdempotencyError: The idempotency key was used with different data.
             NoLeader, ProposalDropped, ProposalTooLarge: Not applied; see `Group.propose`.
             OutcomeUnknown: May have been applied.
             TypeError: The key or data is not bytes, or it was applied but CBOR cannot encode the result.
         """
         _check_bytes(key, "a key")
         _check_bytes(data, "a proposal")
+        if idempotency_key is not None:
+            self._check_program("propose")
+            return await propose_once(self.router, key, data, idempotency_key)
         return await self.router.at_key(key, "propose", [key, data], again=False)
 
     async def propose_many(self, proposals: Sequence[tuple[bytes, bytes]]) -> list[Any]:
@@ -126,7 +141,7 @@ class Cluster(Joining):
     async def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
         """Query each range between `start` (inclusive) and `end` (exclusive), in key order.
 
-        Each part is linearizable, but together they are not a snapshot.
+        Each part is linearizable, but together they are not a snapshot. Keys without a range are skipped.
         """
         _check_bytes(start, "a key")
         if end is not None:
@@ -134,10 +149,82 @@ class Cluster(Joining):
         request = plain(request)
         at: bytes | None = start
         while at is not None and (end is None or at < end):
-            keys, answer = await self.router.at_key(at, "query", [at, request, False, True], again=True)
+            try:
+                keys, answer = await self.router.at_key(at, "query", [at, request, False, True], again=True)
+            except NoSuchRange:
+                if (gap := self.router.table.allocation.gap_at(at)) is None:
+                    raise
+                at = gap.end
+                continue
             upper = keys if end is None or (keys is not None and keys < end) else end
             yield Part(at, upper, answer)
             at = keys
+
+    def entries(self, key: bytes, after: int = 0, *, group: GroupId | None = None) -> RangeEntries:
+        """Iterate over the committed proposals of the range that owns `key`, in order, and wait for more.
+
+        Entries have `index`, `data`, `key` and `group`. The stream survives failovers and moves.
+
+        Args:
+            key: Any key of the range.
+            after: The `index` of the last entry seen, on any host. Default: start at the beginning.
+            group: That entry's `group`. Pass it if ranges merge or are created again, because an index of the
+                earlier group cannot always be recognised as such.
+
+        Raises:
+            EntriesCompacted: No reachable replica has the next entry.
+            RangeChanged: The range was split or merged.
+            NoSuchRange: There is no such range, or it was dropped.
+            NoLeader: No replica is available. Resume later.
+        """
+        _check_bytes(key, "a key")
+        self._check_program("entries")
+        if group is not None and type(group) is not int:
+            raise TypeError(f"group must be an entry's group id, not {type(group).__name__}")
+        return RangeEntries(self.tailing, key, after, group)
+
+    async def create_range(self, start: bytes, end: bytes | None) -> GroupId:
+        """Create a range with an empty machine, from `start` (inclusive) to `end` (exclusive, or None).
+
+        Returns its group's id once it serves. If exactly this range exists, it is left as it is. It never
+        splits or merges automatically.
+
+        Raises:
+            MembershipRejected: It overlaps another range, or a host is too old.
+            NoLeader: The directory group has no quorum. Nothing changed.
+            OutcomeUnknown: It may have been created; call again.
+            ValueError: `end` is not above `start`, or one of them is too long.
+        """
+        _check_bytes(start, "a key")
+        if end is not None:
+            _check_bytes(end, "a key")
+            if end <= start:
+                raise ValueError(f"the end of a range must be above its start: {start!r:.80}, {end!r:.80}")
+        self._check_program("create_range")
+        return await self.reconciler.provisioning.create(KeyRange(start, end))
+
+    async def drop_range(self, start: bytes, *, force: bool = False) -> None:
+        """Permanently delete the range that starts at `start`. Does nothing if no range owns that key.
+
+        Every replica calls `discard`. This waits up to `leader_wait_s` for those that are reachable.
+
+        Args:
+            start: The range's first key.
+            force: For a range that has lost its quorum. If it still has one, hosts that have not learned of
+                the drop may keep serving it.
+
+        Raises:
+            MembershipRejected: `start` is inside a range, a split or merge of it has not reached all its
+                hosts, or a host is too old.
+            NoLeader, OutcomeUnknown: The range or the directory group has no quorum; call again.
+        """
+        _check_bytes(start, "a key")
+        self._check_program("drop_range")
+        await self.reconciler.provisioning.drop(start, force=force)
+
+    def _check_program(self, call: str) -> None:
+        if self.runs != PROGRAM:
+            raise MembershipRejected(f"{call} is for clusters from open_cluster, not for a database or store")
 
     async def split(self, key: bytes) -> GroupId:
         """Split a range at `key`, which becomes the first key of the new range.
@@ -197,7 +284,8 @@ class Cluster(Joining):
         Args:
             overview: The result of `overview()`, to include what other hosts report.
         """
-        return self.overseer.status(overview)()
+        status = self.overseer.status(overview)()
+        return attrs.evolve(status, warnings=(*status.warnings, *self.host.slow_groups))
 
     async def overview(self) -> Overview | None:
         """Return each host's reachability, leaders and load, or None if the directory group has no leader."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import pairwise
+from typing import Literal
 
 import attrs
 
@@ -29,6 +30,13 @@ def _boundaries(_: object, __: object, values: tuple[bytes, ...]) -> None:
         raise ConfigError("boundaries", "must be in ascending order")
 
 
+def _ranges(config: ClusterConfig, _: object, value: object) -> None:
+    if value not in ("auto", "explicit"):
+        raise ConfigError("ranges", f'{value!r} is neither "auto" nor "explicit"')
+    if value == "explicit" and config.boundaries:
+        raise ConfigError("boundaries", 'cannot be used with ranges="explicit": call create_range')
+
+
 @attrs.frozen(kw_only=True)
 class ClusterConfig:
     """The configuration of a cluster host."""
@@ -38,6 +46,9 @@ class ClusterConfig:
     """Listen addresses of any hosts in the cluster. Without them, a new host creates a cluster."""
     boundaries: tuple[bytes, ...] = attrs.field(default=(), converter=_as_tuple, validator=_boundaries)
     """The initial split points of a new cluster."""
+    ranges: Literal["auto", "explicit"] = attrs.field(default="auto", validator=_ranges)
+    """With "explicit", a new cluster has no ranges until `Cluster.create_range`, and none splits or merges
+    automatically. Default: "auto", where ranges cover all keys."""
     restore: str | None = None
     """A backup directory from which a new cluster takes its data and ranges, ignoring `boundaries`."""
     zone: str = ""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain
 from typing import Any, Final, NamedTuple, cast
 
 import cbor2
@@ -11,8 +13,10 @@ import trio
 
 from multiraft import interfaces
 from multiraft.cluster.pace import PLANS_KEPT, Planned
+from multiraft.cluster.receipts import KeyedEntry, MemoryReceipts, Token, apply_once, find
 from multiraft.cluster.table import LIST, GroupRow, HostState, Refusal, Table
 from multiraft.errors import LaterVersion, ProposalDropped, SnapshotInvalid
+from multiraft.groups.contract import captured, restore
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.size_hooks import measured
 from multiraft.types import DIRECTORY as DIRECTORY  # all of the package has it from here
@@ -20,6 +24,9 @@ from multiraft.types import Entry, GroupId, KeyRange
 
 FORMAT: Final = 1
 """Of proposals, in the directory and in programs' groups."""
+FORMAT_KEYED: Final = 2
+"""Of proposals with an idempotency key."""
+KEYED_PROTOCOL: Final = 9
 MOVE: Final = "move"
 """The directory's command for a known host that comes to the address of another one."""
 
@@ -80,10 +87,13 @@ class NotMine:
 NOT_MINE: Final = NotMine()
 
 
-def check_format(data: bytes) -> None:
+def check_format(data: bytes, newest: int = FORMAT) -> None:
     """Raises: ProposalDropped: it is no list that begins with `FORMAT`, as all that a cluster proposes."""
-    if len(data) < 2 or data[0] >> 5 != LIST or data[1] != FORMAT:
+    if len(data) < 2 or data[0] >> 5 != LIST or not FORMAT <= data[1] <= newest:
         raise ProposalDropped("this group is managed by a cluster; use `Cluster.propose()`")
+
+
+_check_keyed: Final = partial(check_format, newest=FORMAT_KEYED)
 
 
 class Directory(StateMachine):
@@ -150,6 +160,15 @@ class Directory(StateMachine):
         elif name == "expect":
             table.expect(arguments[0])
             self.changed.update(table.groups)
+        elif name == "explicit":
+            table.begin_explicit(KeyRange(*each) for each in arguments[0])
+        elif name == "create":
+            group, start, end, hosts = arguments
+            self.changed.add(group)
+            return table.create(group, KeyRange(start, end), hosts)
+        elif name == "drop":
+            group, start, end = arguments
+            self.changed.update(table.drop(group, KeyRange(start, end)))
         elif name == "forget":
             table.remove(arguments[0])
         else:
@@ -179,7 +198,8 @@ class Guarded(Divisible):
 
     def __init__(self, machine: StateMachine) -> None:
         self.machine = self.__wrapped__ = machine  # the engine looks there for what cannot work
-        self.check_proposal = check_format if machine.check_proposal is None else self._check_proposal
+        self.check_proposal = _check_keyed if machine.check_proposal is None else self._check_proposal
+        self.receipts = MemoryReceipts()
         self.blocking = machine.blocking
         self.shares_store = machine.shares_store
         self.snapshot_on_demand = machine.snapshot_on_demand
@@ -191,8 +211,7 @@ class Guarded(Divisible):
         self.unites = type(machine).check_merge is not StateMachine.check_merge
         self.has_size = type(machine).estimate_size is not StateMachine.estimate_size
         # As they are, so that the engine sees what is wrong with them.
-        self.snapshot = machine.snapshot  # type: ignore[method-assign]  # passed on, not replaced
-        self.restore = machine.restore  # type: ignore[method-assign]  # the same
+        self.find_receipt = machine.find_receipt  # type: ignore[method-assign]  # passed on, not replaced
         self.sync = machine.sync  # type: ignore[method-assign]  # the same
         self.discard = machine.discard  # type: ignore[method-assign]  # the same
         self.close = machine.close  # type: ignore[method-assign]  # the same
@@ -214,29 +233,45 @@ class Guarded(Divisible):
         keys = self.key_range or KeyRange()
         mine: list[Entry] = []
         places: list[bool] = []
+        has_tokens = False
         for entry in entries:
-            format_, key, data = cbor2.loads(entry.data)
-            if format_ != FORMAT:
-                raise LaterVersion(f"a proposal has format {format_}, and this one knows format {FORMAT}")
-            places.append(key in keys)
+            row = cbor2.loads(entry.data)
+            if row[0] == FORMAT:
+                own = Entry(entry.index, entry.term, row[2])
+            elif row[0] == FORMAT_KEYED:
+                own, has_tokens = KeyedEntry(entry.index, entry.term, row[2], row[1], Token(*row[3:])), True
+            else:
+                raise LaterVersion(f"a proposal has format {row[0]}, and this one knows up to {FORMAT_KEYED}")
+            places.append(row[1] in keys)
             if places[-1]:
-                mine.append(Entry(entry.index, entry.term, data))
-        self.written.append(key)
-        results = self.machine.apply(mine) if mine else []
+                mine.append(own)
+        self.written.append(row[1])
+        results: Sequence[object] = []
+        if mine:
+            results = (
+                apply_once(self.machine, self.receipts, mine) if has_tokens else self.machine.apply(mine)
+            )
         if len(mine) == len(entries) or not isinstance(results, Sequence) or len(results) != len(mine):
             return results
         rest = iter(results)
         return [next(rest) if place else NOT_MINE for place in places]
 
+    def snapshot(self) -> Iterable[bytes]:
+        chunks = captured(self.machine)
+        return chain(self.receipts.chunks(), chunks) if self.receipts else chunks
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        restore(self.machine, self.receipts.restore(chunks))
+
     def _check_proposal(self, data: bytes) -> None:
-        check_format(data)
+        _check_keyed(data)
         assert self.machine.check_proposal is not None
         self.machine.check_proposal(cbor2.loads(data)[2])
 
     def makes_room(self, data: bytes) -> bool:
         """Of what this host takes on a full disk, as it was proposed."""
-        format_, _, data = cbor2.loads(data)
-        return format_ == FORMAT and self.machine.makes_room(data)
+        format_, _, data = cbor2.loads(data)[:3]
+        return format_ in (FORMAT, FORMAT_KEYED) and self.machine.makes_room(data)
 
     def check_split(self, request: bytes) -> None:
         self.machine.check_split(request)
@@ -245,6 +280,9 @@ class Guarded(Divisible):
         """The program's machines find their keys in their `key_range`."""
         assert right is None or isinstance(right, Guarded)
         self.machine.split(entry, None if right is None else right.machine)
+        moved = self.receipts.split_off(self.key_range or KeyRange())
+        if right is not None:
+            right.receipts = moved
 
     def check_merge(self, right: StateMachine) -> None:
         assert isinstance(right, Guarded)
@@ -254,6 +292,7 @@ class Guarded(Divisible):
         """The program's machine gets the other one as it was."""
         assert isinstance(right, Guarded)
         self.machine.merge(entry, right.machine)
+        self.receipts.update(right.receipts)
 
     def estimate_size(self) -> int | None:
         return self.machine.estimate_size()
@@ -265,6 +304,8 @@ class Guarded(Divisible):
         """`request` is a key and what the program asks. After a barrier the range is that of now."""
         if type(request) is SizeQuery:
             return measured(self, request.limit)
+        if type(request) is Token:
+            return find(self.machine, self.receipts, request)
         key, asked = cast("tuple[bytes, object]", request)
         self.read.append(key)
         return self.machine.query(asked) if key in (self.key_range or KeyRange()) else NOT_MINE

@@ -75,6 +75,8 @@ async def open_node(
 
     if not isinstance(config, (ClusterConfig, PeersConfig)):
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")
+    if kind != PROGRAM and isinstance(config, ClusterConfig) and config.ranges == "explicit":
+        raise ConfigError("ranges", '"explicit" is for open_cluster; the ranges of a database cover all keys')
     factory = machines_of(machines, guarded if kind == PROGRAM else lambda machine: machine)
     own_http = isinstance(config, PeersConfig)
     async with (

@@ -23,10 +23,12 @@ import trio
 from multiraft import cbor
 from multiraft.cluster.addresses import is_unsure, moved, next_address, tell
 from multiraft.cluster.layout import HostView, crowding
-from multiraft.cluster.machines import DIRECTORY, FORMAT
+from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.moves import Step, next_step
 from multiraft.cluster.news import News
 from multiraft.cluster.pace import Timetable
+from multiraft.cluster.provisioning import Provisioning
+from multiraft.cluster.provisioning import propose as propose
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.standing import (
     Stand,
@@ -45,7 +47,7 @@ from multiraft.cluster.standing import (
 )
 from multiraft.cluster.table import GroupRow, HostRow, HostState, leaves_out
 from multiraft.cluster.voters import keep_voters
-from multiraft.errors import HostClosed, MemberRemoved, MembershipRejected, MultiraftError, NoLeader
+from multiraft.errors import HostClosed, MemberRemoved, MembershipRejected, MultiraftError
 from multiraft.events import Event, GroupUnited
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
@@ -86,19 +88,6 @@ OUTDATED: Final = "the local replica predates a force-new on another host: `mult
 log = get_logger("multiraft.cluster")
 
 
-async def propose(router: Router, *command: object) -> object:
-    """Change the table. Raises: MembershipRejected, saying why; as `Group.propose`."""
-    try:
-        result = await router.host.group(DIRECTORY).propose(cbor2.dumps([FORMAT, *command]))
-    except NoLeader as error:
-        raise NoLeader(
-            f"nothing was changed, as the directory needs a majority of its hosts: {error}"
-        ) from None
-    if isinstance(result, str):
-        raise MembershipRejected(result)
-    return result
-
-
 @attrs.frozen
 class Mark:
     """When a group's leader began to wait for its new copies."""
@@ -126,6 +115,9 @@ class Reconciler:
         self._timetable = Timetable(LOOK_S)
         self._news = News()
         self._places = trio.CapacityLimiter(MOVES_MAX)
+        self.provisioning = Provisioning(router)
+        self._provisioning_places = trio.CapacityLimiter(MOVES_MAX)
+        """Apart, so that new ranges do not wait for slow moves."""
         self._marks: dict[GroupId, Mark] = {}
         self._halves: dict[GroupId, float] = {}
         """Since when new groups have a member here that is still to be made."""
@@ -214,7 +206,8 @@ class Reconciler:
         waits: str | None = None
         try:
             await trio.sleep_until(begins_at)
-            async with self._places:
+            is_move = self.provisioning.job(group_id, self.own) is None
+            async with self._places if is_move else self._provisioning_places:
                 job = self._job(group_id)  # as things are by now
                 waits = None if job is None else await job()
         except HostClosed:
@@ -240,6 +233,8 @@ class Reconciler:
         group = self._host.groups.get(group_id)
         if group is None or not leads(group):
             self._news.forget(group_id)
+        if (job := self.provisioning.job(group_id, own)) is not None:
+            return job
         change = None if group is None else next_address(group, self._host.id, self._router.table)
         if group is not None and change is not None:
             return lambda: tell(group, *change)

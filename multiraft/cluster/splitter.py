@@ -188,6 +188,7 @@ class Splitter:
             for group, since in self._since.items()
             if now - since >= settings.split_after_s + (AGAIN_S if self._moves(group) else 0.0)
             and now >= self._not_before.get(group, 0.0)
+            and not self._router.table.allocation.is_fixed(group)
             and (group in self._large or not is_moving(self._trails[group]))
         ]
         return [self.led[group][0] for group in sorted(due, key=lambda group: -load.get(group, 0.0))]

@@ -16,6 +16,7 @@ from typing import Any, Final, cast
 import attrs
 import cbor2
 
+from multiraft.cluster.allocation import Allocation
 from multiraft.cluster.moves import voters_for
 from multiraft.cluster.settings import COPIES_MAX, SHARES, Settings
 from multiraft.counts import count
@@ -29,6 +30,8 @@ FORMAT_SHARES: Final = 3
 """With one of the settings in `SHARES`."""
 FORMAT_IDEMPOTENCY: Final = 4
 """With the setting `idempotency_s`."""
+FORMAT_PLACED: Final = 5
+"""With created or dropped ranges, or the setting `leader_zones`."""
 LIST: Final = 4
 """CBOR's major type. A list of less than 24 has its length in the same byte."""
 UNITED_MAX: Final = 10_000
@@ -158,6 +161,7 @@ class Table:
         last_number: int = 0,
         settings: Settings | None = None,
         united: Mapping[GroupId, GroupId] | None = None,
+        allocation: Allocation | None = None,
     ) -> None:
         self.hosts: dict[int, HostRow] = {each.number: each for each in hosts}
         self.groups: dict[GroupId, GroupRow] = {each.id: each for each in groups}
@@ -167,6 +171,7 @@ class Table:
         """None: nobody has said anything yet, and the planner does nothing."""
         self.united: dict[GroupId, GroupId] = dict(united or {})
         """Groups that were taken into others, and these. They never come back, whatever is reported late."""
+        self.allocation = allocation or Allocation()
         self.divisions = 0
         """How often groups have come to begin at other keys, in this object."""
         self._order: list[tuple[bytes, GroupId]] | None = None
@@ -177,7 +182,9 @@ class Table:
 
     def copy(self) -> Table:
         """One that stays as it is."""
-        table = Table(self.hosts.values(), (), self.last_number, self.settings, self.united)
+        table = Table(
+            self.hosts.values(), (), self.last_number, self.settings, self.united, self.allocation.copy()
+        )
         table.groups, table._order = self.groups.copy(), self._ordered()
         return table
 
@@ -228,13 +235,22 @@ class Table:
 
     @property
     def complete(self) -> bool:
-        """Whether every key has a group."""
+        """Whether every key has a group, or is known to have none."""
         reached: bytes | None = b""
-        for row in self.in_order():
-            if reached is None or row.key_range.start != reached:
+        spans = [*(row.key_range for row in self.in_order()), *self.allocation.vacant]
+        for keys in sorted(spans, key=lambda each: each.start):
+            if reached is None or keys.start != reached:
                 return False
-            reached = row.key_range.end
+            reached = keys.end
         return reached is None
+
+    @property
+    def is_new(self) -> bool:
+        """Whether it says nothing about any key yet."""
+        return not (self.groups or self.allocation)
+
+    def is_dropped(self, id_: GroupId) -> bool:
+        return self._now(id_) in self.allocation.dropped
 
     def host(self, id_: int) -> HostRow | None:
         """By its data folder."""
@@ -399,14 +415,68 @@ class Table:
 
     def report(self, row: GroupRow) -> None:
         """Take over what a group's leader reports. An older report than the last one changes nothing."""
-        if row.id in self.united:
+        if row.id in self.united or row.id in self.allocation.dropped:
             return
         known = self.groups.get(row.id)
+        is_stray = known is None and self.allocation.gap_at(row.key_range.start) is not None
+        # A restored group, which has an epoch, takes vacant keys. Any other was part of a dropped range.
+        if is_stray and not (row.stamp[0] and self.allocation.occupy(row.key_range)):
+            self.allocation.dropped.add(row.id)
+            return
         if known is None or row.stamp > known.stamp or (row.stamp == known.stamp and row != known):
             self._put(attrs.evolve(row, target=() if known is None else known.target))
             if known is None or known.key_range.start != row.key_range.start:
                 self._order = None
                 self.divisions += 1
+
+    def begin_explicit(self, taken: Iterable[KeyRange]) -> None:
+        """In a new table, make all keys vacant but these."""
+        if self.is_new:
+            self.allocation = Allocation(explicit=True, vacant=[KeyRange()])
+            for keys in taken:
+                self.allocation.occupy(keys)
+
+    def create(self, id_: GroupId, keys: KeyRange, hosts: Sequence[int]) -> GroupId:
+        """Add a range, or return the one that has exactly these keys. Raises: Refusal."""
+        same = self.find(keys.start)
+        if same is not None and same.key_range == keys:
+            return same.id
+        if id_ in self.groups or id_ in self.united or id_ in self.allocation.dropped:
+            raise Refusal("the range was created, and has since been changed or dropped")
+        if not hosts:
+            raise Refusal("no host can take the range: all are draining or dead")
+        members = [
+            Member(
+                number,
+                self._known(number).address,
+                Role.VOTER if at < voters_for(len(hosts)) else Role.LEARNER,
+            )
+            for at, number in enumerate(hosts)
+        ]
+        if not self.allocation.occupy(keys):
+            rival = next((row.key_range for row in self.in_order() if row.key_range.meets(keys)), None)
+            named = "another" if rival is None else f"the one from {rival.start!r} to {rival.end!r}"
+            hint = "" if self.allocation else '; this cluster was not created with ranges="explicit"'
+            raise Refusal(f"the range overlaps {named}{hint}")
+        self.allocation.created.add(id_)
+        self._put(GroupRow(id_, keys, (0, 0), tuple(sorted(members, key=lambda each: each.id)), tuple(hosts)))
+        self._order = sorted([*self._ordered(), (keys.start, id_)])  # `find` has cached the order before
+        self.divisions += 1
+        return id_
+
+    def drop(self, id_: GroupId, keys: KeyRange) -> list[GroupId]:
+        """Free a range's final keys. Returns its group, and those whose merge into it was not reported."""
+        if id_ in self.allocation.dropped or id_ in self.united:
+            return []
+        gone = sorted({id_, *(group for start, group in self._ordered() if start in keys)})
+        for group in gone:
+            self.groups.pop(group, None)
+        self.allocation.dropped.update(gone)
+        self.allocation.created.difference_update(gone)
+        self.allocation.vacate(keys)
+        self._order = self._arriving = self._carried = None
+        self.divisions += 1
+        return gone
 
     def unite(self, group: GroupId, into: GroupRow) -> None:
         """A group was taken into another one, of which this is known since."""
@@ -483,14 +553,16 @@ class Table:
         settings = None if self.settings is None else self.settings.encoded()
         format_ = FORMAT_UNITED if self.united else FORMAT
         format_ = format_ if SHARES.isdisjoint(settings or ()) else FORMAT_SHARES
+        format_ = FORMAT_IDEMPOTENCY if "idempotency_s" in (settings or ()) else format_
         return cbor2.dumps(
             [
-                FORMAT_IDEMPOTENCY if "idempotency_s" in (settings or ()) else format_,
+                FORMAT_PLACED if self.allocation or "leader_zones" in (settings or ()) else format_,
                 self.last_number,
                 [each.encoded() for each in self.hosts.values()],
                 self.groups.values(),
                 settings,
-                *([self.united] if self.united else []),
+                *([self.united] if self.united or self.allocation else []),
+                *([self.allocation.encoded()] if self.allocation else []),
             ],
             default=_write_rows,
         )
@@ -500,15 +572,16 @@ class Table:
         """Raises: ValueError."""
         try:
             format_, *rest = cast("list[Any]", cbor2.loads(data))
-            if format_ not in (FORMAT, FORMAT_UNITED, FORMAT_SHARES, FORMAT_IDEMPOTENCY):
-                raise ValueError(f"it has format {format_}, and this version knows {FORMAT_IDEMPOTENCY}")  # noqa: TRY301
-            last_number, hosts, groups, settings, *united = rest
+            if format_ not in (FORMAT, FORMAT_UNITED, FORMAT_SHARES, FORMAT_IDEMPOTENCY, FORMAT_PLACED):
+                raise ValueError(f"it has format {format_}, and this version knows {FORMAT_PLACED}")  # noqa: TRY301
+            last_number, hosts, groups, settings, *more = rest
             return cls(
                 map(HostRow.decoded, hosts),
                 map(GroupRow.decoded, groups),
                 last_number,
                 None if settings is None else Settings(**settings),
-                *united,
+                more[0] if more else None,
+                Allocation.decoded(more[1]) if more[1:] else None,
             )
         except (cbor2.CBORDecodeError, ConfigError, TypeError, ValueError) as error:
             raise ValueError(f"not a cluster's table: {error}") from None

@@ -117,7 +117,7 @@ class Uniter:
         }
 
     def _small_now(self, group: GroupId, settings: Settings) -> Small | None:
-        has = self._splitter.has(group)
+        has = None if self._router.table.allocation.is_fixed(group) else self._splitter.has(group)
         return Small(*has) if has is not None and Small(*has).fits(settings) else None
 
     # --- who takes in whom ----------------------------------------------------------------------------

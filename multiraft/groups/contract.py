@@ -69,7 +69,7 @@ def misgiving(machine: StateMachine) -> str | None:
     None: nothing that can be seen from outside.
     """
     # Not the method of its class: a machine may stand before another, and pass on what that one has.
-    return _misgiving(getattr(machine.snapshot, "__func__", None))
+    return _misgiving(getattr(inner(machine).snapshot, "__func__", None))
 
 
 @lru_cache(maxsize=256)

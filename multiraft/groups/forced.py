@@ -64,6 +64,7 @@ class Forced:
             frozen=before.frozen,
             unions=unions,
             spent=before.spent,
+            sealed=before.sealed,
         )
 
 

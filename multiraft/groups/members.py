@@ -62,6 +62,10 @@ KEYS_SINCE: Final = 5
 KEYS_PROTOCOL: Final = 7
 """The first version of the protocol whose hosts know that format."""
 
+SEALS_SINCE: Final = 7
+"""The format of changes that seal a group, and of its list of members afterwards."""
+
+SEALED: Final = "the range is being dropped"
 UNDER_WAY: Final = "another change is under way"
 OTHER_VERSION: Final = "the membership is at version"
 
@@ -118,6 +122,8 @@ class Change:
     """Up to which id the members that earlier changes removed are forgotten; see `Membership`."""
     keys: KeyRange | None = None
     """Set: a group that was made for no keys is for these from now on, and no member changes."""
+    seal: bool = False
+    """See `Membership.sealed`. No member changes."""
 
     def conf_change(self) -> ConfChange:
         """As raft wants it: several steps make it joint, and it leaves that by itself (thesis §4.3)."""
@@ -136,6 +142,8 @@ class Change:
         split = None if self.split is None else attrs.astuple(self.split)
         merging = row_of(self.merging)
         fields = self.expected, rows, split, self.settled, merging, self.spent
+        if self.seal:
+            return pack(*fields, None, True, since=SEALS_SINCE)
         if self.keys is not None:
             return pack(*fields, attrs.astuple(self.keys), since=KEYS_SINCE)
         if self.spent:
@@ -158,7 +166,7 @@ class Change:
         try:
             expected, rows, *more = unpack(proposed.context, "a change of members")
             steps = tuple(Step(Verb(v), int(i), str(address), Role(role)) for v, i, address, role in rows)
-            split, settled, merging, spent, keys = filled(more, None, (), None, 0, None)
+            split, settled, merging, spent, keys, seal = filled(more, None, (), None, 0, None, False)
             change = cls(
                 steps,
                 None if expected is None else int(expected),
@@ -167,6 +175,7 @@ class Change:
                 merging_of(merging),
                 int(spent),
                 keys_of(keys),
+                bool(seal),
             )
         except (TypeError, ValueError) as error:
             raise MembershipRejected(f"not a change of members: {error}") from None
@@ -217,6 +226,8 @@ class Membership:
     frozen: Freeze | None = None
     unions: tuple[Union, ...] = ()
     spent: MemberId = 0
+    sealed: bool = False
+    """The range is being dropped. Its keys and members are final, and its cluster stops serving it."""
 
     def after(self, applied: ConfChange, index: Index) -> Membership:
         """The members once the entry at `index` is applied.
@@ -234,10 +245,16 @@ class Membership:
         """The members after `change`. Raises: MembershipRejected, saying why."""
         if change.expected is not None and change.expected != self.version:
             raise MembershipRejected(f"{OTHER_VERSION} {self.version}, not {change.expected}")
+        if self.sealed:
+            raise MembershipRejected(SEALED)
         if change.merging is not None:
             return self._merging(change.merging, index)
         if self.frozen is not None:
             raise MembershipRejected(FROZEN)
+        if change.seal:
+            if self.halves or self.unions:  # some host still needs this log for another group
+                raise MembershipRejected(NOT_DONE_WITH)
+            return attrs.evolve(self, version=index, sealed=True)
         if change.split is not None:
             return self._split(change.split, index)
         if change.keys is not None:
@@ -365,10 +382,12 @@ class Membership:
     def encode(self) -> bytes:
         keys = None if self.key_range is None else attrs.astuple(self.key_range)
         halves = [attrs.astuple(half) for half in self.halves]
-        if self.frozen is not None or self.unions or self.spent:
+        if self.frozen is not None or self.unions or self.spent or self.sealed:
             frozen = None if self.frozen is None else attrs.astuple(self.frozen)
             unions = [attrs.astuple(union) for union in self.unions]
             fields = (self.version, self._rows(), keys, self.added, halves, frozen, unions)
+            if self.sealed:
+                return pack(*fields, self.spent, True, since=SEALS_SINCE)
             if self.spent:
                 return pack(*fields, self.spent, since=FORGETS_SINCE)
             return pack(*fields, since=UNIONS_SINCE)
@@ -399,7 +418,9 @@ def _membership(data: bytes) -> Membership:
     try:
         version, rows, *rest = unpack(data, "a group's list of members")
         members = [Member(int(i), str(address), Role(role)) for i, address, role in rows]
-        keys, added, halves, frozen, unions, spent = filled(rest, None, version, (), None, (), 0)
+        keys, added, halves, frozen, unions, spent, sealed = filled(
+            rest, None, version, (), None, (), 0, False
+        )
         by_id = {member.id: member for member in members}
         return Membership(
             by_id,
@@ -410,6 +431,7 @@ def _membership(data: bytes) -> Membership:
             None if frozen is None else freeze_of(frozen),
             tuple(map(Union.decoded, unions)),
             int(spent),
+            bool(sealed),
         )
     except (TypeError, ValueError) as error:
         raise ValueError(f"not a membership: {error}") from None

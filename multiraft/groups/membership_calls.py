@@ -152,6 +152,15 @@ class MembershipCalls(Replica):
             raise MembershipRejected(objection)
         await self._carry_out(Change(expected=expected, keys=keys), SPLIT_AGAIN)
 
+    async def seal(self) -> None:
+        """For `Cluster.drop_range`; see `Membership.sealed`. Idempotent."""
+        try:
+            await self._carry_out(Change(seal=True), MERGE_AGAIN)
+        except MembershipRejected:
+            await cast("Group", self).read_barrier()
+            if not self.membership.sealed:
+                raise
+
     def objection_to_keys(self) -> str | None:
         """Why the group is not given its keys now. None: it may be.
 

@@ -28,7 +28,7 @@ class Origin(enum.IntEnum):
     JOINED = 1
     """By joining, under an id picked for that. Nothing brings it back once it is deleted."""
     SPLIT = 2
-    """With a group that was split off, which a restart may do once more."""
+    """With a group that was split off, or made by `create_range`, which a restart may do once more."""
 
 
 @attrs.frozen

@@ -18,6 +18,6 @@ cdef class Replica:
     cdef public object snapshot_file, max_proposal_bytes, max_uncommitted_bytes, snapshot_interval_entries
     cdef public object snapshot_interval_bytes, no_leader_since, told_leader, _watchers, leader_version
     cdef public object member_id, generation, limits, host, membership, log, machine, attached_leader
-    cdef public object bytes_before_snapshot, told_term
+    cdef public object bytes_before_snapshot, told_term, tail
 
     cpdef check_running(self)

@@ -29,6 +29,7 @@ from multiraft.types import GroupId, Index, Member, MemberId, Role
 if TYPE_CHECKING:
     from multiraft.groups.group import Group
     from multiraft.groups.host_state import HostState
+    from multiraft.groups.tail import Tail
     from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
     from multiraft.liveness.sessions import Session
     from multiraft.peers.peer import Peer
@@ -92,6 +93,7 @@ class Replica:
         "snapshot_interval_bytes",
         "snapshot_interval_entries",
         "state_since",
+        "tail",
         "told_leader",
         "told_term",
         "unsynced",
@@ -108,14 +110,13 @@ class Replica:
         log: GroupLog,
         machine: StateMachine,
     ) -> None:
-        self.id = id
         self.meta = meta
         """As last given to the log."""
         self.hosts: Mapping[MemberId, int] = meta.hosts
         """The host ids that members are bound to, on disk: see bindings.py."""
         self.warnings: dict[object, str] = {}
         self.member_id, self.generation, self.limits = meta.member_id, meta.generation, meta.limits
-        self.host, self.membership = host, membership
+        self.id, self.host, self.membership = id, host, membership
         self.raft, self.log, self.machine = raft, log, machine
         if membership.key_range is not None:
             machine.key_range = membership.key_range
@@ -168,6 +169,7 @@ class Replica:
         self.told_leader: Member | None = None
         """As the last event had it; `told_term` likewise."""
         self._watchers: trio.lowlevel.ParkingLot | None = None
+        self.tail: Tail | None = None
 
     def __repr__(self) -> str:
         return (
@@ -271,4 +273,6 @@ class Replica:
         waiters, self.capture_waiters = self.capture_waiters, []
         for waiter in waiters:
             waiter.fail(error)
+        if self.tail is not None:
+            self.tail.waiting.unpark_all()
         self.leader_changed()

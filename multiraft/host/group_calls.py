@@ -12,7 +12,14 @@ import attrs
 import trio
 
 from multiraft.config import OWN_LIMITS, HostConfig, dialable
-from multiraft.errors import ClusterMismatch, ConfigError, GroupNotFound, MembershipRejected, NotMember
+from multiraft.errors import (
+    ClusterMismatch,
+    ConfigError,
+    GroupFailed,
+    GroupNotFound,
+    MembershipRejected,
+    NotMember,
+)
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import Keeper
 from multiraft.groups.members import (
@@ -181,6 +188,21 @@ class GroupCalls:
             wanted[group_id] = with_keys(known, key_ranges.get(group_id))
         self._registry.check_may_be_new(wanted)
         return await self._create(wanted)
+
+    def never_had(self, group_id: GroupId, member: MemberId) -> bool:
+        """For the cluster: whether this member of an absent group has certainly never been on this host."""
+        try:
+            self._registry.check_may_be_new([group_id])
+        except GroupFailed:
+            return False
+        return (group_id, member) not in self._tombstones and group_id not in self._scheduler.merged
+
+    async def create_replica(
+        self, group_id: GroupId, members: Sequence[Member], keys: KeyRange, member: MemberId
+    ) -> None:
+        """For the cluster: make an initial member of a new range, whose random id is also its generation."""
+        membership = Membership({each.id: each for each in members}, key_range=keys)
+        await self._create({group_id: (membership, GroupMeta(member, group_id, origin=Origin.SPLIT))})
 
     def _check_new(self, group_id: GroupId) -> None:
         if check_group_id(group_id) not in self._scheduler.groups:  # else it exists

@@ -203,6 +203,8 @@ class Merges:
         if left is None or left.failed is not None or left.removed is not None:
             return f"group {step.left} does not run on the host that leads group {group.id}"
         before = left.membership
+        if before.sealed:
+            return f"group {step.left} is being dropped"
         if before.version < step.version or left.restoring:  # its machine may have yet to take in another
             return LEFT_IS_BEHIND
         if before.version != step.version or left.generation != step.generation or left.raft.joint:

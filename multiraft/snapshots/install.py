@@ -144,6 +144,8 @@ class Installer:
                 group.proposals.completed()
             self._steps.release(group, after_sync.responses)
             group.reads.applied(group.applied)
+            if group.tail is not None:
+                group.tail.waiting.unpark_all()
             for later in waiting:
                 self.deliver(group, later)
             self._host.mark_dirty(group)

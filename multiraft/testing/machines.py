@@ -39,6 +39,7 @@ import cbor2
 from multiraft import counts
 from multiraft.interfaces import MachineFactory, Machines, StateMachine
 from multiraft.size_hooks import measured
+from multiraft.testing.receipts import check_receipts, with_tokens
 from multiraft.types import Entry, GroupId, Index, KeyRange
 
 CHECKPOINTS_MAX: Final = 200
@@ -96,7 +97,7 @@ def check_machine(
         cluster = True
     whole = KeyRange() if cluster or (cluster is None and _takes_key_range(make)) else None
     one = partial(_made, make, whole)
-    expected = _Expected(one, _entries(payloads), list(queries))
+    expected = _Expected(one, _entries(payloads), list(queries), keys)
     if cluster is not False:
         _check_cbor(expected, required=bool(cluster))
     points = _split_points(expected, keys) if split_keys is None else list(split_keys)
@@ -264,7 +265,9 @@ def _entries(proposals: Sequence[bytes]) -> list[Entry]:
 class _Expected:
     """What one undisturbed life gives: every result, and the answers after some of the entries."""
 
-    def __init__(self, make: MakeOne, entries: list[Entry], queries: list[object]) -> None:
+    def __init__(
+        self, make: MakeOne, entries: list[Entry], queries: list[object], keys: Sequence[bytes] = ()
+    ) -> None:
         self.entries = entries
         self.queries = queries
         step = -(-len(entries) // CHECKPOINTS_MAX)
@@ -276,6 +279,8 @@ class _Expected:
                 f"the machine has applied up to {machine.applied_index} before anything was: "
                 "start with empty files"
             )
+        if _overrides(machine, "find_receipt"):
+            entries = self.entries = with_tokens(entries, keys)
         self.splits = _overrides(machine, "check_split")
         self.results: list[Any] = []
         for count in range(len(entries) + 1):
@@ -425,6 +430,7 @@ class _Life:
 
     def _query(self) -> None:
         self._expected.check_answers(self._machine, self._count)
+        check_receipts(self._machine, self._expected.entries, self._expected.results[: self._count])
 
     def _take_snapshot(self) -> None:
         """The chunks are read when more has been applied, as a host does."""
@@ -598,6 +604,10 @@ class _TwoGroups:
             self._apply_to(len(self._expected.entries))
         if is_whole:
             self._expected.check_answers(self._machines[LEFT], self._count, _same_items)
+        for group, keys in self._ranges.items():
+            check_receipts(
+                self._machines[group], self._expected.entries, self._expected.results[: self._count], keys
+            )
         self._story.append("call the size hooks")
         for group in self._ranges:
             measured(self._machines[group], 0)

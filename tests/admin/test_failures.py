@@ -22,8 +22,16 @@ from multiraft.errors import (
 
 AT_START = {"AddressInUse", "ClusterMismatch", "CorruptRecord", "DataDirInUse"}
 """Nobody is served yet when these are raised."""
-NOT_CALLED = {"ProposalTooLarge", "LogCompacted", "LogUnavailable"}
-"""No operation proposes what programs propose, and the log's never leave the core."""
+NOT_CALLED = {
+    "ProposalTooLarge",
+    "LogCompacted",
+    "LogUnavailable",
+    "NoSuchRange",
+    "IdempotencyError",
+    "EntriesCompacted",
+    "RangeChanged",
+}
+"""No operation proposes or reads what programs propose, and the log's never leave the core."""
 
 CLASSES = [
     kind

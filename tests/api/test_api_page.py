@@ -33,16 +33,18 @@ NOT_FOR_PROGRAMS = {
         "hears",
         "leader_changed",
         "limit",
+        "local_query",
         "members_changed",
         "objection_to_keys",
         "older_host",
+        "seal",
         "set_removed",
         "stop",
         "successors",
         "warn",
         "watch_leader",
     },  # the scheduler's: see its docstring
-    Host: {"keep", "hosts_of"},  # for `multiraft.cluster`
+    Host: {"keep", "hosts_of", "never_had", "create_replica", "slow_groups"},  # for `multiraft.cluster`
     EventReader: {"put", "wake"},
     errors: {"LogCompacted", "LogUnavailable"},  # between the core and its log
 }

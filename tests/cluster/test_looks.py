@@ -40,7 +40,7 @@ def first_host(zones: str) -> Any:
         member_id=1,
         members=members,
         leader=members[1],
-        membership=SimpleNamespace(members=members),
+        membership=SimpleNamespace(members=members, sealed=False),
         meta=SimpleNamespace(forgotten="", hosts={}),
         removed=None,
         failed=None,

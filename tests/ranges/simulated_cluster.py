@@ -128,6 +128,7 @@ def _example(kind):
         errors.NotLeader: (None,),
         errors.ProposalTooLarge: (2, 1),
     }
+    arguments |= {errors.EntriesCompacted: [1, 2], errors.RangeChanged: ["injected", 1, 2]}
     return kind(*arguments.get(kind, ["injected"]))
 
 

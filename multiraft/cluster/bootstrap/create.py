@@ -27,7 +27,10 @@ log = get_logger("multiraft.cluster")
 
 async def create_cluster(host: Host, config: ClusterConfig) -> None:
     """The directory group comes last: a restart that finds it takes the other groups to be complete."""
-    if config.restore is None:
+    explicit = config.ranges == "explicit"
+    if config.restore is None and explicit:
+        groups = 0
+    elif config.restore is None:
         spans, source = Ranges(config.boundaries).spans(), random.SystemRandom()
         # As low as the ids that joining hosts pick: so the group forgets this one, too, once it is removed.
         members = [Member(source.getrandbits(40) + 1, host.address)]
@@ -35,14 +38,14 @@ async def create_cluster(host: Host, config: ClusterConfig) -> None:
         await host.create_groups(missing, generation=source.getrandbits(62) + 1, key_ranges=spans)
         groups = len(spans)
     else:
-        groups = await restore_groups(host, config.restore)
+        groups = await restore_groups(host, config.restore, all_keys=not explicit)
     await host.create_group(DIRECTORY)
     log.warning(
         "bootstrapped a new cluster", data_dir=host.config.data_dir, groups=groups, restored=config.restore
     )
 
 
-async def restore_groups(host: Host, folder: str) -> int:
+async def restore_groups(host: Host, folder: str, *, all_keys: bool = True) -> int:
     """Make all groups of a backup here; returns how many. What an earlier call made is left as it is.
 
     Raises:
@@ -50,7 +53,7 @@ async def restore_groups(host: Host, folder: str) -> int:
             here then.
     """
     files = await run_in_thread(partial(groups_in, folder))
-    if (reason := await run_in_thread(partial(why_incomplete, Path(folder), all_keys=True))) is not None:
+    if (reason := await run_in_thread(partial(why_incomplete, Path(folder), all_keys=all_keys))) is not None:
         raise ConfigError("restore", reason)
     if (twice := await run_in_thread(overlapping, files)) is not None:
         raise ConfigError("restore", f"{folder} has the same keys in two groups, {twice[0]} and {twice[1]}")
@@ -70,20 +73,20 @@ async def restore_groups(host: Host, folder: str) -> int:
                 nursery.start_soon(restore, group_id, file)
     if failed:
         raise ConfigError("restore", failed[0])
-    _check_keys({group_id: key_range(host.group(group_id)) for group_id in files}, folder)
+    _check_keys({group_id: key_range(host.group(group_id)) for group_id in files}, folder, all_keys)
     return len(files)
 
 
-def _check_keys(ranges: dict[GroupId, KeyRange | None], folder: str) -> None:
-    """Each key belongs to one group. Raises: ConfigError."""
+def _check_keys(ranges: dict[GroupId, KeyRange | None], folder: str, all_keys: bool) -> None:
+    """Each key belongs to one group, or without `all_keys` to at most one. Raises: ConfigError."""
     reached: bytes | None = b""
     for group_id, keys in sorted(ranges.items(), key=lambda each: each[1].start if each[1] else b""):
         if keys is None:
             raise ConfigError("restore", f"{folder}: group {group_id} does not belong to a cluster")
         if reached is None or keys.start < reached:
             raise ConfigError("restore", f"{folder} has keys from {keys.start!r} on in two groups")
-        if keys.start > reached:
+        if all_keys and keys.start > reached:
             raise ConfigError("restore", f"{folder} lacks the group with keys from {reached!r} on")
         reached = keys.end
-    if reached is not None:
+    if all_keys and reached is not None:
         raise ConfigError("restore", f"{folder} lacks the group with keys from {reached!r} on")

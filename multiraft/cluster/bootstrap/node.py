@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +21,7 @@ from multiraft.cluster.config import ClusterConfig
 from multiraft.cluster.standing import is_blank, key_range
 from multiraft.errors import (
     ConfigError,
+    NoLeader,
 )
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.host import Host
@@ -91,6 +92,10 @@ class Node:
             await peers.start(self._report)
         if needs_table and not restarted:
             await self._join_or_create(join)
+        if isinstance(config, ClusterConfig) and config.ranges == "explicit":
+            # Also after a restart, which may have interrupted the bootstrap.
+            with trio.move_on_after(KNOWN_S if restarted else inf), suppress(NoLeader):
+                await cluster.reconciler.provisioning.begin_explicit()
         async with trio.open_nursery() as nursery:
             with as_keeper():
                 for part in (cluster.reconciler, cluster.overseer, cluster.splitter, cluster.uniter):
@@ -111,6 +116,7 @@ class Node:
                 nursery.start_soon(peers.run)
             self._starting, cluster.overseer.starting, cluster.router.starting = None, False, False
             yield cluster
+            cluster.tailing.close()
             await host.stop_answering()
             nursery.cancel_scope.cancel()
 

@@ -7,14 +7,15 @@ so, and has done nothing. So a wrong way costs time, and nothing is ever done tw
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from math import inf
 from typing import Any, Final
 
 import cbor2
 import trio
 
-from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.machines import DIRECTORY, NOT_MINE
 from multiraft.cluster.routing.range_map import UNKNOWN, Range
 from multiraft.cluster.routing.routes import BARRIER, CALL, WAYS_MAX, Routes, is_stranded
 from multiraft.cluster.routing.wire import (
@@ -36,6 +37,7 @@ from multiraft.errors import (
     MembershipRejected,
     MultiraftError,
     NoLeader,
+    NoSuchRange,
     OutcomeUnknown,
     StateMachineFailed,
     StorageFull,
@@ -78,6 +80,8 @@ class Router(Routes):
 
         Raises: MembershipRejected, where a host that has it does not say whether it is at work.
         """
+        if self.table.is_dropped(group):
+            raise MembershipRejected(f"group {group} was dropped: restore it under a new group id")
         taken = {row.id: row.key_range for row in self.table.groups.values()}
         row = self.table.groups.get(group)
         if row is not None:
@@ -136,7 +140,36 @@ class Router(Routes):
             GroupMerged: It was taken into another group. With `again` that one is asked instead; without, the
                 caller may have to see to the order of what it asks.
         """
-        return await self._insist(lambda: self._row(group, again), None, verb, arguments, again, False)
+        return await self._insist(lambda: self._live_row(group, again), None, verb, arguments, again, False)
+
+    async def repeat(self, call: Callable[[], Awaitable[Any]]) -> Any:
+        """Make an idempotent call. After an unknown outcome, repeat it for up to `leader_wait_s`."""
+        unknown: OutcomeUnknown | None = None
+        pause, until = PAUSE_S_MIN, inf
+        while True:
+            try:
+                return await call()
+            except OutcomeUnknown as error:
+                unknown, until = error, min(until, trio.current_time() + self.host.config.leader_wait_s)
+                if trio.current_time() >= until:
+                    raise
+            except MultiraftError as error:
+                if unknown is None:
+                    raise
+                raise unknown from error  # "not applied" is true only of the last attempt
+            await trio.sleep(pause)
+            pause = min(2 * pause, PAUSE_S_MAX)
+
+    async def gap_at(self, key: bytes) -> KeyRange | None:
+        """The vacant span around a key. The table here may lack a range that was just created."""
+        if self.table.allocation.gap_at(key) is not None:
+            await self.host.group(DIRECTORY).read_barrier()
+        return self.table.allocation.gap_at(key)
+
+    def _live_row(self, group: GroupId, follow: bool) -> GroupRow | None:
+        if self.table.is_dropped(group):
+            raise NoSuchRange(f"the range of group {group} was dropped")
+        return self._row(group, follow)
 
     def _row(self, group: GroupId, follow: bool) -> GroupRow | None:
         now = self.host.taken_into(group) or group
@@ -159,6 +192,8 @@ class Router(Routes):
         pause, until = PAUSE_S_MIN, trio.current_time() + self.host.config.leader_wait_s
         tried = "no group is known that has it"
         while True:
+            if key is not None and self.table.allocation.vacant and await self.gap_at(key):
+                raise NoSuchRange(f"no range has the key {key!r:.200}: see create_range")
             row = find()
             if row is None and key is not None:
                 self._check_expected(key)

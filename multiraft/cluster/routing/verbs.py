@@ -4,28 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import accumulate, takewhile
-from typing import Any, Final
+from typing import Any, Final, cast
+from uuid import UUID
 
+import cbor2
 import trio
 
-from multiraft.cluster.machines import NOT_MINE, pack
+from multiraft.cluster.machines import DIRECTORY, FORMAT_KEYED, KEYED_PROTOCOL, NOT_MINE, Guarded, pack
+from multiraft.cluster.receipts import Stored, Token, digest_of, would_lose_receipts
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER, Verb
 from multiraft.cluster.routing.wire import is_elsewhere
 from multiraft.cluster.standing import key_range, stamp
-from multiraft.errors import MembershipRejected, MultiraftError, OutcomeUnknown
+from multiraft.errors import MembershipRejected, MultiraftError, OutcomeUnknown, ProposalDropped
 from multiraft.groups.group import Group
-from multiraft.groups.waiters import TaskWaiter
 
 AT_ONCE: Final = 4096
 AT_ONCE_BYTES: Final = 4 << 20
 """Proposals for one key that go together. A call between hosts has a limit, and so has a group's queue."""
+IDEMPOTENCY_KEY_BYTES_MAX: Final = 256
+DROPPED: Final = "the range was dropped while the proposal was in flight"
 
 
 def _is_elsewhere(group: Group, key: bytes) -> bool:
     """By what is known here. It spares the wrong group an entry; what counts is what its machine says."""
     keys = key_range(group)
-    return keys is not None and key not in keys
+    return group.membership.sealed or (keys is not None and key not in keys)
 
 
 async def _propose(group: Group, arguments: Any) -> object:
@@ -33,7 +37,50 @@ async def _propose(group: Group, arguments: Any) -> object:
     if _is_elsewhere(group, key):
         await trio.lowlevel.checkpoint()
         return NOT_MINE
-    return await group.propose(pack(key, data))
+    result = await group.propose(pack(key, data))
+    if group.membership.sealed:  # a new range may have had the key by the time of the call
+        raise OutcomeUnknown(DROPPED)
+    return result
+
+
+async def _propose_once(group: Group, arguments: Any) -> object:
+    """Returns the fields of a `Stored`."""
+    key, data, id_, now_ms, keep_ms = arguments
+    if _is_elsewhere(group, key) or group.restoring:
+        await trio.lowlevel.checkpoint()
+        return NOT_MINE
+    if would_lose_receipts(machine := cast("Guarded", group.machine).machine):
+        raise ProposalDropped(
+            f"{type(machine).__name__} is durable (it sets applied_index), so it must implement find_receipt "
+            "to accept idempotency keys"
+        )
+    token = Token(id_, now_ms, now_ms + keep_ms, group.applied)
+    stored: Any = await group.local_query(token)
+    if stored is None:
+        stored = await group.propose(cbor2.dumps((FORMAT_KEYED, key, data, *token)))
+    else:
+        await group.read_barrier()  # to learn of a seal
+    if group.membership.sealed:
+        raise OutcomeUnknown(DROPPED)
+    return stored if stored is NOT_MINE else [*stored]
+
+
+async def propose_once(router: Router, key: bytes, data: bytes, idempotency_key: object) -> Any:
+    """`Cluster.propose` with an idempotency key."""
+    if not isinstance(idempotency_key, (bytes, str, UUID)):
+        kind = type(idempotency_key).__name__
+        raise TypeError(f"an idempotency key must be bytes, a string or a UUID, not {kind}")
+    raw = idempotency_key if isinstance(idempotency_key, bytes) else str(idempotency_key).encode()
+    if not 0 < len(raw) <= IDEMPOTENCY_KEY_BYTES_MAX:
+        raise ValueError(
+            f"an idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes, not {len(raw)}"
+        )
+    if (older := router.host.group(DIRECTORY).older_host(KEYED_PROTOCOL)) is not None:
+        raise ProposalDropped(f"the host at {older} runs a version without idempotency keys")
+    keep_ms = int(1000 * router.settings.idempotency_s)
+    arguments = [key, data, digest_of(cbor2.dumps((key, raw))), router.host.now_ms(), keep_ms]
+    stored = await router.repeat(lambda: router.at_key(key, "propose_once", arguments, again=False))
+    return Stored(*stored).result_for(data)
 
 
 async def _propose_many(group: Group, arguments: Any) -> object:
@@ -51,6 +98,8 @@ async def _propose_many(group: Group, arguments: Any) -> object:
         if error.done is None:
             raise OutcomeUnknown(f"some of the proposals may be applied: {error}") from error
         results = [*error.done]
+    if group.membership.sealed:
+        raise OutcomeUnknown(DROPPED)
     first = [*takewhile(lambda result: result is not NOT_MINE, results)]
     if any(result is not NOT_MINE for result in results[len(first) :]):
         raise OutcomeUnknown("the key left its group and came back: only some of the proposals were applied")
@@ -74,25 +123,16 @@ async def propose_in_order(router: Router, key: bytes, data: Sequence[bytes]) ->
     return results
 
 
-async def local_query(group: Group, request: object) -> object:
-    """`Group.stale_query`, but a blocking machine answers in its worker thread."""
-    if not group.machine.blocking:
-        return group.stale_query(request)
-    group.check_running()
-    waiter = TaskWaiter()
-    group.host.run_query(group, request, waiter)
-    return await waiter.wait()
-
-
 async def _query(group: Group, arguments: Any) -> object:
     key, request, stale, *scanning = arguments
     if _is_elsewhere(group, key) or (stale and group.restoring):  # another copy answers, or this one later
         await trio.lowlevel.checkpoint()
         return NOT_MINE
     if stale:
-        return await local_query(group, (key, request))
+        return await group.local_query((key, request))
     if not scanning:
-        return await group.query((key, request))
+        value = await group.query((key, request))
+        return NOT_MINE if group.membership.sealed else value
     while True:
         before = stamp(group)
         value = await group.query((key, request))
@@ -100,7 +140,11 @@ async def _query(group: Group, arguments: Any) -> object:
         # scans goes on behind them. One that divided may still have answered for both halves.
         if stamp(group) == before:
             keys = key_range(group)
-            return NOT_MINE if value is NOT_MINE else [None if keys is None else keys.end, value]
+            return (
+                NOT_MINE
+                if value is NOT_MINE or group.membership.sealed
+                else [None if keys is None else keys.end, value]
+            )
 
 
 async def _split(group: Group, key: Any) -> object:
@@ -135,6 +179,11 @@ async def _barrier(group: Group, _: object) -> None:
 
 
 VERBS: Final[dict[str, Verb]] = {"split": _split, "merge": _merge, BARRIER: _barrier}
-PROGRAM_VERBS: Final[dict[str, Verb]] = {"propose": _propose, "propose_many": _propose_many, "query": _query}
+PROGRAM_VERBS: Final[dict[str, Verb]] = {
+    "propose": _propose,
+    "propose_many": _propose_many,
+    "propose_once": _propose_once,
+    "query": _query,
+}
 """Only for machines behind `Guarded`: others could not read these proposals, and would stop."""
 READING: Final = (BARRIER, "query")

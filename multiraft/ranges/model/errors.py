@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from multiraft.errors import IdempotencyError as IdempotencyError
 from multiraft.errors import MultiraftError, ProposalDropped
 
 TRACEBACK: Final = "\nTraceback of the function (most recent call last):\n"
@@ -60,10 +61,6 @@ class TransactionTooLarge(MultiraftError):
 
 class UpgradeInProgress(ProposalDropped):
     """The request needs a feature that is off until every host has been upgraded."""
-
-
-class IdempotencyError(MultiraftError):
-    """An idempotency key was used before with other arguments, or is a UUIDv7 that is too old to check."""
 
 
 class BackupFailed(MultiraftError):

@@ -1,0 +1,70 @@
+"""The part of the routing table that `create_range` and `drop_range` change. Pure.
+
+Vacant keys are recorded, not inferred: the rows also have gaps while a split is only half reported.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from operator import attrgetter
+from typing import Any, Final
+
+import attrs
+
+from multiraft.types import GroupId, KeyRange
+
+_START: Final = attrgetter("start")
+
+
+@attrs.define
+class Allocation:
+    explicit: bool = False
+    """The cluster began with `ranges="explicit"`."""
+    vacant: list[KeyRange] = attrs.field(factory=list)
+    """Keys that no range owns, in order. No two spans touch."""
+    created: set[GroupId] = attrs.field(factory=set)
+    dropped: set[GroupId] = attrs.field(factory=set)
+    """Kept permanently, because a host with a replica may return at any time."""
+
+    def __bool__(self) -> bool:
+        return self.explicit or bool(self.dropped)
+
+    def is_fixed(self, group: GroupId) -> bool:
+        """Whether the range is never split or merged automatically."""
+        return self.explicit or group in self.created
+
+    def gap_at(self, key: bytes) -> KeyRange | None:
+        at = bisect_right(self.vacant, key, key=_START)
+        return self.vacant[at - 1] if at and key in self.vacant[at - 1] else None
+
+    def occupy(self, keys: KeyRange) -> bool:
+        """Take these keys if all of them are vacant."""
+        gap = self.gap_at(keys.start)
+        if gap is None or (gap.end is not None and (keys.end is None or keys.end > gap.end)):
+            return False
+        at = bisect_right(self.vacant, keys.start, key=_START)
+        rest = [KeyRange(gap.start, keys.start), *([] if keys.end is None else [KeyRange(keys.end, gap.end)])]
+        self.vacant[at - 1 : at] = [each for each in rest if each.start != each.end]
+        return True
+
+    def vacate(self, keys: KeyRange) -> None:
+        first = bisect_right(self.vacant, keys.start, key=_START)
+        if first and ((end := self.vacant[first - 1].end) is None or end >= keys.start):
+            first -= 1
+        last = len(self.vacant) if keys.end is None else bisect_right(self.vacant, keys.end, key=_START)
+        joined = [keys, *self.vacant[first:last]]
+        end = max((each.end for each in joined), key=lambda each: (each is None, each or b""))
+        self.vacant[first:last] = [KeyRange(min(map(_START, joined)), end)]
+
+    def copy(self) -> Allocation:
+        return Allocation(self.explicit, [*self.vacant], {*self.created}, {*self.dropped})
+
+    def encoded(self) -> list[Any]:
+        vacant = [(each.start, each.end) for each in self.vacant]
+        return [self.explicit, vacant, sorted(self.created), sorted(self.dropped)]
+
+    @classmethod
+    def decoded(cls, row: Sequence[Any]) -> Allocation:
+        explicit, vacant, created, dropped = row
+        return cls(explicit, [KeyRange(*each) for each in vacant], {*created}, {*dropped})

@@ -1,0 +1,238 @@
+"""Creates and drops ranges.
+
+Create: one directory entry takes the keys and names the hosts. Each of them then makes its replica, with its
+host number as member id. A number belongs to one data directory, so a wiped host never makes it again.
+
+Drop: the group is first *sealed* in its own log, which orders the drop with its writes, splits and merges.
+Only then does the directory free the keys. Otherwise hosts with an old table could still serve the old range
+beside a new one. Every host deletes its replica when it sees the directory entry.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Set
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import cbor2
+import trio
+
+from multiraft.cluster.layout import HostView, crowding
+from multiraft.cluster.machines import DIRECTORY, FORMAT, NOT_MINE
+from multiraft.cluster.routing.router import Router
+from multiraft.cluster.routing.routes import BARRIER
+from multiraft.cluster.standing import key_range, present
+from multiraft.cluster.table import GroupRow, HostRow, HostState, Table
+from multiraft.errors import (
+    GroupNotFound,
+    MembershipRejected,
+    MultiraftError,
+    NoLeader,
+    NoSuchRange,
+    OutcomeUnknown,
+    StateMachineFailed,
+)
+from multiraft.groups.group import Group
+from multiraft.host.calls import Later
+from multiraft.types import GroupId, KeyRange, Role
+
+PROTOCOL: Final = 9
+"""The first protocol version whose hosts know these directory commands, and seals."""
+KEY_SHARE: Final = 4
+"""A row with its two keys must fit a proposal to the directory."""
+SEAL: Final = "seal"
+DELETED: Final = "cluster-deleted"
+AT_ONCE: Final = 64
+"""Calls of `create` and `drop` in progress on one host. Further calls wait."""
+POLL_S: Final = 0.01
+
+
+async def propose(router: Router, *command: object) -> object:
+    """Change the table. Raises: MembershipRejected, saying why; as `Group.propose`."""
+    try:
+        result = await router.host.group(DIRECTORY).propose(cbor2.dumps([FORMAT, *command]))
+    except NoLeader as error:
+        raise NoLeader(
+            f"nothing was changed, as the directory needs a majority of its hosts: {error}"
+        ) from None
+    if isinstance(result, str):
+        raise MembershipRejected(result)
+    return result
+
+
+def choose_hosts(table: Table, copies: int, silent: Set[int], pending: Mapping[int, int]) -> list[int]:
+    """Place a new range: on reachable hosts, spread over zones and machines, and then on the emptiest."""
+    up = {
+        n: HostView(host.zone, host.machine) for n, host in table.hosts.items() if host.state is HostState.UP
+    }
+    chosen: list[int] = []
+
+    def cost(number: int) -> tuple[bool, int, float]:
+        load = (table.carried_by(number) + pending.get(number, 0)) / table.hosts[number].capacity
+        return number in silent, crowding(up, [*chosen, number]), load
+
+    while len(chosen) < min(copies, len(up)):
+        chosen.append(min((number for number in up if number not in chosen), key=cost))
+    return chosen
+
+
+class Provisioning:
+    """One host's calls, and its share of the work, which the reconciler schedules."""
+
+    def __init__(self, router: Router) -> None:
+        self._router, self._host = router, router.host
+        self._calls = trio.CapacityLimiter(AT_ONCE)
+        self._pending: Counter[int] = Counter()
+        """Replicas by host that were proposed here and are not in the table yet."""
+        self._deleting: dict[GroupId, KeyRange | None] = {}
+        router.register(SEAL, _seal)
+        self._host.answer(DELETED, self._wait_deleted)
+
+    async def begin_explicit(self) -> None:
+        """On the host that bootstraps: declare all keys vacant, except those restored from a backup."""
+        table, directory = self._router.table, self._host.group(DIRECTORY)
+        voters = [each.id for each in present(directory) if each.role is Role.VOTER]
+        if table.is_new and voters == [directory.member_id]:
+            restored = filter(None, map(key_range, self._host.groups.values()))
+            await propose(self._router, "explicit", [(each.start, each.end) for each in restored])
+
+    async def create(self, keys: KeyRange) -> GroupId:
+        """See `Cluster.create_range`."""
+        router, host = self._router, self._host
+        if max(len(keys.start), len(keys.end or b"")) > (most := host.config.max_proposal_bytes // KEY_SHARE):
+            raise ValueError(f"the start and end of a range can have {most} bytes at most")
+        async with self._calls:
+            self._check_versions()
+            silent = {number for number, each in router.table.hosts.items() if host.is_silent(each.address)}
+            hosts = choose_hosts(router.table, router.settings.copies, silent, self._pending)
+            self._pending.update(hosts)
+            try:
+                group = await self._repeat(
+                    "create", random.SystemRandom().randrange(1, DIRECTORY), keys.start, keys.end, hosts
+                )
+            finally:
+                self._pending.subtract(hosts)
+            assert isinstance(group, int)
+            if host.address in host.hosts_of(group):
+                with trio.move_on_after(1):  # faster than the router's retries
+                    await host.wait_group(group)
+            try:
+                await router.at_group(group, BARRIER, None, again=True)
+            except NoLeader as error:
+                why = f"the range was created, but is not serving yet; see the cluster status: {error}"
+                raise OutcomeUnknown(why) from error
+            return group
+
+    async def drop(self, start: bytes, *, force: bool) -> None:
+        """See `Cluster.drop_range`."""
+        router = self._router
+        async with self._calls:
+            self._check_versions()
+            await self._host.group(DIRECTORY).read_barrier()  # without a directory, seal nothing
+            row = router.table.find(start)
+            try:
+                if not force or row is None:
+                    row = GroupRow.decoded(await router.at_key(start, SEAL, start, again=True))
+            except NoSuchRange:
+                pass
+            except StateMachineFailed as error:
+                if not error.everywhere or row is None:  # else it cannot be sealed, and serves nobody
+                    raise
+            if row is None:
+                return
+            _check_start(row.key_range, start)
+            try:
+                await self._repeat("drop", row.id, start, row.key_range.end)
+            except NoLeader as error:
+                raise OutcomeUnknown("the drop may complete when the directory group has a leader") from error
+            async with trio.open_nursery() as nursery:
+                for member in row.members:
+                    nursery.start_soon(self._ask_deleted, member.address, row.id)
+
+    def _check_versions(self) -> None:
+        if (older := self._host.group(DIRECTORY).older_host(PROTOCOL)) is not None:
+            raise MembershipRejected(f"the host at {older} runs a version that cannot create or drop ranges")
+
+    async def _repeat(self, *command: object) -> object:
+        return await self._router.repeat(partial(propose, self._router, *command))
+
+    async def _ask_deleted(self, address: str, group: GroupId) -> None:
+        if not self._host.is_silent(address):
+            with trio.move_on_after(self._host.config.leader_wait_s), suppress(MultiraftError):
+                await self._host.call(address, DELETED, cbor2.dumps(group))
+
+    async def _wait_deleted(self, body: bytes) -> bytes:
+        group = cbor2.loads(body)
+        with trio.move_on_after(self._host.config.leader_wait_s):
+            while group in self._host.groups or group in self._deleting:  # noqa: ASYNC110 - a few disk writes
+                await trio.sleep(POLL_S)
+        return b""
+
+    # --- for the reconciler ---------------------------------------------------------------------------
+
+    def job(self, group_id: GroupId, own: HostRow | None) -> Callable[[], Awaitable[str | None]] | None:
+        """What this host has to do for a created or dropped range. It returns what it waits for."""
+        table, group = self._router.table, self._host.groups.get(group_id)
+        if group is not None:
+            if table.is_dropped(group_id):
+                return partial(self._delete, group)
+            return partial(self._report, group) if group.membership.sealed else None
+        if self._deleting and self._host.taken_into(group_id):
+            self._deleting.pop(group_id, None)  # that merge had refused the deletion
+        row = table.groups.get(group_id)
+        if row is None or own is None or not table.allocation:
+            return None
+        founds = self._founds(row, own)
+        if (founds or own.number in row.target) and self._has_dropped_data(row.key_range):
+            # Machines may store data by key: the old one's `discard` must come before the new one.
+            return partial(Later.of, "a dropped range with the same keys is still being deleted")
+        return partial(self._found, row, own) if founds else None
+
+    def _founds(self, row: GroupRow, own: HostRow) -> bool:
+        """Whether this host is an initial member. One that misses a membership change joins as usual."""
+        is_initial = row.stamp == (0, 0) and row.id in self._router.table.allocation.created
+        return is_initial and row.has(own.number) and self._host.never_had(row.id, own.number)
+
+    def _has_dropped_data(self, keys: KeyRange) -> bool:
+        groups, dropped = self._host.groups, self._router.table.allocation.dropped
+        here = [key_range(groups[each]) for each in dropped.intersection(groups)] if dropped else []
+        return any(each is not None and each.meets(keys) for each in (*here, *self._deleting.values()))
+
+    async def _found(self, row: GroupRow, own: HostRow) -> None:
+        # A host that catches up on the directory must not make ranges that were dropped or moved since.
+        await self._host.group(DIRECTORY).read_barrier()
+        if self._router.table.groups.get(row.id) == row and self._founds(row, own):
+            await self._host.create_replica(row.id, row.members, row.key_range, own.number)
+
+    async def _report(self, group: Group) -> None:
+        """Complete a drop whose caller may have died."""
+        keys = key_range(group) or KeyRange()
+        await propose(self._router, "drop", group.id, keys.start, keys.end)
+        await self._delete(group)
+
+    async def _delete(self, group: Group) -> None:
+        self._deleting[group.id] = key_range(group)
+        with suppress(GroupNotFound):  # a merge that this host replays has taken it
+            await self._host.remove_group(group.id)
+        self._deleting.pop(group.id, None)  # not after a failure: the data stays until a restart
+
+
+def _check_start(keys: KeyRange, start: bytes) -> None:
+    if keys.start != start:
+        raise MembershipRejected(f"no range starts at {start!r}: that key is in the one from {keys.start!r}")
+
+
+async def _seal(group: Group, start: bytes) -> object:
+    await group.read_barrier()
+    keys = key_range(group)
+    if keys is None or start not in keys:
+        return NOT_MINE
+    _check_start(keys, start)
+    try:
+        await group.seal()
+    except OutcomeUnknown:
+        return NOT_MINE  # the router repeats it
+    return GroupRow(group.id, key_range(group) or keys, (0, 0), present(group)).encoded()

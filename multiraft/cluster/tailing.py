@@ -1,0 +1,225 @@
+"""`Cluster.entries`: long polls for pages of a range's log, which any replica answers.
+
+A page has what the application's machine was given: no repeats of an idempotency key, and no proposals that
+arrived after their key was split off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+import attrs
+import cbor2
+import trio
+
+from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.receipts import Token
+from multiraft.cluster.routing.router import Router
+from multiraft.cluster.routing.routes import is_stranded
+from multiraft.cluster.standing import key_range, present
+from multiraft.errors import EntriesCompacted, HostClosed, NoLeader, RangeChanged
+from multiraft.groups.group import Group
+from multiraft.groups.halves import Split
+from multiraft.groups.tail import EntryReader, Tail
+from multiraft.groups.unions import Unite
+from multiraft.types import Entry, GroupId, Index, KeyRange
+
+ENTRIES: Final = "entries"
+POLL_S: Final = 5.0
+POLLS_MAX: Final = 1024
+"""Long polls that a host sends, and that it answers, at once. They share a limit with all other calls between
+hosts, so further readers ask every `PAUSE_S` instead."""
+PAUSE_S: Final = 0.5
+PAGE, COMPACTED, CHANGED = range(3)
+
+
+@attrs.define
+class RangeEntry(Entry):
+    """A proposal from `Cluster.entries`, with the key that it was proposed for and its group's id."""
+
+    key: bytes
+    group: GroupId
+
+
+class _Request(NamedTuple):
+    key: bytes
+    after: Index
+    group: GroupId | None
+    """The group that `after` belongs to, if known."""
+    origin: str
+    wait: bool
+    compacted: list[str]
+    """Hosts that lack the entries. A new replica's log starts later than those of the others."""
+
+
+class Tailing:
+    """Both ends of the polls on one host."""
+
+    def __init__(self, router: Router) -> None:
+        self._router, self._host = router, router.host
+        self._sent = 0
+        self._waiting: dict[trio.CancelScope, None] = {}
+        self._closed = False
+
+    def close(self) -> None:
+        """End the polls of other hosts, which would delay the shutdown."""
+        self._closed = True
+        for scope in self._waiting:
+            scope.cancel()
+
+    async def poll(self, key: bytes, after: Index, group: GroupId | None) -> tuple[GroupId, Any, Index]:
+        """Return the group, a page of rows, and the index that it reaches."""
+        firsts: dict[str, Index] = {}
+        while True:
+            try:
+                kind, found, index, body = await self._send(key, after, group, [*firsts])
+            except NoLeader:
+                if not firsts:
+                    raise
+                break
+            if kind == PAGE:
+                return found, body, index
+            if kind == CHANGED:
+                raise RangeChanged(body, found, index)
+            address, reachable = body
+            firsts[address] = index
+            if firsts.keys() >= {*reachable}:
+                break
+        raise EntriesCompacted(found, min(firsts.values()))
+
+    async def _send(self, key: bytes, after: Index, group: GroupId | None, compacted: list[str]) -> Any:
+        is_remote = group not in self._host.groups
+        wait = not is_remote or self._sent < POLLS_MAX
+        request = _Request(key, after, group, self._host.address, wait, compacted)
+        self._sent += is_remote
+        try:
+            if group is None:
+                return await self._router.at_key(key, ENTRIES, request, again=True)
+            return await self._router.at_group(group, ENTRIES, request, again=True)
+        finally:
+            self._sent -= is_remote
+
+    async def answer(self, group: Group, arguments: Any) -> object:
+        """The RPC method."""
+        request, tail = _Request(*arguments), Tail.of(group)
+        if self._closed:
+            raise HostClosed("the host is closing")
+        if self._host.address in request.compacted or group.cut_off or is_stranded(group):
+            return NOT_MINE
+        try:
+            if request.group is None or request.after > group.applied:
+                await group.read_barrier()
+            if request.group is None and request.key not in (key_range(group) or ()):
+                return NOT_MINE
+            await tail.refresh()
+            _check_position(group, tail, request)
+            if request.wait and request.group is not None and not group.membership.sealed:
+                await self._wait(tail, request)
+            rows, reached = await _page(group, tail, request.after)
+        except EntriesCompacted as error:
+            reachable = [each.address for each in present(group) if not self._host.is_silent(each.address)]
+            return COMPACTED, group.id, error.index, (self._host.address, reachable)
+        except RangeChanged as error:
+            return CHANGED, group.id, error.index, str(error)
+        return NOT_MINE if group.membership.sealed else (PAGE, group.id, reached, rows)
+
+    async def _wait(self, tail: Tail, request: _Request) -> None:
+        with trio.move_on_after(POLL_S) as scope:
+            if request.origin != self._host.address:
+                if self._closed or len(self._waiting) >= POLLS_MAX:
+                    return
+                self._waiting[scope] = None
+            try:
+                await tail.wait(request.after)
+            finally:
+                self._waiting.pop(scope, None)
+
+
+def _check_position(group: Group, tail: Tail, request: _Request) -> None:
+    """Raises: RangeChanged if the index is, or may be, one of another group's log."""
+    merges = [(at, mark) for at, mark in tail.marks.items() if isinstance(mark, Unite)]
+    if request.group not in (None, group.id):
+        index = next((at for at, mark in merges if mark.group == request.group), None)
+        raise RangeChanged(f"group {request.group} was merged into group {group.id}", group.id, index)
+    for at, mark in reversed(merges if request.group is None else []):
+        if request.key in (mark.keys or ()) and request.after < max(at, mark.index):
+            raise RangeChanged(
+                f"the key's range was merged into group {group.id} at index {at}, and index {request.after} "
+                f"may be one from before; if it is not, pass group={group.id}",
+                group.id,
+                at,
+            )
+    if request.after > group.applied:
+        why = f"group {group.id} has no index {request.after}: the range may have been merged or dropped"
+        raise RangeChanged(why, group.id, None)
+
+
+def _keys_after(group: Group, tail: Tail, index: Index) -> KeyRange:
+    """Bounds the keys that the group owned after this index. Splits and merges only move the end."""
+    end = None
+    for at, mark in tail.marks.items():
+        if isinstance(mark, Split):
+            if at > index:
+                return KeyRange(end=end)
+            end = mark.at
+        elif isinstance(mark, Unite) and mark.keys is not None:
+            if at > index:
+                return KeyRange(end=mark.keys.start)
+            end = mark.keys.end
+    return key_range(group) or KeyRange()
+
+
+def _owned(entries: list[Entry], keys: KeyRange) -> Iterator[tuple[Entry, bytes, Token | None]]:
+    for entry in entries:
+        _, key, data, *token = cbor2.loads(entry.data)
+        if key in keys:
+            yield Entry(entry.index, entry.term, data), key, Token(*token) if token else None
+
+
+async def _page(group: Group, tail: Tail, after: Index) -> tuple[list[object], Index]:
+    entries, reached = await tail.read(after)
+    page = [*_owned(entries, _keys_after(group, tail, after))]
+    expiries: dict[bytes, int] = {}
+
+    def is_repeat(token: Token | None, index: Index) -> bool:
+        if token is None:
+            return False
+        if seen.get(token.id, 0) > token.checked and expiries[token.id] > token.time_ms:
+            return True
+        seen[token.id], expiries[token.id] = index, token.expires_ms
+        return False
+
+    seen: dict[bytes, Index] = {}
+    # The original of a repeat comes after the index that its proposer checked, perhaps before this page.
+    at = min((token.checked for _, _, token in page if token), default=after)
+    while at < after:
+        try:
+            entries, until = await tail.read(at)
+        except RangeChanged:
+            entries, until = [], at + 1
+        except EntriesCompacted as error:
+            unsure = [entry.index for entry, _, token in page if token and token.checked < error.index]
+            raise EntriesCompacted(group.id, max([error.index, *unsure])) from None
+        for entry, _, token in _owned([e for e in entries if e.index <= after], _keys_after(group, tail, at)):
+            is_repeat(token, entry.index)
+        at = until
+    return [
+        (e.index, e.term, e.data, key) for e, key, token in page if not is_repeat(token, e.index)
+    ], reached
+
+
+class RangeEntries(EntryReader[RangeEntry]):
+    """See `Cluster.entries`."""
+
+    def __init__(self, tailing: Tailing, key: bytes, after: Index, group: GroupId | None) -> None:
+        super().__init__(after)
+        self._tailing, self._key, self._group = tailing, key, group
+
+    async def _read(self) -> tuple[list[RangeEntry], Index]:
+        began = trio.current_time()
+        group, rows, reached = await self._tailing.poll(self._key, self._after, self._group)
+        if reached == self._after and self._group is not None:
+            await trio.sleep_until(began + PAUSE_S)
+        self._group = group
+        return [RangeEntry(index, term, data, key, group) for index, term, data, key in rows], reached

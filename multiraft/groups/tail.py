@@ -1,0 +1,146 @@
+"""Reads a group's applied proposals back from its log.
+
+Readers pull, so a slow one holds no memory and does not delay compaction. Waiting readers are not pending
+work of the group, which can therefore quiesce.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import deque
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
+
+import trio
+
+from multiraft.errors import EntriesCompacted, MembershipRejected, RangeChanged
+from multiraft.groups.halves import Split
+from multiraft.groups.members import Change
+from multiraft.groups.unions import Freeze, Thaw, Unite
+from multiraft.messages import ConfChange
+from multiraft.types import Entry, Index
+
+if TYPE_CHECKING:
+    from multiraft.groups.group import Group
+
+PAGE_BYTES: Final = 256 << 10
+PAGE_ENTRIES: Final = 1024
+
+Mark = Split | Unite | Freeze | Thaw
+E = TypeVar("E", bound=Entry)
+
+
+class Tail:
+    """What the readers of one replica share.
+
+    Attributes:
+        waiting: Woken when the group applies entries or stops.
+        marks: The splits and steps of merges in the log, by index. Current after `refresh`.
+    """
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self.waiting = trio.lowlevel.ParkingLot()
+        self.marks: dict[Index, Mark] = {}
+        self._scanned = 0
+
+    @staticmethod
+    def of(group: Group) -> Tail:
+        if group.tail is None:
+            group.tail = Tail(group)
+        return group.tail
+
+    async def wait(self, after: Index) -> None:
+        """Return when an entry after this index is applied."""
+        self._group.check_running()
+        while self._group.applied <= after:
+            await self.waiting.park()
+            self._group.check_running()
+
+    async def refresh(self) -> None:
+        group, log = self._group, self._group.raft.log
+        while True:
+            await trio.lowlevel.checkpoint()
+            group.check_running()
+            first = max(self._scanned + 1, log.first_index)
+            if first > group.membership.version:
+                return
+            self.marks = {index: mark for index, mark in self.marks.items() if index >= log.first_index}
+            for run in log.runs(first, group.membership.version, PAGE_BYTES):
+                self._scanned = run.last
+                if run.kind and run.payloads[0]:
+                    with suppress(MembershipRejected):  # Raft's own, or a forced one
+                        change = Change.of(ConfChange.decode(run.payloads[0]))
+                        if isinstance(mark := change.split or change.merging, Mark):
+                            self.marks[run.last] = mark
+
+    async def read(self, after: Index) -> tuple[list[Entry], Index]:
+        """Return the next page, which may be empty, and the index that it reaches.
+
+        Raises: EntriesCompacted, RangeChanged.
+        """
+        await self.refresh()
+        group, log = self._group, self._group.raft.log
+        if after < log.first_index - 1:
+            raise EntriesCompacted(group.id, log.first_index - 1)
+        if after >= group.applied:
+            return [], after
+        at, mark = next((each for each in self.marks.items() if each[0] > after), (group.applied + 1, None))
+        if at == after + 1:
+            if isinstance(mark, Split | Unite):
+                what = "split" if isinstance(mark, Split) else "merged with its neighbour"
+                raise RangeChanged(f"group {group.id} was {what} at index {at}", group.id, at)
+            return [], at
+        last = min(at - 1, group.applied, after + PAGE_ENTRIES)
+        if isinstance(mark, Thaw) or (mark is None and group.membership.frozen is not None):
+            return [], last  # proposals to a frozen group reach no state machine
+        runs = log.runs(after + 1, last, PAGE_BYTES)
+        return [
+            Entry(index, run.term, data)
+            for run in runs
+            if run.origin and not run.kind
+            for index, data in enumerate(run.decoded(), run.first)
+        ], runs[-1].last
+
+
+class EntryReader(ABC, Generic[E]):
+    """An iterator that needs no closing, and loses nothing when a wait is cancelled."""
+
+    def __init__(self, after: Index) -> None:
+        if isinstance(after, bool) or not isinstance(after, int):
+            raise TypeError(f"after must be an entry's index or 0, not {type(after).__name__}")
+        if not 0 <= after < 1 << 63:
+            raise ValueError(f"after must be an entry's index or 0, not {after}")
+        self._after = max(after, 1)  # a log begins after index 1
+        self._page: deque[E] = deque()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> E:
+        await trio.lowlevel.checkpoint()
+        while not self._page:
+            page, self._after = await self._read()
+            self._page.extend(page)
+        return self._page.popleft()
+
+    def take(self) -> list[E]:
+        """Return the entries that are already fetched, without waiting."""
+        page, self._page = self._page, deque()
+        return [*page]
+
+    @abstractmethod
+    async def _read(self) -> tuple[list[E], Index]: ...
+
+
+class GroupEntries(EntryReader[Entry]):
+    """See `Group.entries`."""
+
+    def __init__(self, group: Group, after: Index) -> None:
+        super().__init__(after)
+        self._group = group
+
+    async def _read(self) -> tuple[list[Entry], Index]:
+        tail = Tail.of(self._group)
+        await tail.wait(self._after)
+        return await tail.read(self._after)

@@ -1,0 +1,96 @@
+"""Receipts and vacant keys without a host, and their stored formats."""
+
+import random
+
+import cbor2
+import pytest
+
+from multiraft import ConfigError, Entry, HostConfig, KeyRange, Member
+from multiraft.cluster import ClusterConfig
+from multiraft.cluster.allocation import Allocation
+from multiraft.cluster.machines import Guarded, pack
+from multiraft.cluster.table import GroupRow, Refusal, Table
+from multiraft.groups.members import Change, Membership
+from tests.cluster.tenant_fleet import Lists
+
+
+def keyed(index, id_, time_ms):
+    return Entry(index, 1, cbor2.dumps([2, b"k", b"k:1", id_, time_ms, time_ms + 5, 0]))
+
+
+def test_results_depend_neither_on_batches_nor_on_snapshots_although_clocks_step_back():
+    source = random.Random(1)
+    entries = [keyed(at, b"%d" % source.randrange(6), at // 4 + source.randrange(8)) for at in range(300)]
+    entries[::7] = [Entry(each.index, 1, pack(b"k", b"k:plain")) for each in entries[::7]]
+    machine, results = Guarded(Lists()), []
+    for entry in entries:
+        results += machine.apply([entry])
+        chunks, machine = machine.snapshot(), Guarded(Lists())
+        machine.restore(chunks)
+    assert Guarded(Lists()).apply(entries) == results
+    assert 60 < len(machine.machine.items[b"k"]) < 250
+
+
+def test_a_result_that_cannot_be_encoded_fails_the_call_and_not_the_group():
+    machine = Guarded(Lists())
+    machine.machine.apply = lambda _: [object()]
+    for stored in machine.apply([keyed(2, b"a", 0), keyed(3, b"a", 0)]):
+        with pytest.raises(TypeError, match="was applied"):
+            stored.result_for(b"k:1")
+
+
+def test_vacant_keys_agree_with_a_set():
+    source, allocation, vacant = random.Random(1), Allocation(), set()
+    for _ in range(2000):
+        low, high = sorted(source.sample(range(13), 2))
+        keys, wanted = KeyRange(bytes([low]), None if high == 12 else bytes([high])), {*range(low, high)}
+        if source.random() < 0.2:
+            allocation.vacate(keys)
+            vacant |= wanted
+        else:
+            assert allocation.occupy(keys) == (wanted <= vacant)
+            vacant -= wanted if wanted <= vacant else set()
+        assert {key for key in range(12) if allocation.gap_at(bytes([key]))} == vacant
+
+
+def tenants():
+    table = Table()
+    table.begin_explicit([])
+    table.register(9, "h:1", "")
+    table.create(7, KeyRange(b"a", b"m"), [1])
+    table.create(8, KeyRange(b"m"), [1])
+    table.drop(8, KeyRange(b"m"))
+    return table
+
+
+def test_late_and_partial_reports_free_or_revive_nothing():
+    table = tenants()
+    for group, keys in ((7, KeyRange(b"a", b"c")), (8, KeyRange(b"m")), (9, KeyRange(b"p"))):
+        table.report(GroupRow(group, keys, (0, 5), ()))
+    assert [*table.groups] == [7]
+    with pytest.raises(Refusal, match="overlaps"):
+        table.create(10, KeyRange(b"c", b"d"), [1])
+    with pytest.raises(Refusal, match="dropped"):
+        table.create(8, KeyRange(b"m"), [1])
+
+
+def test_stored_formats():
+    members = [[1, "h:1", "voter"]]
+    hosts, rows = [[1, 9, "h:1", "", [], "", 1.0, "up"]], [[7, b"a", b"m", [0, 0], members, [1]]]
+    stored = cbor2.dumps([5, 1, hosts, rows, None, {}, [True, [[b"", b"a"], [b"m", None]], [7], [8]]])
+    assert tenants().copy().encode() == Table.decode(stored).encode() == stored
+    assert Change(seal=True).encode() == cbor2.dumps([7, None, [], None, [], None, 0, None, True])
+    sealed = Membership({1: Member(1, "h:1")}).after(Change(seal=True).conf_change(), 4)
+    stored = cbor2.dumps([7, 4, members, None, 0, [], None, [], 0, True])
+    assert (sealed.encode(), Membership.decode(stored)) == (stored, sealed)
+    machine = Guarded(Lists())
+    assert [*machine.snapshot()] == [b"\xa0"]
+    stored = [b"\0multiraft receipts\0\x9dA\xe7\x01" + cbor2.dumps([[b"id", b"data", b"k", 1, 2]]), b"\xa0"]
+    machine.restore(stored)
+    assert [*machine.snapshot()] == stored
+
+
+@pytest.mark.parametrize("options", [{"ranges": "manual"}, {"ranges": "explicit", "boundaries": [b"m"]}])
+def test_a_wrong_range_mode_is_refused(options):
+    with pytest.raises(ConfigError, match="explicit"):
+        ClusterConfig(host=HostConfig(data_dir="unused", listen="127.0.0.1:0"), **options)

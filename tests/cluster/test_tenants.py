@@ -1,0 +1,380 @@
+"""Created and dropped ranges, idempotency keys and log tailing, in simulated clusters."""
+
+import os
+import random
+from contextlib import suppress
+from functools import partial
+
+import pytest
+import trio
+
+from multiraft import (
+    EntriesCompacted,
+    GroupMerged,
+    IdempotencyError,
+    MembershipRejected,
+    MultiraftError,
+    NoLeader,
+    NoSuchRange,
+    OutcomeUnknown,
+    ProposalDropped,
+    RangeChanged,
+    StateMachineFailed,
+)
+from multiraft.cluster import provisioning, tailing
+from multiraft.cluster.machines import pack
+from multiraft.cluster.routing.routes import CALL
+from multiraft.groups.group import Group
+from multiraft.storage.memory import MemoryFiles
+from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start, take
+from tests.ranges.hosts import reshape, until
+from tests.ranges.simulated_cluster import intercept, simulated
+
+# --- create and drop ---------------------------------------------------------------------------------------
+
+
+@simulated
+async def test_ranges_are_created_once_and_dropped_everywhere(fleet):
+    a, b, _, d = hosts = await start(fleet, 4)
+    with pytest.raises(NoSuchRange):
+        await d.node.query(b"k", b"k")
+    group = await a.node.create_range(b"k", b"m")
+    assert await d.node.propose(b"k", b"k:1") == 1
+    assert await b.node.create_range(b"k", b"m") == group
+    for keys in ((b"", None), (b"k", b"l"), (b"j", b"k\0"), (b"l", b"z")):
+        with pytest.raises(MembershipRejected, match="overlaps the one from b'k'"):
+            await b.node.create_range(*keys)
+    with pytest.raises(ValueError, match="above its start"):
+        await b.node.create_range(b"x", b"x")
+    with pytest.raises(MembershipRejected, match="no range starts"):
+        await d.node.drop_range(b"l")
+    await b.node.create_range(b"x", None)
+    assert [part.start async for part in d.node.scan(b"", None, b"k")] == [b"k", b"x"]
+    await restart(*hosts)
+    assert await d.node.propose(b"k", b"k:2") == 2
+    await d.node.drop_range(b"k")
+    assert sum(("discard", group) in host.calls for host in hosts) == 3
+    for host in hosts:
+        with pytest.raises(NoSuchRange):
+            await host.node.propose(b"k", b"k:3")
+        await host.node.drop_range(b"k")
+    await a.node.create_range(b"", b"x")
+    assert await d.node.propose(b"k", b"k:4") == 1
+
+
+@simulated
+async def test_a_returning_host_discards_before_it_makes_the_new_range(fleet):
+    a, _, c = await start(fleet, 3, snapshot_keep_entries=0)
+    old = await a.node.create_range(b"k", b"m")
+    await c.node.propose(b"k", b"k:old")
+    c.stop(power_lost=True)
+    await a.node.drop_range(b"k")
+    new = await a.node.create_range(b"k", b"m")
+    await trio.sleep(3)
+    await revive(c)
+    assert await c.node.query(b"k", b"k") == []
+    await until(lambda: new in c.node.host.groups)
+    assert c.calls[-2:] == [("discard", old), ("make", new)]
+
+
+@simulated
+async def test_replicas_with_an_old_table_do_not_serve_a_dropped_range(fleet, monkeypatch):
+    a, *_ = hosts = await start(fleet, 3)
+    group = await a.node.create_range(b"k", b"m")
+
+    async def unreachable(*_):
+        raise NoLeader
+
+    with monkeypatch.context() as patch:
+        patch.setattr(provisioning, "propose", unreachable)
+        with pytest.raises(OutcomeUnknown):
+            await a.node.drop_range(b"k")
+        await a.node.host.group(group).snapshot()
+        await restart(*hosts)
+        for host in hosts:
+            with pytest.raises(NoLeader):
+                await host.node.query(b"k", b"k")
+    await until(lambda: all(("discard", group) in host.calls for host in hosts))  # without the caller
+
+
+@simulated
+async def test_a_wiped_host_never_reuses_its_initial_member(fleet):
+    a, _, c = await start(fleet, 3)
+    group = await a.node.create_range(b"k", b"m")
+    await c.node.propose(b"k", b"k:1")
+    before = c.node.host.group(group).member_id
+    c.stop(power_lost=True)
+    c.files = MemoryFiles()
+    await revive(c)
+    await until(lambda: group in c.node.host.groups and c.node.host.group(group).caught_up)
+    assert c.node.host.group(group).member_id != before
+    assert await c.node.propose(b"k", b"k:2") == 2
+
+
+@simulated
+async def test_broken_ranges_can_be_dropped(fleet):
+    a, _, c = await start(fleet, 3)
+    await a.node.create_range(b"k", b"m")
+    with pytest.raises(StateMachineFailed):
+        await a.node.propose(b"k", b"no colon")
+    await trio.sleep(3)
+    await a.node.drop_range(b"k")
+    await fleet.place(group := await a.node.create_range(b"k", b"m"), c)
+    c.stop(power_lost=False)
+    with pytest.raises(NoLeader):
+        await a.node.drop_range(b"k")
+    await a.node.drop_range(b"k", force=True)
+    await revive(c)
+    await until(lambda: ("discard", group) in c.calls)
+
+
+@simulated
+async def test_drops_follow_unreported_splits_and_merges(fleet):
+    a, *_ = await start(fleet, 3)
+    await a.node.create_range(b"a", b"z")
+    await a.node.propose(b"p", b"p:1")
+    await a.node.split(b"m")
+    await a.node.drop_range(b"a")
+    assert await a.node.propose(b"p", b"p:2") == 2
+    await a.node.create_range(b"a", b"m")
+    await reshape(a.node.merge, b"m")
+    await a.node.drop_range(b"a")
+    await trio.sleep(3)
+    assert a.node.status().groups == ()
+    assert [len(host.node.host.groups) for host in fleet.hosts] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("ranges", ["auto", "explicit"])
+@simulated
+async def test_created_ranges_neither_split_nor_merge_automatically(fleet, ranges):
+    (a,) = await start(fleet, 1, ranges)
+    await a.node.drop_range(b"")
+    groups = [await a.node.create_range(*keys) for keys in ((b"a", b"m"), (b"m", b"p"), (b"p", b"z"))]
+    await a.node.configure(paused=False, merge_after_s=1, split_after_s=0, split_operations=5)
+    for number in range(200):
+        await a.node.propose(b"a%d" % (number * 7 % 20), b"a:1")
+        await trio.sleep(0.05)
+    assert [each.id for each in a.node.status().groups] == groups
+
+
+@simulated
+async def test_nothing_new_is_logged_while_a_host_is_older(fleet, monkeypatch):
+    (a,) = await start(fleet, 1, "auto")
+    monkeypatch.setattr(Group, "older_host", lambda _, protocol: "old:1" if protocol > 8 else None)
+    for call in (a.node.drop_range, partial(a.node.create_range, b"a"), partial(once, a, item=b"1")):
+        with pytest.raises((MembershipRejected, ProposalDropped), match="old:1"):
+            await call(b"k")
+
+
+# --- idempotency keys --------------------------------------------------------------------------------------
+
+
+def once(host, key, item):
+    return host.node.propose(key, key + b":" + item, idempotency_key=item)
+
+
+@pytest.mark.parametrize("threads", [1, 3])
+@simulated
+async def test_a_repeat_returns_the_first_result_whatever_happened_since(fleet, threads):
+    a, b, c, d = hosts = await start(fleet, 4, machine_threads=threads, snapshot_keep_entries=0)
+    group = await a.node.create_range(b"a", b"z")
+
+    async def check():
+        for host in hosts:
+            assert [await once(host, key, item) for key in (b"b", b"m") for item in (b"1", b"2")] == [
+                1,
+                2,
+            ] * 2
+
+    await check()
+    with pytest.raises(IdempotencyError):
+        await d.node.propose(b"b", b"b:other", idempotency_key="1")
+    for change in (
+        partial(restart, *hosts),
+        partial(fleet.place, group, b, c, d),
+        lambda: reshape(a.node.split, b"m"),
+        partial(restart, *hosts),
+        lambda: reshape(a.node.merge, b"m"),
+        partial(fleet.place, group, a),
+    ):
+        await change()
+        await check()
+    fleet.epoch_s += 86_400
+    await trio.sleep(3)
+    assert await once(a, b"b", b"1") == 3
+    assert len(a.node.host.group(group).machine.receipts) == 1
+
+
+@simulated
+async def test_a_lost_reply_is_retried_and_never_reported_as_not_applied(fleet):
+    *replicas, d = await start(fleet, 4)
+    await d.node.create_range(b"k", b"m")
+    losses = [[]]
+
+    async def lose(send):
+        answer = await send()
+        if not losses:
+            return answer
+        for host in losses.pop():
+            host.stop(power_lost=False)
+        raise OutcomeUnknown
+
+    intercept(d, CALL, lose)
+    assert await once(d, b"k", b"1") == 1
+    losses.append(replicas)
+    with pytest.raises(OutcomeUnknown):
+        await once(d, b"k", b"2")
+    await revive(*replicas)
+    assert await once(d, b"k", b"2") == 2
+
+
+@simulated
+async def test_a_durable_machine_without_the_hook_refuses_keys(fleet, monkeypatch):
+    monkeypatch.setattr(Lists, "applied_index", property(lambda _: 0))
+    (a,) = await start(fleet, 1, "auto")
+    with pytest.raises(ProposalDropped, match="find_receipt"):
+        await once(a, b"k", b"1")
+    assert await a.node.propose(b"k", b"k:1") == 1
+
+
+# --- entries -----------------------------------------------------------------------------------------------
+
+
+@simulated
+async def test_entries_resume_anywhere_and_leave_out_repeats(fleet):
+    a, b, c, d = hosts = await start(fleet, 4)
+    group = await a.node.create_range(b"k", b"m")
+    for item in (b"1", b"2", b"3"):
+        async with trio.open_nursery() as nursery:
+            for host in hosts:
+                nursery.start_soon(once, host, b"k", item)
+    applied = await a.node.query(b"k", b"k")
+    assert len(applied) == 3 < applied[-1][0] - applied[0][0], "repeats are in the log"
+    await fleet.place(group, b, c, d)  # the log of `d` starts at a snapshot
+    for host in hosts:
+        for seen, after in enumerate([0, applied[0][0], applied[1][0]]):
+            assert await take(host.node.entries(b"k", after=after), 3 - seen) == applied[seen:]
+
+
+@pytest.mark.parametrize(("polls", "within_s"), [(1024, 0.3), (0, 1)])
+@simulated
+async def test_waiting_readers_let_the_group_quiesce(fleet, monkeypatch, polls, within_s):
+    monkeypatch.setattr(tailing, "POLLS_MAX", polls)
+    a, *_ = hosts = await start(fleet, 4)
+    group, seen = await a.node.create_range(b"k", b"m"), []
+
+    async def read(host):
+        entries = host.node.entries(b"l")
+        seen.append((await anext(entries)).key)
+        with pytest.raises(NoSuchRange):
+            await anext(entries)
+
+    async with trio.open_nursery() as nursery:
+        for host in hosts:
+            nursery.start_soon(read, host)
+        await trio.sleep(4)
+        for _ in range(70):
+            assert all(host.node.host.group(group).at_rest for host in hosts[:3])
+            await trio.sleep(0.1)
+        await a.node.propose(b"k", b"k:1")
+        await trio.sleep(within_s)
+        assert seen == [b"k"] * 4
+        await a.node.drop_range(b"k")
+
+
+@simulated
+async def test_compaction_is_an_error_with_a_place_to_resume(fleet):
+    (a,) = await start(fleet, 1, snapshot_keep_entries=2)
+    group = a.node.host.group(await a.node.create_range(b"k", b"m"))
+    await a.node.propose_many([(b"k", b"k:1")] * 9)
+    await group.snapshot()
+    await trio.sleep(1)
+    for entries in (group.entries(), a.node.entries(b"k")):
+        with pytest.raises(EntriesCompacted) as raised:
+            await anext(entries)
+    assert await take(a.node.entries(b"k", raised.value.index), 2) == (await a.node.query(b"k", b"k"))[-2:]
+    with pytest.raises(RangeChanged, match="no index"):
+        await anext(a.node.entries(b"k", 99))
+
+
+@simulated
+async def test_splits_and_merges_end_the_stream(fleet):
+    a, *_, d = await start(fleet, 4)
+    left = await a.node.create_range(b"a", b"z")
+    await a.node.propose(b"p", b"p:before")
+    right = await a.node.split(b"m")
+    await a.node.host.group(left).propose(pack(b"p", b"p:misrouted"))
+    await a.node.propose_many([(b"b", b"b:after"), *[(b"p", b"p:after")] * 15])
+    entries = d.node.entries(b"b")
+    assert (await anext(entries)).data == b"p:before"
+    with pytest.raises(RangeChanged, match="split") as split:
+        await anext(entries)
+    lower, upper = (d.node.entries(key, split.value.index) for key in (b"b", b"p"))
+    middle, raw = (await take(upper, 15))[10][0], a.node.host.group(right).entries(99)
+    await reshape(a.node.merge, b"m")
+    await a.node.propose_many([(b"p", b"p:merged")] * 20)
+    assert (await anext(lower)).data == b"b:after"
+    for entries in (lower, upper, d.node.entries(b"p", middle)):
+        with pytest.raises(RangeChanged, match="merged") as merge:
+            await anext(entries)
+        resumed = d.node.entries(b"p", merge.value.index, group=merge.value.group)
+        assert await take(resumed, 20) == (await a.node.query(b"p", b"p"))[-20:]
+    with pytest.raises(GroupMerged):
+        await anext(raw)
+
+
+# --- all of it, under faults -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("MULTIRAFT_TENANT_SEEDS", "2"))))
+@simulated
+async def test_tenants_come_and_go_under_faults(fleet, seed):
+    source = random.Random(seed)
+    client, *others = hosts = await start(fleet, 5, machine_threads=1 + seed % 2, snapshot_interval_entries=8)
+
+    async def insist(call):
+        """Through random hosts, which may die."""
+        for _ in range(60):
+            if (host := source.choice(hosts)).ready:
+                outcome = []
+
+                async def attempt(host=host, outcome=outcome):
+                    try:
+                        outcome.append(await call(host))
+                    except MultiraftError as error:
+                        outcome.append(error)
+
+                (tasks := host.tasks).start_soon(attempt)
+                await until(lambda: outcome or host.tasks is not tasks)  # noqa: B023 - awaited here
+                if outcome and not isinstance(outcome[0], (NoLeader, OutcomeUnknown, ProposalDropped)):
+                    return outcome[0]
+        pytest.fail("no host answers")
+
+    async def tenant(key):
+        for _ in range(2):
+            group = await insist(lambda host: host.node.create_range(key, key + b"~"))
+            entries, seen = client.node.entries(key), []
+            for count in range(1, 9):
+                assert await insist(partial(once, key=key, item=b"%d" % count)) == count
+                while len(seen) < count:
+                    with suppress(NoLeader):
+                        seen += await take(entries, 1)
+                if count % 4 == 0:
+                    with suppress(NoLeader, OutcomeUnknown):
+                        await client.node.move(group, [each.address for each in source.sample(hosts, 3)])
+                await trio.sleep(source.random())
+            assert await insist(lambda host: host.node.query(key, key)) == seen
+            assert await insist(lambda host: host.node.drop_range(key)) is None
+            assert isinstance(await insist(lambda host: host.node.query(key, key)), NoSuchRange)
+
+    async with trio.open_nursery() as nursery:
+        for key in (b"a", b"b", b"c"):
+            nursery.start_soon(tenant, key)
+        while nursery.child_tasks:
+            victim = source.choice(others)
+            isolate(fleet, victim) if source.random() < 0.4 else victim.stop(power_lost=True)
+            await trio.sleep(3 * source.random())
+            fleet.network.unblock_all()
+            victim.restart()
+            await trio.sleep(2 * source.random())
+    await until(lambda: all(host.ready and len(host.node.host.groups) == 1 for host in hosts))
