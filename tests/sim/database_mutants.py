@@ -297,7 +297,7 @@ def a_backup_checks_only_what_it_has_pinned_again(patch):
         return 2, second
 
     async def keep_second_pins(real, self, backup, number, *rest):
-        return await real(self, pins._Backup() if number == 3 else backup, number, *rest)
+        return await real(self, pins.Pinned() if number == 3 else backup, number, *rest)
 
     patch.setattr(cut.Backups, "_cut", find)
     wrap(patch, pins.Pins, "_pin", keep_second_pins)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 KEY_BYTES_MAX: Final = 4096
@@ -37,3 +38,21 @@ def check_key(key: bytes) -> None:
 def check_bytes(value: bytes, what: str) -> None:
     if not isinstance(value, bytes):
         raise TypeError(f"{what} must be bytes, not {type(value).__name__}")
+
+
+def checked_keys(keys: Iterable[bytes]) -> list[bytes]:
+    if isinstance(keys, (bytes, str)):
+        raise TypeError("expected several keys, such as a list, not one")
+    keys = [*keys]
+    for key in keys:
+        check_key(key)
+    return keys
+
+
+def key_before(end: bytes | None) -> bytes:
+    """The highest valid key below `end`, which must be above the first one."""
+    if end is None:
+        return b"\xff" * KEY_BYTES_MAX
+    if len(end) > KEY_BYTES_MAX or not end[-1]:
+        return end[:-1][:KEY_BYTES_MAX]
+    return (end[:-1] + bytes([end[-1] - 1])).ljust(KEY_BYTES_MAX, b"\xff")

@@ -1,10 +1,12 @@
-"""Holds back the new writes of one host for a limited time. Backups need it for progress, not for safety."""
+"""Holds back the new writes of one host for a limited time. Cuts need it for progress, not for safety."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import trio
+
+from multiraft.ranges.model.spans import EVERYTHING, Span, overlap, within
 
 
 class Pause:
@@ -12,23 +14,28 @@ class Pause:
 
     def __init__(self) -> None:
         self.held: list[Callable[[], None]] | None = None
-        self._holders = 0
+        self._spans: list[Span] = []
 
-    def begin(self) -> None:
-        self._holders += 1
+    def begin(self, span: Span) -> None:
+        self._spans.append(span)
         self.held = self.held or []
 
-    def end(self) -> None:
+    def end(self, span: Span) -> None:
         """What is held is released even if pauses overlap, so that no write waits for more than one."""
-        self._holders -= 1
+        self._spans.remove(span)
         held, self.held = self.held or [], None
         for resume in held:
             resume()
-        if self._holders:
+        if self._spans:
             self.held = []
 
-    async def wait(self) -> None:
-        if self.held is not None:
+    def covers(self, keys: bytes | Span) -> bool:
+        return any(
+            within(keys, *each) if isinstance(keys, bytes) else overlap(keys, each) for each in self._spans
+        )
+
+    async def wait(self, used: Iterable[bytes | Span] = (EVERYTHING,)) -> None:
+        if self.held is not None and any(map(self.covers, used)):
             ended = trio.Event()
             self.held.append(ended.set)
             await ended.wait()
