@@ -20,6 +20,7 @@ from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.functions import AnyFunction, by_name
 from multiraft.ranges.requests.housekeeping import Housekeeping
+from multiraft.ranges.requests.idle_clients import forget_idle_clients
 from multiraft.ranges.requests.legacy import LegacyClient
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.previews import PREVIEW, Previews
@@ -67,7 +68,8 @@ async def open_database(
         directory: The name of the RocksDB directory inside `data_dir`. With another name than the default,
             the caller must make sure that `data_dir` is not another application's.
         report: Called with what the start is waiting for.
-        large_values: If False, a value or a call's arguments must fit one log entry (`max_proposal_bytes`).
+        large_values: If False, a value or a call's arguments must fit one log entry (`max_proposal_bytes`),
+            unless it comes from `connect`.
 
     Raises:
         ConfigError: A function is not declared or its name is taken, or the data directory belongs to another
@@ -153,6 +155,7 @@ async def running(
             "functions": {name: attrs.asdict(each) for name, each in [*machines.runner.usage.items()]},
             "unswitched": tuple(switch.waiting_for()),
         }
+        nursery.start_soon(forget_idle_clients, proposer, machines)
         await peers.refresh()
         yield database
         with trio.move_on_after(CLEANUP_S):

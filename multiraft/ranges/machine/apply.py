@@ -21,6 +21,7 @@ from multiraft.ranges.model.commands import (
     Command,
     Expected,
     Expire,
+    Forget,
     Prepare,
     Recover,
     Resolve,
@@ -154,9 +155,13 @@ def _footprint(machine: RangeMachine, body: Body) -> Footprint:
 
 def _is_plainly_admitted(machine: RangeMachine, pending: Pending, body: Body) -> bool:
     """A shortcut for `_admit` in the usual case, without a footprint."""
-    if body.evaluation is None or body.checks or pending.locks is not None:
+    if body.checks or pending.locks is not None:
         return False
     start, end = machine.span.start, machine.span.end
+    if body.evaluation is None:
+        if len(body.calls) != 1 or body.calls[0][0] != PUT:
+            return False
+        return bool(start <= body.calls[0][1] and (end is None or body.calls[0][1] < end))
     for guard in body.evaluation.guards:
         if guard[0] < start or (end is not None and guard[0] >= end):
             return False
@@ -190,7 +195,9 @@ def _commit(
     max_bytes = max(BYTES_MAX, len(body.data)) if body.max_bytes is None else body.max_bytes
     footprint = None if _is_plainly_admitted(machine, pending, body) else _footprint(machine, body)
     if token is not None:
-        machine.check_keys(Footprint({token.anchor: False}))
+        span = machine.span
+        if token.anchor < span.start or (span.end is not None and token.anchor >= span.end):
+            machine.check_keys(Footprint({token.anchor: False}))
         idempotency.check_unused(keys, token)
         if type(token.results) is int:
             token = token._replace(results=assemble(pending, id_, RESULTS, token.results))
@@ -335,7 +342,12 @@ def expire(machine: RangeMachine, pending: Pending, entry: Expire) -> None:
             idempotency.forget(machine.keys, anchor, key, entry.now)
 
 
-def rewind(machine: RangeMachine, _: Pending, entry: Rewind) -> bool:
+def forget(_: RangeMachine, pending: Pending, entry: Forget) -> None:
+    if pending.clients is not None:
+        pending.clients.forget(entry.before_us)
+
+
+def rewind(machine: RangeMachine, pending: Pending, entry: Rewind) -> bool:
     """Set back a time that a wrong clock has advanced. Returns False if it takes another entry."""
     keys = machine.keys
     if keys.time > entry.now + SKEW_MS:
@@ -343,6 +355,8 @@ def rewind(machine: RangeMachine, _: Pending, entry: Rewind) -> bool:
         if not keys.purge(lambda _: True):
             return False
         keys.time = entry.now
+        if pending.clients is not None:
+            pending.clients.rewind(1000 * (entry.now - SKEW_MS))
         keys.forget_past()
     return True
 
@@ -402,6 +416,7 @@ KINDS: Final[dict[type[Command], Callable[[RangeMachine, Pending, Any], object]]
     Sweep: sweep,
     Retain: retain,
     Trim: trim,
+    Forget: forget,
     Recover: recover,
 }
 

@@ -186,7 +186,7 @@ class RangeMachine(Divisible):
             self.machines.unswitched[self.group] = self
         if not keys.counted:
             self.machines.uncounted[self.group] = self
-        if keys.mixed or keys.side is not NO_PARTS:
+        if keys.mixed or keys.side is not NO_PARTS or (keys.pending is not None and keys.pending.clients):
             self.machines.expiring[self.group] = self
         if keys.pending is not None:
             self.machines.unresolved[self.group] = self

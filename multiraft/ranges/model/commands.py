@@ -31,7 +31,8 @@ from multiraft.ranges.model.values import dumps, loads
 FORMAT: Final = 2
 FORMAT_EFFECTS: Final = 3
 """A range *switches* to the rules of this format at its first such entry."""
-WRITE, PREPARE, SETTLE, RESOLVE, CLOSE, EXPIRE, REWIND, SWEEP, RETAIN, TRIM, CALLS, RECOVER = range(12)
+WRITE, PREPARE, SETTLE, RESOLVE, CLOSE, EXPIRE, REWIND, SWEEP, RETAIN, TRIM = range(10)
+CALLS, RECOVER, FORGET = range(10, 13)
 """In format 3, a WRITE with calls for the leader to run is a CALLS. The leader need not decode the others."""
 
 Call = Sequence[Any]
@@ -223,7 +224,16 @@ class Recover(NamedTuple):
     now: int
 
 
-Command = Write | Prepare | Settle | Resolve | Close | Expire | Rewind | Sweep | Retain | Trim | Recover
+class Forget(NamedTuple):
+    """Deletes the records of clients' slots whose last write is older. Only in format 3."""
+
+    key: bytes
+    before_us: int
+
+
+Command = (
+    Write | Prepare | Settle | Resolve | Close | Expire | Rewind | Sweep | Retain | Trim | Forget | Recover
+)
 
 _make: Final = tuple.__new__
 """Makes a record from all its fields, in a third of the time of its constructor."""
@@ -595,6 +605,7 @@ _KINDS: Final = {
     REWIND: _kind(Rewind),
     SWEEP: _kind(Sweep, keys=_list_of(_is_key)),
     RETAIN: _kind(Retain, end=_is_optional_bytes, epoch=_is_bytes, ms=_is_time),
+    FORGET: _kind(Forget, before_us=_is_time),
     TRIM: _kind(Trim, mark=_is_int),
     RECOVER: _kind(Recover),
 }

@@ -20,6 +20,7 @@ from multiraft.ranges.model.commands import (
     Clear,
     Close,
     Expire,
+    Forget,
     Prepare,
     Put,
     Resolve,
@@ -190,7 +191,7 @@ class Proposer:
             by_range.setdefault(self.router.ranges.find(start), []).append((start, end))
         await gather(resolve_all, [*by_range.values()])
 
-    async def repeatable(self, entry: Settle | Resolve | Close | Expire | Rewind | Trim) -> Any:
+    async def repeatable(self, entry: Settle | Resolve | Close | Expire | Rewind | Trim | Forget) -> Any:
         """Propose an entry that may be applied more than once."""
         key = entry.key or FIRST_KEY
         arguments = [key, encode(entry if entry.key else entry._replace(key=key), self.peers.format), None]

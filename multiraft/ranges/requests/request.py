@@ -20,7 +20,7 @@ from multiraft.ranges.model.limits import BYTES_MAX, KEYS_MAX, check_key
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.spans import lower
 from multiraft.ranges.model.timing import Timing
-from multiraft.ranges.model.tokens import Token
+from multiraft.ranges.model.tokens import ClientToken, Token
 from multiraft.ranges.model.values import SCALARS, copied
 from multiraft.ranges.requests.retry import Retry
 
@@ -110,6 +110,16 @@ class Request(Routed):
             else:
                 self.body = body_of(calls)
                 self.size = len(self.body.data) + OVERHEAD_BYTES
+            return
+        if (
+            write
+            and len(calls) == 1
+            and not reads
+            and type(token) is ClientToken
+            and token.anchor == calls[0][1]
+        ):
+            self.key, self.body = token.anchor, body_of(calls, (), token)
+            self.size = len(self.body.data) + OVERHEAD_BYTES
             return
         footprint = keys_of(calls, reads)
         scanned = [key for read in reads if isinstance(read, SeenSpan) for key in read.found]

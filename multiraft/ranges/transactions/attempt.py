@@ -35,7 +35,7 @@ from multiraft.ranges.model.limits import BYTES_MAX, TIME_MAX
 from multiraft.ranges.model.outcomes import BARRED_NOW, REPLAYED, code_of, error_of
 from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.timing import Timing, Window
-from multiraft.ranges.model.tokens import Replayed, Token, replayed
+from multiraft.ranges.model.tokens import ClientToken, Replayed, Token, replayed
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.previews import Preview, preview_ranges
 from multiraft.ranges.requests.proposer import DROP_BYTES, Proposer
@@ -154,6 +154,7 @@ class Attempt:
         self._retry = Retry(barred=Restart)
         self._max_bytes = max(BYTES_MAX, self._host.config.max_proposal_bytes)
         self._written_bytes = 0
+        self._large_values = proposer.large_values
         self._has_prepared = False
         self._held: bool | None = None
 
@@ -250,6 +251,7 @@ class Attempt:
 
     async def _commit(self, calls: Sequence[Call], reads: Sequence[Read], token: Token | None) -> list[Any]:
         work = Work(dict(enumerate(calls)), [*reads])
+        self._large_values |= type(token) is ClientToken
         if token is not None and token.results is None:
             token = token._replace(results=self._results)
         while True:
@@ -267,7 +269,7 @@ class Attempt:
             if size > self._room(home):
                 if own:
                     work = await self._prepare_all({home: own}, Work())
-                elif token and type(token.results) is not int and (self._proposer.large_values or self.slow):
+                elif token and type(token.results) is not int and (self._large_values or self.slow):
                     token = token._replace(results=await self._stage(self.anchor, RESULTS, token.results))
                 else:
                     raise TransactionTooLarge(
@@ -349,7 +351,7 @@ class Attempt:
             left.add(work.split_off_half())
         if not fits and work.calls:
             ((at, call),) = work.calls.items()
-            if call[0] != STAGED and (self._proposer.large_values or self.slow or call[0] == EFFECT):
+            if call[0] != STAGED and (self._large_values or self.slow or call[0] == EFFECT):
                 left.calls[at] = await self._stage_call(at, call)
                 return None
         try:

@@ -13,7 +13,7 @@ from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, Watch
 from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY, KEYS_MAX
 from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.timing import Late, Timing
-from multiraft.ranges.model.tokens import Replayed, Token
+from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
 from multiraft.ranges.model.values import copied
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, check_size
@@ -159,6 +159,8 @@ class Coordinator:
             raise
         if isinstance(result, ReadOnly) and not tx._written:
             token = None
+        elif type(result) is ClientToken:  # a client stamps its transaction only when it commits
+            token, result = result, None
         if token is not None:
             result = copied(result)
             token = token._replace(results=[result])
