@@ -1,4 +1,4 @@
-"""The tables of README.md and docs/comparison.md, made from what is in results/; plots.py calls this."""
+"""The tables of README.md, made from what is in results/; plots.py calls this."""
 
 from __future__ import annotations
 
@@ -15,8 +15,6 @@ from multiraft.cli.ycsb import WORKLOADS
 QUIET_PERCENT = 10
 """What others may take of the machine before a table says that its figures suffer from it."""
 README = ROOT / "bench" / "README.md"
-COMPARISON = ROOT / "docs" / "comparison.md"
-COMPARED_AT = 64
 
 Line = dict[str, Any]
 
@@ -477,18 +475,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
 }
 
 
-def beside(lines: Sequence[Line]) -> str:
-    """Of `peers`, what is as good as told by one depth: 64 writes outstanding."""
-    return peers([line for line in lines if line["row"]["outstanding"] == COMPARED_AT])
-
-
-PAGES: dict[Path, dict[str, Callable[[Sequence[Line]], str]]] = {
-    README: TABLES,
-    COMPARISON: {
-        "peers": beside,
-        "scaling": lambda lines: scaling([x for x in lines if x["row"]["load"] != "engine"]),
-    },
-}
+PAGES: dict[Path, dict[str, Callable[[Sequence[Line]], str]]] = {README: TABLES}
 """Which tables each page has."""
 
 
