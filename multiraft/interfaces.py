@@ -181,7 +181,8 @@ class StateMachine:
         """Raise to refuse merging `right` into this machine. The message goes to the caller of `Group.merge`.
 
         Runs on the right group's leader, in the host's thread, before anything is logged, so it may rely only
-        on state that splits and merges change. The default refuses all merges.
+        on state that splits and merges change. A cluster also asks other replicas periodically, to plan
+        moves. The default refuses all merges.
         """
         raise NotImplementedError(f"{type(self).__name__} cannot be merged")
 
@@ -465,7 +466,14 @@ class SnapshotStore(Protocol):
         Raises: StorageFull when it does not fit with so many bytes `beside` it: the leader offers it again.
         """
 
-    def prune(self, group: GroupId, keep: int, needed: Iterable[str] = (), below: Index = 0) -> None:
+    def prune(
+        self,
+        group: GroupId,
+        keep: int,
+        needed: Iterable[str] = (),
+        below: Index = 0,
+        spent: Iterable[str] = (),
+    ) -> None:
         """Delete all but the newest file and `keep` older ones, and those whose paths are `needed`.
 
         A newest file that stands below the index `below` is one of the older ones.

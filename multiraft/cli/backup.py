@@ -27,7 +27,7 @@ from multiraft.backup import (
     sync_directory,
 )
 from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host, json_option, timeout_option
-from multiraft.cli.exits import DONE, INCOMPLETE
+from multiraft.cli.exits import DONE, FAILED, INCOMPLETE
 from multiraft.cli.host import for_each
 from multiraft.cli.output import print_json
 from multiraft.counts import count
@@ -233,7 +233,7 @@ def restore(folder: Path, partial: bool, timeout_s: float, api: Api, as_json: bo
 
     Run it on that host's machine; other hosts can then join. Existing groups are left unchanged. The backup
     is verified first, and nothing is restored if it is incomplete. For a store, `multiraft serve --restore`
-    is simpler.
+    is simpler. The exit status is 1 if a group fails, or if the host already has all of them.
 
     \b
       multiraft restore /backup/monday --host 10.0.0.1:8001
@@ -273,12 +273,16 @@ def _restore_groups(folder: Path, partial: bool, timeout_s: float, api: Api, as_
         api.post(f"groups/{group_id}/restore", {"snapshot": str(files[group_id])}, timeout_s)
         return "restored"
 
-    return for_each(
+    kept = here & files.keys()
+    if 0 < len(kept) < len(files):  # as when an interrupted restore is repeated
+        click.echo(f"warning: not restoring {count(len(kept), 'group')} that the host already has", err=True)
+    status = for_each(
         list(files),
         make,
         as_json,
         nothing=f"nothing was restored: {api.place} already has these groups. Restore onto an empty host",
     )
+    return FAILED if len(kept) == len(files) else status
 
 
 def _saved_before(folder: Path) -> str:

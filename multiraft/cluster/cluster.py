@@ -23,7 +23,7 @@ from multiraft.cluster.routing.wire import plain
 from multiraft.cluster.settings import PROTOCOLS, Settings
 from multiraft.cluster.splitter import Splitter
 from multiraft.cluster.standing import key_range, present, stamp
-from multiraft.cluster.status import ClusterStatus
+from multiraft.cluster.status import ClusterStatus, incomplete_ranges
 from multiraft.cluster.table import HostRow, HostState
 from multiraft.cluster.tailing import ENTRIES, RangeEntries, Tailing
 from multiraft.cluster.uniter import Uniter
@@ -432,6 +432,10 @@ class Cluster(Joining):
             f"the cluster manages the members of group {group}: use `multiraft cluster move`, `drain` or "
             "`remove`"
         )
+
+    def incomplete_ranges(self) -> int:
+        """See `Keeper`."""
+        return incomplete_ranges(self.router.table)
 
     def hosts_of(self, group: GroupId) -> list[str]:
         """See `Keeper`."""

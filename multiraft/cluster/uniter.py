@@ -19,6 +19,7 @@ import cbor2
 import trio
 
 from multiraft import cbor
+from multiraft.cluster.mergeable import accepts
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.sizes import QUARTER
@@ -137,7 +138,7 @@ class Uniter:
             if group.id not in self.small or group.failed is not None or keys is None:
                 continue
             other = ends.get(keys.start) if keys.start else None
-            if other is not None and _places(other).keys() == _places(group).keys():
+            if other is not None and _places(other).keys() == _places(group).keys() and accepts(other, group):
                 if other.id in self.small:
                     continue  # it is taken in itself
                 before[group] = other
@@ -166,6 +167,8 @@ class Uniter:
         while keys is not None and keys.end is not None and len(row) < most:
             following = starts.get(keys.end)
             if following is None or _places(following).keys() != places:
+                break
+            if not accepts(row[-1] if row else group, following):
                 break
             row.append(following)
             keys = key_range(following)

@@ -359,7 +359,8 @@ async def test_all_groups_are_backed_up_and_restored(
         assert re.search(r"has a backup from 2\d{3}-\d\d-\d\d .* a new directory for a new backup$", again)
         assert await good(capsys, c, "restore", folder) == "2 of 2 groups restored\n"
         assert [await c.group(group).query("ann") for group in (5, 6)] == [5, 6]
-        assert "already has these groups" in await good(capsys, c, "restore", folder)
+        refused = await run(capsys, c, "restore", folder)
+        assert (refused.status, "already has these groups" in refused.out) == (1, True)
         for group in (5, 6):
             await c.remove_group(group)
         assert (folder / "groups.json").read_text() == '{"format": 1, "groups": [5, 6], "all_keys": false}'
