@@ -215,7 +215,8 @@ class Router(Routes):
                         self.ranges.update(Range(asked.id, asked.key_range.start, asked.key_range.end))
                     return value
             self.host.check_open()
-            if trio.current_time() >= until:
+            was_dropped = key is not None and self.table.allocation.gap_at(key)  # the next round says so
+            if trio.current_time() >= until and not was_dropped:
                 raise NoLeader(f"{'a group' if key is None else f'key {key!r}'} was not found: {tried}")
             await trio.sleep(pause)
             pause = min(2 * pause, PAUSE_S_MAX)
