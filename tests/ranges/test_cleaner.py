@@ -11,9 +11,7 @@ from pathlib import Path
 import pytest
 
 from multiraft.ranges.machine.machine import RangeMachines
-from multiraft.ranges.state.cleaner import FREED_BYTES_MIN, Cleaner
-from multiraft.ranges.state.rows import DELETED, Space, after
-from multiraft.testing.simulator.rows import MemoryRows
+from multiraft.ranges.state.rows import DELETED, after
 from tests.ranges.machines import (
     encode_delete,
     encode_operations,
@@ -92,9 +90,9 @@ def test_the_room_of_small_groups_comes_back_together(
     def noted(name: str) -> Callable[..., None]:
         call = getattr(machines.state.database, name)
 
-        def noting(*given: object) -> None:
+        def noting(*given: object, **options: object) -> None:
             done.append(name)
-            call(*given)
+            call(*given, **options)
 
         return noting
 
@@ -143,17 +141,3 @@ def test_fields_of_deleted_hashes_are_deleted_at_the_next_start(tmp_path: Path) 
     assert second(1).applied_index == 2
     until(lambda: not list(second.state.database.iterate(space.fields, after(space.fields))))
     second.close()
-
-
-@pytest.mark.parametrize(("free_disk", "expected"), [(8, 2), (5, 3)])
-def test_a_file_is_compacted_once_a_quarter_is_deleted_and_the_rest_fits_the_disk(free_disk, expected):
-    rows, space, compacted = MemoryRows(), Space.of(1), []
-    rows.files_between = lambda *_: [(space.keys, space.keys + b"z", 8 * FREED_BYTES_MIN)]
-    rows.can_merge = lambda size: size <= free_disk * FREED_BYTES_MIN
-    rows.compact = lambda *span: compacted.append(span)
-    cleaner = Cleaner(rows)
-    cleaner._add = lambda job: job()
-    for _ in range(expected):
-        assert not compacted
-        cleaner.freed(space, FREED_BYTES_MIN)
-    assert compacted

@@ -14,7 +14,7 @@ from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.ranges import Seen, UnknownFunction, WatchConflict, function
 from multiraft.ranges.feeds import pages
-from multiraft.ranges.requests import housekeeping, replica
+from multiraft.ranges.requests import expiry, housekeeping, replica
 from multiraft.ranges.requests.long_polls import CHECK_S
 from multiraft.ranges.requests.proposer import Proposer
 from tests.ranges.hosts import FUNCTIONS, add, lease, listed, push, until
@@ -167,7 +167,7 @@ async def test_an_item_expires_at_its_millisecond_and_stays_expired_for_a_slower
 
 @simulated
 async def test_the_leader_deletes_each_item_when_it_has_expired(fleet, monkeypatch):
-    monkeypatch.setattr(housekeeping, "SWEEP_KEYS", 2)
+    monkeypatch.setattr(expiry, "SWEEP_KEYS", 2)
     (db,) = await start(fleet, 1)
     for number, seconds in enumerate([9, 1, 1, 1, 5, 5, 100]):
         await db.call(lease, b"m%d" % number, b"", 1000 * seconds)

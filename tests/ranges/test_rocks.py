@@ -16,6 +16,7 @@ import pytest
 
 from multiraft.errors import StorageFailed
 from multiraft.ranges.state import rocks
+from multiraft.ranges.state.levels import overlapping
 from multiraft.ranges.state.rocks import Database
 
 MISSES = 100
@@ -211,6 +212,6 @@ def test_a_write_during_a_flush_needs_the_next_one(tmp_path):
         database.write({b"before": b""})
         database._with_room = flush_then_write
         database.flush()
-        assert not database.files_between(b"d", b"e")
+        assert not overlapping(database.files(), [(b"d", b"e")])
         database.flush()
-        assert database.files_between(b"d", b"e")
+        assert overlapping(database.files(), [(b"d", b"e")])

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import partial
-from itertools import islice
 from typing import Final
 
 import trio
@@ -12,29 +10,24 @@ import trio
 from multiraft.cluster.standing import leads
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
-from multiraft.ranges.machine import idempotency
-from multiraft.ranges.machine.keyspace import NO_PARTS
 from multiraft.ranges.machine.machine import RangeMachine, RangeMachines
 from multiraft.ranges.model.commands import (
     Expire,
     Trim,
 )
-from multiraft.ranges.model.limits import TIME_MAX
+from multiraft.ranges.requests.expiry import SWEEP_KEYS, Expiry
 from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.requests.recovery import Recovery
-from multiraft.ranges.requests.replica import NotHere, machine_of
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import gather
-from multiraft.ranges.state.rows import KEY_AT, NUMBER
 
 INTERVAL_S: Final = 1.0
 ABANDONED_S: Final = 10.0
 """A lock or commit record that is this old is recovered, even if nothing waits for it."""
 RECEIPTS_S: Final = 600.0
 """A receipt or tombstone expires after at least this long."""
-SWEEP_KEYS: Final = 500
-TOKEN_SCANS: Final = 8
-"""How often a range's idempotency rows are read during `idempotency_s`, at most."""
+DISK_LOOKS: Final = 10
+"""Checks of the free space per interval, while it is short and rows are written."""
 
 
 class Housekeeping:
@@ -98,23 +91,20 @@ class Housekeeping:
             machine.aging = now, machine.mark
 
     async def watch_expiry(self) -> None:
+        self._tasks.nursery.start_soon(self._watch_disk)
+        expiry = Expiry(self._sender, self._machines)
         while True:
             await trio.sleep(INTERVAL_S)
-            if not self._host.groups:
-                continue
-            await self._tasks.in_thread(self._machines.state.database.watch_room)
-            now = self._host.now_ms()
-            for group_id, machine in [*self._machines.expiring.items()]:
-                keys = machine.keys
-                items_due = keys.mixed and keys.next_moment <= now
-                tokens_due = keys.side is not NO_PARTS and keys.next_token_expiry <= now
-                group = self._host.groups.get(group_id) if items_due or tokens_due else None
-                if group is not None and leads(group):
-                    with suppress(MultiraftError, NotHere):  # the next round, or the next leader, continues
-                        if items_due:
-                            await self._expire_items(group, now)
-                        if tokens_due:
-                            await self._expire_tokens(group, now)
+            expiry.start_due()
+
+    async def _watch_disk(self) -> None:
+        written, hurries = 0, False
+        while True:
+            await trio.sleep(INTERVAL_S / DISK_LOOKS if hurries else INTERVAL_S)
+            state = self._machines.state
+            state.cleaner.reclaimer.set_disk_full(self._host.disk_full is not None)
+            is_short = await self._tasks.in_thread(state.database.watch_room)
+            hurries, written = is_short and state.database.written != written, state.database.written
 
     async def _trim_history(self, machine: RangeMachine) -> None:
         with suppress(MultiraftError):
@@ -137,39 +127,3 @@ class Housekeeping:
                     due.append(machine)
             if due:
                 await gather(self._trim_history, due)
-
-    async def _expire_items(self, group: Group, now: int) -> None:
-        keys = machine_of(group).keys
-        # Start where the last round ended: there can be thousands of deleted rows before.
-        rows = keys.parts.by_moment(keys.rows.iterate, keys.next_moment)
-        earliest, keys.next_moment = keys.next_moment, TIME_MAX  # a write meanwhile lowers it again
-        try:
-            while some := await self._tasks.in_thread(lambda: [row for row, _ in islice(rows, SWEEP_KEYS)]):
-                due = [
-                    row[KEY_AT + NUMBER.size :] for row in some if NUMBER.unpack_from(row, KEY_AT)[0] <= now
-                ]
-                await self._sender.replicas.sweep(group, now, due)
-                if len(due) < len(some):
-                    earliest = NUMBER.unpack_from(some[len(due)], KEY_AT)[0]
-                    return
-            earliest = TIME_MAX
-        finally:
-            keys.next_moment = min(keys.next_moment, earliest)
-
-    async def _expire_tokens(self, group: Group, now: int) -> None:
-        machine = machine_of(group)
-        keys, earliest = machine.keys, TIME_MAX
-        rows = keys.side.by_anchor(keys.rows.iterate)
-        read = partial(idempotency.find_expired, rows, now, group.largest_proposal // 4)
-        keys.next_token_expiry = TIME_MAX
-        try:
-            while True:
-                found, later = await self._tasks.in_thread(read)
-                earliest = min(earliest, later)
-                if not found:
-                    break
-                await self._proposer.repeatable(Expire(machine.span.start, now, tokens=found))
-        except MultiraftError:
-            earliest = now
-        pause_ms = int(self._sender.router.settings.idempotency_s * 1000 / TOKEN_SCANS)
-        keys.next_token_expiry = min(keys.next_token_expiry, max(earliest, now + pause_ms))

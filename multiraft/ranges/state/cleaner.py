@@ -5,36 +5,35 @@ deleted as a range, and RocksDB drops it from its files as it merges them, file 
 written down when it begins (`DELETED`, and "g" rows), so a host that ends in between goes on at its next
 start.
 
-Files have rows of many groups, and to merge them writes the rest again. So that waits until it is worth it:
-where copies move, dozens of small groups leave a host in a second, and all others wait for the same disk.
+The same thread runs the compactions of reclaimer.py, between deletions.
 """
 
 from __future__ import annotations
 
 import threading
+import time
 from collections import deque
-from collections.abc import Callable, Iterable
-from functools import partial
-from itertools import chain, islice, starmap
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from itertools import chain, islice
 from typing import Final
 
 from multiraft.errors import StorageFailed
 from multiraft.logs import get_logger
+from multiraft.ranges.state.levels import overlapping
 from multiraft.ranges.state.parts import Parts
+from multiraft.ranges.state.reclaimer import Reclaimer
 from multiraft.ranges.state.rocks import Database
-from multiraft.ranges.state.rows import DELETED, Space, after
+from multiraft.ranges.state.rows import DELETED, IDEMPOTENCY, Space, after
 from multiraft.ranges.state.shares import by_anchor, deleted_share, others, ranges_in_order, read_deleted
 from multiraft.ranges.state.sizes import Size
 from multiraft.types import KeyRange
 
-FREED_BYTES_MIN: Final = 16 << 20
-"""Bytes of deleted keys in a space before their room is looked for."""
-FREED_SHARE: Final = 4
-"""What is deleted also has to be one part in so many of the files where it was."""
-DROPPED_MAX: Final = 1000
-"""Small groups whose room is still to be given back. That of earlier ones comes with RocksDB's own merges."""
+MEASURED_BYTES_MAX: Final = 64 << 20
+"""Rows are read to count their bytes before they are deleted. Beyond this, their files count instead."""
 IDLE_S: Final = 1.0
-"""Interval between checks for tombstones that slow readers down."""
+"""Interval between checks for files to compact."""
 FIELDS_AT_ONCE: Final = 1000
 """Rows of a deleted hash that are deleted one by one. More go as a range, which slows reads nearby until it
 is merged, so there must not be many."""
@@ -48,10 +47,10 @@ class Cleaner:
     def __init__(self, database: Database) -> None:
         self._database = database
         self._jobs: deque[Callable[[], None]] = deque()
-        self._freed: dict[int, int] = {}
-        """Bytes of keys that were deleted, by the number of the space."""
-        self._dropped: deque[tuple[Space, int]] = deque(maxlen=DROPPED_MAX)
-        """Whole spaces that were deleted, and what was in them, about."""
+        self.reclaimer = Reclaimer(database)
+        self.freed = self.reclaimer.freed
+        self._orphans: set[int] = set()
+        """Spaces for which `_delete_fields` is queued."""
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
         self._closing = False
@@ -66,17 +65,24 @@ class Cleaner:
         """Delete a space, or these keys in one that others share, where that is written down."""
         self._add(lambda: self._delete(space) if keys is None else self._delete_share(space, keys))
 
-    def freed(self, space: Space, size: int) -> None:
-        """`size` bytes of keys were deleted in `space`."""
-        total = self._freed.pop(space.number, 0) + size
-        if total >= FREED_BYTES_MIN:
-            self._add(lambda: self._give_back(space, total))
-        else:
-            self._freed[space.number] = total
+    def compact(self) -> Future[None]:
+        """Compact all files, after the deletions that are queued."""
+        done: Future[None] = Future()
+
+        def finish(request: Future[None]) -> None:
+            if (error := request.exception()) is None:
+                done.set_result(None)
+            else:
+                done.set_exception(error)
+
+        self._add(lambda: self.reclaimer.request().add_done_callback(finish))
+        return done
 
     def hashes(self, space: Space) -> None:
         """Hashes were deleted in `space`, whose fields are still there."""
-        self._add(lambda: self._delete_fields(space))
+        if space.number not in self._orphans:
+            self._orphans.add(space.number)
+            self._add(lambda: self._delete_fields(space))
 
     def _add(self, job: Callable[[], None]) -> None:
         with self._changed:
@@ -89,15 +95,22 @@ class Cleaner:
             self._changed.notify()
 
     def _run(self) -> None:
+        due = 0.0
         while True:
             with self._changed:
                 if not self._jobs and not self._closing:
-                    self._changed.wait(IDLE_S)
+                    self._changed.wait(due - time.monotonic())
                 if self._closing:
                     return
-                job = self._jobs.popleft() if self._jobs else self._database.compact_deleted
             try:
-                job()
+                for _ in range(len(self._jobs)):
+                    if not self._closing:
+                        self._jobs.popleft()()
+                if time.monotonic() >= due and not self._closing:
+                    due = time.monotonic() + IDLE_S
+                    self._database.compact_deleted()
+                    if self.reclaimer.step():
+                        due = 0.0
             except StorageFailed as error:
                 if not self._closing:
                     # Nothing is lost by that, and a broken disk stops the host where it matters.
@@ -106,72 +119,49 @@ class Cleaner:
     def _delete(self, space: Space) -> None:
         database = self._database
         size, _ = Size(Parts((space,)), database).read()
+        size += self._measure(space.start + IDEMPOTENCY, space.end)  # with the changes of feeds
         database.replace(space.start, space.end, {DELETED + space.start: None})
-        self._freed.pop(space.number, None)
-        files = database.files_between(space.start, space.end)
-        if any(first >= space.start and last < space.end for first, last, _ in files):
-            self._compact(space)  # whole files of it only have to be dropped
-            return
-        self._dropped.append((space, size))
-        freed = sum(size for _, size in self._dropped)
-        if freed >= FREED_BYTES_MIN:
-            spaces = sorted((each for each, _ in self._dropped), key=lambda each: each.number)
-            files = database.files_between(spaces[0].start, spaces[-1].end)
-            files = [each for each in files if any(_lies_in(each, space) for space in spaces)]
-            if self._is_worth(freed, files):
-                self._dropped.clear()
-                for first, last, _ in files:
-                    if not self._closing:
-                        database.compact(first, last + b"\0")
+        self.freed(space, size)
+
+    def _measure(self, start: bytes, end: bytes) -> int:
+        size = self._database.live_bytes(start, end, MEASURED_BYTES_MAX)
+        if size <= MEASURED_BYTES_MAX:
+            return size
+        return max(size, sum(each.size for each in overlapping(self._database.files(), [(start, end)])))
 
     def _delete_share(self, space: Space, keys: KeyRange) -> None:
         """The keys' own rows go last: they say which others there are in tables of another order."""
         database, size = self._database, 0
-        *_, (start, end) = ranges_in_order(space, keys)
+        fields, _, (start, end) = ranges_in_order(space, keys)
         rows = database.iterate(max(start, space.keys + b"\0"), end)  # the claim has no other rows
-        while part := [*islice(rows, FIELDS_AT_ONCE)]:
+        sized = ((len(row) + len(value), others(space, row, value)) for row, value in rows)
+        while part := [*islice(sized, FIELDS_AT_ONCE)]:
             if self._closing:
                 return
-            size += sum(len(row) + len(value) for row, value in part)
-            database.write(dict.fromkeys(chain.from_iterable(starmap(partial(others, space), part))))
+            size += sum(each for each, _ in part)
+            database.write(dict.fromkeys(chain.from_iterable(found for _, found in part)))
+        size += self._measure(*fields) + self._measure(*by_anchor(space, keys))
         for start, end in (*ranges_in_order(space, keys), by_anchor(space, keys)):
             database.replace(start, end, {})
         database.write({deleted_share(space, keys)[0]: None})
         self.freed(space, size)
 
-    def _give_back(self, space: Space, freed: int) -> None:
-        if self._is_worth(freed, self._database.files_between(space.start, space.end)):
-            self._compact(space)
-        else:
-            self._freed[space.number] = self._freed.get(space.number, 0) + freed
-
-    def _is_worth(self, freed: int, files: Iterable[tuple[bytes, bytes, int]]) -> bool:
-        """Whether to merge files in which so much was deleted."""
-        held = sum(size for _, _, size in files)
-        # On a full disk only once so much is deleted that what is left fits beside it.
-        return freed * FREED_SHARE >= held and self._database.can_merge(max(0, held - freed))
-
-    def _compact(self, space: Space) -> None:
-        """Merge file by file, so that RocksDB's own merges get their turn."""
-        start = space.start
-        ends = [last + b"\0" for _, last, _ in self._database.files_between(space.start, space.end)]
-        for end in sorted({min(end, space.end) for end in ends} | {space.end}):
-            if self._closing:
-                return
-            self._database.compact(start, end)
-            start = end
-
     def _delete_fields(self, space: Space) -> None:
+        self._orphans.discard(space.number)  # before the read, or a deletion in between would be missed
         at = len(space.gone)
         for row, _ in self._database.iterate(space.gone, after(space.gone)):
             if self._closing:
                 return
             prefix = space.fields + row[at:]
-            fields = [field for field, _ in self._database.first(prefix, after(prefix), FIELDS_AT_ONCE + 1)]
-            if len(fields) > FIELDS_AT_ONCE:
+            rows = islice(self._database.iterate(prefix, after(prefix)), FIELDS_AT_ONCE + 1)
+            sizes = {field: len(field) + len(value) for field, value in rows}
+            if len(sizes) > FIELDS_AT_ONCE:
+                size = self._measure(prefix, after(prefix))
                 self._database.replace(prefix, after(prefix), {row: None})
             else:
-                self._database.write(dict.fromkeys([*fields, row]))
+                size = sum(sizes.values())
+                self._database.write(dict.fromkeys([*sizes, row]))
+            self.freed(space, size)
 
     def close(self) -> None:
         """Stop after the file that is being merged; what is left is for the next start."""
@@ -180,9 +170,5 @@ class Cleaner:
             self._changed.notify()
         if self._thread is not None:
             self._thread.join()
-
-
-def _lies_in(file: tuple[bytes, bytes, int], space: Space) -> bool:
-    """Whether rows of the space may be in the file."""
-    first, last, _ = file
-    return first < space.end and last >= space.start
+        with suppress(StorageFailed):
+            self.reclaimer.save()

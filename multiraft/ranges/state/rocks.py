@@ -15,7 +15,8 @@ disk, is synced for every write before it gets here. `flush` and `compact` let g
 
 **RocksDB should not find out that a disk is full.** When a table in memory finds no room, all writes fail.
 The host refuses writes before (storage/reserve.py), so there is room for tables. Merges need as much as they
-write for a while, and only begin where there is room for that: see `watch_room` and `can_merge`. What others
+write for a while, and only begin where there is room for that: see `watch_room` and `can_compact`. When
+space gets short, the upper levels are kept small, so that each merge still fits a full disk. What others
 write meanwhile may still leave a table without room, until the merge has failed as well and its files are
 gone. RocksDB looks for room every 5 s and then goes on, so writes wait for that, up to ROOM_S.
 
@@ -45,7 +46,9 @@ from typing import Final
 import attrs
 from rocksdict import (
     BlockBasedOptions,
+    BottommostLevelCompaction,
     Cache,
+    CompactOptions,
     DBCompressionType,
     IngestExternalFileOptions,
     Options,
@@ -61,7 +64,8 @@ from multiraft import system
 from multiraft.errors import StorageFailed, StorageFull
 from multiraft.logs import get_logger
 from multiraft.ranges.state.bulk import read_block
-from multiraft.ranges.state.rows import Block, Row
+from multiraft.ranges.state.levels import File, deep_bytes, overlapping, top_bytes
+from multiraft.ranges.state.rows import NUMBER, Block, Row
 
 log = get_logger("multiraft.kv")
 
@@ -77,7 +81,15 @@ BACKGROUND_JOBS: Final = 2
 OPEN_FILES_MAX: Final = 1 << 16
 OPEN_FILES_SHARE: Final = 4
 """RocksDB may use a quarter of the process's file descriptors."""
-FILE_BYTES: Final = 64 << 20
+FILE_BYTES: Final = 16 << 20
+COMPACTION_FILES: Final = 6
+"""Limits the input of a compaction below level 0. That must fit into what is free when writes are refused."""
+BASE_LEVEL_BYTES: Final = 256 << 20
+SHORT_BYTES: Final = 2 << 30
+SHORT_FILES: Final = 2
+"""With less than `SHORT_BYTES` free, level 0 and the base level each keep only this many files."""
+PINNED_S: Final = 3
+ALL_ROWS: Final = (b"\0", b"\xff" * 9)
 SST_BLOCK_BYTES: Final = 16 << 10
 LEVEL_FACTOR: Final = 4
 """With RocksDB's defaults, 4 KiB and 10, compactions cost more than everything else in a large load."""
@@ -169,8 +181,13 @@ class Database:
             with suppress(OSError):
                 os.chmod(path, 0o700)
             # On a small disk, several memtables must fit into what is free when writes are refused.
-            self._table_bytes = max(min(table_bytes, shutil.disk_usage(path).total // 64), TABLE_BYTES_MIN)
+            total = shutil.disk_usage(path).total
+            self._table_bytes = max(min(table_bytes, total // 64), TABLE_BYTES_MIN)
+            self._file_bytes = max(min(FILE_BYTES, total // 128 or FILE_BYTES), TABLE_BYTES_MIN)
             options = _options(cache_bytes, self._table_bytes)
+            options.set_target_file_size_base(self._file_bytes)
+            options.set_max_compaction_bytes(COMPACTION_FILES * self._file_bytes)
+            self._is_short = False
             self._merging = _free(path) >= MERGE_BYTES
             options.set_disable_auto_compactions(not self._merging)
             # By name, or a folder that was there before goes on with its own options, which lack the filters.
@@ -251,31 +268,67 @@ class Database:
             patience -= ROOM_POLL_S
             time.sleep(ROOM_POLL_S)
 
-    def watch_room(self) -> None:
-        """Have RocksDB merge files by itself, or not, as there is room for that. Call it now and then.
-
-        Room for twice what a merge may leave: while it runs others write, at most as fast as it does.
-        """
+    def watch_room(self) -> bool:
+        """Fit RocksDB's own compactions to the free space; return whether that is short. Call it often."""
         with storage_errors(self.path):
-            files = self._db.live_files()
-            # A burst can fill level 0 before the next call. Its bytes count in the log (up to twice), in
-            # level 0, and twice for the compaction that they trigger.
-            lacking = max(0, LEVEL_0_FILES - sum(each["level"] == 0 for each in files))
-            size = sum(each["size"] for each in files)
-            merging = self.can_merge(2 * size + 5 * lacking * self._table_bytes)
-            if merging == self._merging:
-                return
+            is_short = _free(self.path) < SHORT_BYTES + self._is_short * MERGE_BYTES
+            if not (merging := self.can_merge(MERGE_BYTES)):
+                files, usual = self.files(), COMPACTION_FILES * self._file_bytes
+                size = max(top_bytes(files, self._property("base-level")), deep_bytes(files, usual))
+                # Level 0 grows until the next call, and others write while a long compaction runs.
+                merging = self.can_merge(max(size, 2 * size - usual) + self._table_bytes)
+            if (merging, is_short) == (self._merging, self._is_short):
+                return is_short
+            options = {
+                "disable_auto_compactions": not merging,
+                "level0_file_num_compaction_trigger": SHORT_FILES if is_short else LEVEL_0_FILES,
+                "max_bytes_for_level_base": SHORT_FILES * self._file_bytes if is_short else BASE_LEVEL_BYTES,
+            }
             try:
-                self._db.set_options({"disable_auto_compactions": "false" if merging else "true"})
+                self._db.set_options({name: str(value).lower() for name, value in options.items()})
             except Exception as error:
                 # It goes by the option all the same. Only its note of it, which nobody reads, found no room.
                 if not _is_full(error):
                     raise
-            self._merging = merging
+            self._merging, self._is_short = merging, is_short
+            return is_short
 
     def can_merge(self, size: int) -> bool:
         """Whether there is room for a merge that leaves `size` bytes, and for a table beside it."""
         return _free(self.path) >= min(size + self._table_bytes, MERGE_BYTES)
+
+    def can_compact(self, start: bytes, end: bytes) -> bool:
+        """Whether `compact` fits the disk. If its inputs would not, this reads the rows that it keeps."""
+        with storage_errors(self.path):
+            if _free(self.path) >= SHORT_BYTES:
+                return True
+            self.flush()
+            room = _free(self.path) - 2 * self._table_bytes
+        files = self.files()
+        if top_bytes(files, self._property("base-level")) > room:
+            start, end = ALL_ROWS
+        else:
+            inputs: list[File] = []
+            for level in sorted({each.level for each in files} - {0}):
+                inputs += overlapping((each for each in files if each.level == level), [(start, end)])
+                start = min([start, *(each.first for each in inputs)])
+                end = max([end, *(each.last + b"\0" for each in inputs)])
+            if deep_bytes(inputs, COMPACTION_FILES * self._file_bytes) <= room:
+                return True
+        return not self.is_pinned() and self.live_bytes(start, end, room) <= room
+
+    def is_pinned(self) -> bool:
+        """Whether a long-lived view, such as a backup's, keeps compactions from freeing anything."""
+        return 0 < self._property("oldest-snapshot-time") < time.time() - PINNED_S
+
+    def live_bytes(self, start: bytes, end: bytes, limit: int) -> int:
+        """The uncompressed size of these rows. Reading stops once it is above `limit`."""
+        size = 0
+        for rows, values in self.blocks(start, end):
+            size += sum(map(len, rows)) + sum(map(len, values)) + NUMBER.size * len(rows)
+            if size > limit:
+                break
+        return size
 
     def iterate(
         self, start: bytes, end: bytes, deleted_max: int = 0, *, reverse: bool = False
@@ -397,16 +450,21 @@ class Database:
                 with contextlib.suppress(FileNotFoundError):
                     os.unlink(room)
 
-    def compact(self, start: bytes, end: bytes) -> None:
-        """Give back the room of what was deleted or overwritten between two rows. Takes its time."""
-        with storage_errors(self.path):
-            self._db.compact_range(start, end)
+    def compact(self, start: bytes, end: bytes, *, thorough: bool = False) -> None:
+        """Give back the room of what was deleted or overwritten between two rows. Takes its time.
 
-    def files_between(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes, int]]:
-        """First row, last row and bytes of the files that may have rows between two."""
+        Args:
+            thorough: Also rewrite files of the last level that no other file overlaps.
+        """
+        options = CompactOptions()
+        if thorough:
+            options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
         with storage_errors(self.path):
-            files = [(each["start_key"], each["end_key"], each["size"]) for each in self._db.live_files()]
-        return sorted(file for file in files if file[0] < end and file[1] >= start)
+            self._db.compact_range(start, end, options)
+
+    def files(self) -> list[File]:
+        with storage_errors(self.path):
+            return [File(f["start_key"], f["end_key"], f["size"], f["level"]) for f in self._db.live_files()]
 
     def close(self) -> None:
         """Write out what is in memory and close the folder. Nothing may be called after.
@@ -620,7 +678,7 @@ def _made(cache_bytes: int, table_bytes: int) -> Options:
     options.set_max_background_jobs(BACKGROUND_JOBS)
     options.set_max_open_files(_open_files_max())
     options.add_compact_on_deletion_collector_factory(DENSE_WINDOW, DENSE_TOMBSTONES, 0.0)
-    options.set_target_file_size_base(FILE_BYTES)
+    options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES)
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_max_bytes_for_level_multiplier(LEVEL_FACTOR)
     options.set_memtable_whole_key_filtering(True)  # every put of a new key looks for it first

@@ -7,6 +7,8 @@ unite, and be received anew without a row being written again: that changes "p" 
     space 0, 8 bytes, then
       "f"                          format of the folder: FORMAT
       "s"                          the highest space that was ever given out
+      "w"                          deleted bytes that await compaction, by space (reclaimer.py). A hint,
+                                   which earlier releases ignore
       "a" group                    how far the group has applied, its time, whether it is mixed, and by how
                                    much it is ahead of its log, if it is; then how many items it has, if
                                    that is known. Earlier releases drop that number when they write
@@ -69,6 +71,7 @@ SUMS: Final = 1 << 32
 _OWN: Final = bytes(8)
 FORMAT_ROW: Final = _OWN + b"f"
 SPACES_ROW: Final = _OWN + b"s"
+FREED_ROW: Final = _OWN + b"w"
 DELETED: Final = _OWN + b"d"
 _APPLIED: Final = _OWN + b"a"
 PARTS: Final = _OWN + b"p"

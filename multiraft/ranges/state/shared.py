@@ -38,6 +38,8 @@ STAGED_ROWS_MAX: Final = 20_000
 """A larger batch is written early. Each range's rows and applied index are still written together."""
 ORDERED_MAX: Final = 1 << 17
 """Size of the `ordered` cache: about 15 MB."""
+SAMPLE_ROWS: Final = 8
+_SAMPLED: Final = b"fy"
 _ABSENT: Final = b"compared by identity"
 
 Changes = dict[bytes, bytes | None]
@@ -196,6 +198,7 @@ class SharedState:
         if not self._machines:
             return
         try:
+            self._count_deleted()
             self.database.write(self._staged)
         except StorageFailed as error:
             self._drop_staged(error)
@@ -216,6 +219,14 @@ class SharedState:
             self.cleaner.hashes(Space.of(self.orphans.pop()))
         while self._after_write:
             self._after_write.pop()()
+
+    def _count_deleted(self) -> None:
+        """Estimate the bytes of the fields and idempotency rows that the batch deletes, from a sample."""
+        rows = [row for row, value in self._staged.items() if value is None and row[NUMBER.size] in _SAMPLED]
+        stride = len(rows) // SAMPLE_ROWS | 1  # odd, because sets and sorted sets delete rows in pairs
+        for row in rows[::stride]:
+            if (value := self.database.get(row)) is not None:
+                self.freed[NUMBER.unpack_from(row)[0]] += stride * (len(row) + len(value))
 
     def _drop_staged(self, cause: BaseException) -> None:
         if self._machines and self._failure is None:

@@ -58,20 +58,15 @@ class MemoryRows:
     def first(self, start: bytes, end: bytes, count: int) -> list[Row]:
         return list(self.iterate(start, end))[:count]
 
-    def files_between(self, _start: bytes, _end: bytes) -> list[tuple[bytes, bytes, int]]:
-        return []
-
-    def can_merge(self, _size: int) -> bool:
-        return True
-
-    def compact(self, _start: bytes, _end: bytes) -> None:
-        """There are no files."""
+    def live_bytes(self, start: bytes, end: bytes, _limit: int) -> int:
+        return sum(len(row) + len(value) for row, value in self.iterate(start, end))
 
     def compact_deleted(self) -> None:
         """Deleted rows leave no tombstones."""
 
-    def watch_room(self) -> None:
+    def watch_room(self) -> bool:
         """Memory does not fill up."""
+        return False
 
 
 class RowDisk:

@@ -1,0 +1,28 @@
+"""A host's RocksDB as `Host.watch_store` sees it."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+
+from multiraft.errors import StorageFailed
+from multiraft.ranges.state.shared import SharedState
+
+
+class WatchedStore:
+    def __init__(self, state: SharedState) -> None:
+        self._database, self._cleaner = state.database, state.cleaner
+
+    @property
+    def damage(self) -> StorageFailed | None:
+        return self._database.damage
+
+    def pending_write(self) -> object:
+        return self._database.pending_write()
+
+    def metrics(self) -> dict[str, int]:
+        found = self._database.metrics()
+        deleted = self._cleaner.reclaimer.reclaimable_bytes
+        return found | {"reclaimable_bytes": min(deleted, found["sst_bytes"])}
+
+    def compact(self) -> Future[None]:
+        return self._cleaner.compact()
