@@ -86,6 +86,11 @@ class Later:
         return later
 
     @property
+    def listening(self) -> bool:
+        """False once the task that waited for it was cancelled."""
+        return bool(getattr(self._waiter, "listening", True))
+
+    @property
     def is_known(self) -> bool:
         return self._known
 
