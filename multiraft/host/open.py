@@ -180,7 +180,8 @@ class _Opening:
             registry.load_groups()
         except OSError as error:
             raise StorageFailed(f"reading the snapshots in {data_dir} failed: {error}") from error
-        young = Young()
+        young = Young(scheduler.groups)
+        self._stack.callback(young.close)
         nursery = await self._run(scheduler, store, clock, young, identity)
         calls = self._receiver.calls = Calls(scheduler, environment.hello, transport.refusal, nursery)
         self._report(scheduler, transport.address, identity)

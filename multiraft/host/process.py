@@ -12,14 +12,15 @@ them about once a second under load, which halved the throughput of a thousand g
 through young ones alone took a quarter of its time, as a thousand of them are made for a few
 writes, most of which are freed without any help a moment later. One that is looked at costs nearly
 a microsecond, since all it refers to is cold. So that is rare, and between passes: see `Young`.
-That keeps Python from ever starting a full collection, so `FullCollector` schedules those.
+That keeps Python from ever starting a full collection, so `FullCollector` schedules those. With many groups
+it freezes what has survived one, so that the next pause does not depend on their number.
 """
 
 from __future__ import annotations
 
 import gc
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sized
 from contextlib import contextmanager
 from time import perf_counter, thread_time
 from typing import Final
@@ -51,6 +52,15 @@ LONG_PAUSE_S: Final = 0.2
 LONG_PAUSE_GROWTH: Final = 0.25
 """A collection longer than `LONG_PAUSE_S` delays heartbeats. It waits for this growth, as CPython's do."""
 
+FREEZE_GROUPS: Final = 1000
+"""A process with fewer groups freezes nothing."""
+UNFROZEN_OBJECTS: Final = 50_000
+"""Survivors of a collection above this number are frozen. Visiting so many takes about 20 ms."""
+GROUP_BLOCKS: Final = 60
+"""About how many memory blocks a group has."""
+THAW_FACTOR: Final = 2.0
+"""Frozen objects can become garbage too. They are collected when the heap has outgrown its groups by this."""
+
 _open = 0
 _before: tuple[float, tuple[int, int, int]] = (0.0, (0, 0, 0))
 
@@ -77,6 +87,7 @@ def tuned() -> Iterator[None]:
             if _before[0] > SWITCH_INTERVAL_S:
                 sys.setswitchinterval(_before[0])
             gc.set_threshold(*_before[1])
+            _full.thaw()
 
 
 def full_collection_is_due(elapsed_s: float, cost_s: float, growth: float) -> bool:
@@ -93,18 +104,53 @@ class FullCollector:
         self._collected_at = perf_counter()
         self._cost_s = 0.0
         self._blocks = 0
+        self.groups = 0
+        """Of all hosts."""
+        self._frozen_groups = 0
+        """The most groups at any freeze since the last thaw. 0: nothing is frozen."""
+        self._other_blocks = 0
+        """Blocks beside those of groups, at the first freeze since the last thaw."""
+
+    def thaw(self) -> None:
+        if self._frozen_groups:
+            self._frozen_groups = 0
+            gc.unfreeze()
+
+    def _freeze(self) -> None:
+        self._blocks = sys.getallocatedblocks()
+        if not self._blocks:
+            return  # nothing would tell when to thaw
+        if not self._frozen_groups:
+            self._other_blocks = max(0, self._blocks - GROUP_BLOCKS * self.groups)
+        self._frozen_groups, self._cost_s = max(self._frozen_groups, self.groups), 0.0
+        gc.freeze()
+
+    def freeze_new_groups(self) -> None:
+        """They are not garbage, so this needs no collection."""
+        if self.groups >= self._frozen_groups + FREEZE_GROUPS:
+            self._freeze()
 
     def collect_if_due(self) -> None:
         blocks = sys.getallocatedblocks()
         self._blocks = min(self._blocks, blocks)
         # Allocators other than pymalloc do not count blocks.
         growth = blocks / self._blocks - 1 if self._blocks else LONG_PAUSE_GROWTH
-        if not full_collection_is_due(perf_counter() - self._collected_at, self._cost_s, growth):
+        is_due = full_collection_is_due(perf_counter() - self._collected_at, self._cost_s, growth)
+        if self._frozen_groups:
+            expected = self._other_blocks + GROUP_BLOCKS * self.groups
+            if blocks > THAW_FACTOR * expected or THAW_FACTOR * self.groups < self._frozen_groups:
+                self.thaw()
+            is_due |= not self._frozen_groups or blocks - self._blocks > UNFROZEN_OBJECTS
+        if not is_due:
             return
         started = thread_time()
         gc.collect()
         self._cost_s = thread_time() - started
         self._collected_at, self._blocks = perf_counter(), sys.getallocatedblocks()
+        if self.groups >= FREEZE_GROUPS and (
+            not self._frozen_groups or len(gc.get_objects()) > UNFROZEN_OBJECTS
+        ):
+            self._freeze()
 
 
 _full = FullCollector()
@@ -119,9 +165,20 @@ class Young:
     that survive that count as old. Does nothing if the program has switched collection off.
     """
 
-    __slots__ = ("_full_at", "_middle", "_middle_at", "_runs", "_young_at", "looks", "max_s")
+    __slots__ = (
+        "_counted",
+        "_full_at",
+        "_groups",
+        "_middle",
+        "_middle_at",
+        "_runs",
+        "_young_at",
+        "looks",
+        "max_s",
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, groups: Sized = ()) -> None:
+        self._groups, self._counted = groups, 0
         self._runs = 0
         self._middle = False
         self._young_at = perf_counter() + YOUNG_S
@@ -129,6 +186,10 @@ class Young:
         self.looks = 0
         self.max_s = 0.0
         """The longest look."""
+
+    def close(self) -> None:
+        _full.groups -= self._counted
+        self._groups, self._counted = (), 0
 
     def look(self, runs: int) -> None:
         """`runs`: how many were written so far."""
@@ -139,6 +200,9 @@ class Young:
         self._runs, self._young_at = runs, started + YOUNG_S
         if gc.isenabled() and gc.get_threshold()[0]:
             middle = (is_full and self._middle) or started >= self._middle_at
+            _full.groups += len(self._groups) - self._counted
+            self._counted = len(self._groups)
+            _full.freeze_new_groups()
             gc.collect(int(middle))
             if started >= self._full_at:
                 self._full_at = started + YOUNG_S

@@ -157,3 +157,59 @@ def test_cycles_in_the_oldest_generation_are_freed_repeatedly(monkeypatch):
 )
 def test_full_collections_follow_growth_and_cost(elapsed_s, cost_s, growth, due):
     assert process.full_collection_is_due(elapsed_s, cost_s, growth) == due
+
+
+class ManyGroups:
+    """A host with a frozen heap, on a clock and a count of blocks that the test sets."""
+
+    def __init__(self, patch):
+        self.now, self.blocks = 0.0, 1_000_000
+        patch.setattr(process, "perf_counter", lambda: self.now)
+        patch.setattr(process, "thread_time", lambda: 0.0)
+        patch.setattr(process, "_full", process.FullCollector())
+        patch.setattr(sys, "getallocatedblocks", lambda: self.blocks)
+        self.groups = [Node() for _ in range(4 * process.FREEZE_GROUPS)]
+        self.young = Young(self.groups)
+        self.look()
+
+    def look(self):
+        self.now += MIDDLE_S
+        self.young.look(0)
+
+
+@pytest.fixture
+def many(monkeypatch):
+    with tuned():
+        yield ManyGroups(monkeypatch)
+    assert gc.get_freeze_count() == 0
+    gc.collect()
+    gc.freeze()  # as conftest.py had it
+
+
+def test_collections_skip_groups_and_their_state_but_free_closed_connections(many):
+    assert len(gc.get_objects()) < len(many.groups)
+    for group in many.groups:
+        group.state = [[] for _ in range(20)]
+    many.look()
+    assert len(gc.get_objects()) < len(many.groups)
+    connection = Node()
+    freed = weakref.ref(connection)
+    many.look()
+    del connection
+    many.look()
+    assert freed() is None
+
+
+def test_frozen_garbage_is_freed_when_the_heap_outgrows_the_groups(many):
+    freed = weakref.ref(many.groups.pop())
+    many.groups += [None] * 20_000
+    many.blocks += 20_000 * process.GROUP_BLOCKS
+    many.look()
+    assert freed() is not None, "new groups explain the growth"
+    many.blocks *= 3
+    many.look()
+    assert freed() is None
+    freed = weakref.ref(many.groups[0])
+    del many.groups[:-2000]
+    many.look()
+    assert freed() is None
