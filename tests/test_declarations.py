@@ -20,7 +20,9 @@ COROUTINES = {
     "multiraft/kv/redis/connection.pxd": {"part"},
     "multiraft/kv/redis/port.pxd": {"_part", "close", "open_port", "read", "resume", "watch", "write"},
     "multiraft/kv/redis/session.pxd": {"_run", "_run_plan", "_watch"},
+    "multiraft/ranges/requests/waves.pxd": {"overdue"},
     "multiraft/ranges/requests/sender.pxd": {
+        "_end_holds",
         "_coordinate",
         "_route",
         "_send_gated",

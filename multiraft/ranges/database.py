@@ -382,6 +382,21 @@ class Pipeline:
             check_seen(watch)
         self._sender.submit(Request(made, peers.writes(made), waiter, watch), self._order)
 
+    def chain(self, key: bytes) -> bool:
+        """Order the next request, for `key`, after all unfinished ones, whatever their keys.
+
+        Returns False if that is impossible, because they are not all in the key's range.
+        """
+        return self._sender.batcher.chain(self._order, key)
+
+    def pause(self) -> bool:
+        """Hold back unsent chained requests until `resume`. Returns False if writes are already in flight."""
+        return self._sender.batcher.pause(self._order)
+
+    def resume(self) -> None:
+        """End a `pause`, if there is one."""
+        self._sender.batcher.resume(self._order)
+
 
 class _Scan:
     """Not a generator, so that leaving the loop early needs no cleanup."""

@@ -242,7 +242,7 @@ def serve(world, random):
     assert {each.write for each in requests} == {batch.write}
     assert batch.ordered == (len({each.stream for each in requests}) < len(requests))
     if len(requests) > 1:
-        assert sum(each.size for each in requests) <= 1 << 16
+        assert sum(each.size for each in requests) <= 1 << 18
         assert not any(each.alone or (each.span and not batch.range.covers(*each.span)) for each in requests)
     if fate > 2:
         world.serve(at)
@@ -266,7 +266,7 @@ def test_pipelines_keep_their_order_when_batches_fail_or_come_back():
                 client, letters = random.randrange(2), random.sample(LETTERS, 1 + (random.random() < 0.1))
                 requests.append(request := Write([each + bytes(client) for each in letters], len(requests)))
                 request.write, request.alone = random.random() < 0.8, random.random() < 0.1
-                request.size = random.choice([1, 1, 1, 1 << 15])
+                request.size = random.choice([1, 1, 1, 1 << 17])
                 world.batcher.submit(request, orders[client])
             if random.random() < 0.2:
                 world.split_or_merge(random.choice(LETTERS))

@@ -7,7 +7,7 @@ cdef class Routed:
     cdef public Stream stream
     cdef public bint write, alone
     cdef public int64_t size
-    cdef public object key, span, waiter
+    cdef public object key, span, waiter, carried
 
 @cython.final
 cdef class Batch:
@@ -18,6 +18,8 @@ cdef class Batch:
 
 @cython.final
 cdef class Order:
+    cdef public Stream chain
+    cdef public bint paused
     cdef public dict streams
     cdef public int64_t active
     cdef public object held, epoch
@@ -34,11 +36,13 @@ cdef class Stream:
 cdef class Batcher:
     cdef public RangeMap _ranges
     cdef public int64_t pending_bytes
+    cdef public bint scheduled
     cdef public list unsent
     cdef public tuple _open
     cdef public object _sender, _batch_bytes
 
     cpdef submit(self, Routed request, Order order=*)
+    cpdef schedule(self)
     @cython.locals(batch=Batch)
     cpdef flush(self)
     @cython.locals(stream=Stream)
@@ -49,5 +53,6 @@ cdef class Batcher:
     cpdef finish(self, Routed request, value)
     cpdef _ended(self, Routed request)
     cpdef _advance(self, Stream stream)
+    cpdef _send_queued(self, Stream stream)
 
 cpdef bint _joins(Routed request, Batch batch)

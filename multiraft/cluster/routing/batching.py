@@ -8,6 +8,9 @@ pipeline's requests for a range:
 2. When one comes back, so do the later ones of its stream in that batch, and they return to its front.
 3. After the range map has changed, a pipeline starts nothing until its streams are empty, because a new
    stream could overtake an old one for the same key. So does a request for several ranges.
+
+A pipeline's *chain* is a stream that keeps its order across keys too, so a split does not divide it. There,
+reads between two writes are *carried*: they travel in the writes' entry instead of ending it.
 """
 
 from __future__ import annotations
@@ -19,12 +22,14 @@ from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.errors import ProposalDropped
 
 BATCH_REQUESTS: Final = 256
-BATCH_BYTES: Final = 1 << 16
+BATCH_BYTES: Final = 1 << 18
 """A batch is applied in one piece, while everything else on the host waits."""
 REQUEST_BYTES: Final = 512
 """What a request counts for beside its data."""
 PENDING_BYTES_MAX: Final = 256 << 20
 """Requests that a host has accepted and not finished. Further ones are refused."""
+CARRIED_MAX: Final = 16
+"""A longer run of reads gets a barrier, which is cheaper than logging their results."""
 IDLE_STREAMS_MAX: Final = 16
 """Empty streams that a pipeline keeps for reuse."""
 
@@ -44,14 +49,16 @@ class Routed:
         key: Its lowest key.
         span: All its keys lie in this span; None if it has only one.
         alone: It needs a batch of its own.
+        carried: For a read that may join a batch of writes, its form there.
     """
 
-    __slots__ = ("alone", "key", "size", "span", "stream", "waiter", "write")
+    __slots__ = ("alone", "carried", "key", "size", "span", "stream", "waiter", "write")
     key: bytes
     span: tuple[bytes, bytes | None] | None
     size: int
     write: bool
     alone: bool
+    carried: Any
     waiter: Waiter
     stream: Stream | None
 
@@ -73,6 +80,9 @@ class Sender(Protocol):
     def schedule_flush(self) -> None:
         """Call `Batcher.flush` soon."""
 
+    def carry(self, read: Any) -> None:
+        """Set the read's `carried`, and its `size` to match, if it can travel in an entry."""
+
     def send(self, batch: Batch) -> None:
         """Call `finish`, `fail` or `retry` of the batcher for each request, in order, now or later."""
 
@@ -80,13 +90,15 @@ class Sender(Protocol):
 class Order:
     """The state of one pipeline. `held` are the requests that wait because of rule 3."""
 
-    __slots__ = ("active", "epoch", "held", "streams")
+    __slots__ = ("active", "chain", "epoch", "held", "paused", "streams")
 
     def __init__(self) -> None:
         self.streams: dict[Range, Stream] = {}
         self.held: deque[Any] = deque()
         self.active = 0
         self.epoch = -1
+        self.chain: Stream | None = None
+        self.paused = False
 
 
 class Stream:
@@ -112,6 +124,8 @@ class Batcher:
         self._open: tuple[dict[Range, Batch], dict[Range, Batch]] = ({}, {})
         """Reads and writes."""
         self.unsent: list[Batch] = []
+        self.scheduled = False
+        """The sender has been told of all that is unsent. It resets this if it decides to wait for more."""
         self.pending_bytes = 0
 
     def submit(self, request: Routed, order: Order | None = None) -> None:
@@ -124,7 +138,35 @@ class Batcher:
         elif order.held or not self._start(request, order):
             order.held.append(request)
 
+    def schedule(self) -> None:
+        if self.unsent and not self.scheduled:
+            self.scheduled = True
+            self._sender.schedule_flush()
+
+    def chain(self, order: Order, key: bytes) -> bool:
+        """Make the key's stream the chain, if it has all the pipeline's unfinished requests."""
+        stream = order.streams.get(self._ranges.find(key))
+        if stream is None or order.epoch != self._ranges.epoch or order.held:
+            return False
+        if not 0 < order.active == stream.in_flight + len(stream.queue):
+            return False
+        order.chain = stream
+        return True
+
+    def pause(self, order: Order) -> bool:
+        """Send no more of the chain. Returns False, and does nothing, if it has writes in flight."""
+        if order.chain is not None and order.chain.batch is not None and order.chain.batch.write:
+            return False
+        order.paused = True
+        return True
+
+    def resume(self, order: Order) -> None:
+        was_paused, order.paused = order.paused, False
+        if was_paused and order.chain is not None and not order.chain.in_flight:
+            self._advance(order.chain)
+
     def flush(self) -> None:
+        self.scheduled = False
         batches, self.unsent, self._open = self.unsent, [], ({}, {})
         for batch in batches:
             batch.room = -1
@@ -147,18 +189,41 @@ class Batcher:
                 order.streams.clear()
             stream = order.streams[range_] = Stream(order, range_)
         order.active += 1
-        request.stream = stream
+        request.stream, request.carried = stream, None
         if stream.queue or not self._send_in(stream, request, range_):
+            if request.write and stream is order.chain:
+                self._carry(stream)
             stream.queue.append(request)
+            if stream is order.chain and stream.batch is not None and stream.batch.room >= 0:
+                self._send_queued(stream)
         return True
+
+    def _carry(self, stream: Stream) -> None:
+        """A write follows the reads at the end of the queue."""
+        reads: list[Routed] = []
+        for request in reversed(stream.queue):
+            if request.write:
+                break
+            if len(reads) == CARRIED_MAX:
+                return
+            reads.append(request)
+        for request in reads:
+            self.pending_bytes -= request.size
+            self._sender.carry(request)
+            self.pending_bytes += request.size
 
     def _send_in(self, stream: Stream, request: Routed, range_: Range) -> bool:
         """Add the stream's next request to a batch, unless rule 1 holds it back."""
         batch = stream.batch
         if batch is None:
             stream.batch = self._add(request, range_)
-        elif batch.range == range_ and batch.write is request.write and _joins(request, batch):
+        elif (
+            batch.range == range_
+            and (batch.write is request.write or request.carried is not None)
+            and _joins(request, batch)
+        ):
             batch.ordered = True
+            self.schedule()
         else:
             return False
         stream.in_flight += 1
@@ -174,9 +239,8 @@ class Batcher:
             else:
                 batch.requests.append(request)
                 batch.room = -1
-            if not self.unsent:
-                self._sender.schedule_flush()
             self.unsent.append(batch)
+        self.schedule()
         return batch
 
     # --- outcomes ---------------------------------------------------------------------------------
@@ -220,16 +284,26 @@ class Batcher:
             stream.batch = None
             if stream.queue:
                 self._advance(stream)
+            elif stream is order.chain:
+                order.chain = None
             while order.held and self._start(order.held[0], order):
                 order.held.popleft()
 
     def _advance(self, stream: Stream) -> None:
         """Send the stream's next batch."""
         stream.batch, stream.returned = None, 0
-        queue, ranges = stream.queue, self._ranges
-        if ranges.find(stream.range.start) != stream.range and self._regroup(stream):
+        if stream is not stream.order.chain:
+            if self._ranges.find(stream.range.start) != stream.range and self._regroup(stream):
+                return
+        elif stream.order.paused:
             return
-        sent = 0
+        elif stream.queue and stream.queue[0].alone:
+            for request in stream.queue:  # else each large result would log the rest of the queue again
+                request.carried = None
+        self._send_queued(stream)
+
+    def _send_queued(self, stream: Stream) -> None:
+        queue, ranges, sent = stream.queue, self._ranges, 0
         while sent < len(queue) and self._send_in(stream, queue[sent], ranges.find(queue[sent].key)):
             sent += 1
         del queue[:sent]

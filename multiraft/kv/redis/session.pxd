@@ -5,7 +5,7 @@ from multiraft.kv.redis.replies cimport Found, Pending, Planned, Written
 
 @cython.final
 cdef class Session:
-    cdef public bint resp3, allowed, closing, overflowed, _reading, _alone
+    cdef public bint resp3, allowed, closing, overflowed, _reading, _chained, _alone
     cdef public int64_t open, open_sets, reply_bytes, _expected_bytes, _sent_bytes, subscription_bytes
     cdef public set deferred
     cdef public object server, number, address, _has_hung_up, _pipeline, wake, name, replies, total
@@ -20,4 +20,5 @@ cdef class Session:
     cpdef end(self, Pending reply, data)
     cpdef ready(self)
     cpdef bint take(self, words)
+    cpdef bint _must_wait(self, bint write, key)
     cpdef _submit(self, Pending reply)

@@ -46,6 +46,8 @@ from multiraft.logs import get_logger
 from multiraft.ranges import KEY_BYTES_MAX, Refused
 
 WATCHED_MAX: Final = 1_000
+CHAINED_WORDS_MAX: Final = 64
+"""A command that waits behind reads is planned again after each reply, unless it is longer than this."""
 
 Handler = Callable[["Session", Words, Workspace | None], Awaitable[Reply]]
 """Runs a command, whose name is in upper case, alone or in a transaction. Raises: Wrong."""
@@ -111,7 +113,9 @@ class Session:
         """Reads whose results did not fit. They count as open, so later writes still wait for them."""
         self._repeating: Pending | None = None
         self._reading = False
-        """Writes have to wait, because a read in flight may be deferred and must not see them then."""
+        """A read may be in flight. It must not see a later write, even if it is deferred."""
+        self._chained = False
+        """A write has started behind such a read. All commands in flight are in one range, and in order."""
         self._alone = False
         """A command runs in a task."""
         self._sent_bytes = 0
@@ -156,6 +160,8 @@ class Session:
             fits = self.reply_bytes <= CLIENT_REPLY_BYTES_HIGH
         if fits or not self.replies:
             return False
+        if self._chained and not self._pipeline.pause():
+            return False  # it came with later writes, so it cannot be repeated; but such a result is small
         # Later reads are repeated too, or they would show an older state than this one.
         for later in reversed(self.replies):
             if later is reply:
@@ -175,8 +181,9 @@ class Session:
         if not isinstance(reply, (Found, Planned)) or reply not in self.deferred or reply is self._repeating:
             return
         self._repeating = reply
-        for each in self.deferred:
-            each.since = self.server.tick
+        for each in self.replies if self._chained else self.deferred:
+            if isinstance(each, Pending):
+                each.since = self.server.tick
         self._submit(reply)
 
     def end(self, reply: Pending, data: bytes) -> None:
@@ -189,9 +196,11 @@ class Session:
             self.deferred.discard(reply)
             if reply is self._repeating:
                 self._repeating = None
+            if self._chained and not self.deferred:
+                self._pipeline.resume()
         self.open -= 1
         if not self.open:
-            self._reading = self._alone = False
+            self._reading = self._chained = self._alone = False
             self._sent_bytes, self.blocked = 0, None
         self.wake()
 
@@ -254,6 +263,8 @@ class Session:
         self.server.sessions.pop(self.number, None)
         self.replies.clear()
         self.deferred.clear()
+        if self._chained:
+            self._pipeline.resume()
         self._multi = self._repeating = None
         self.charge(-self.reply_bytes)
         self.total = Buffered()  # late results are dropped, so they must not count
@@ -274,11 +285,11 @@ class Session:
             and 0 < len(key := words[1]) <= KEY_BYTES_MAX
             and self.server.not_ready() is None
         ):
+            if self._reading and self._must_wait(name == b"SET", key):
+                return False
             if name == b"GET":
                 self._reading = True
                 self._submit(Found(self, False, ((strings.get, key),)))
-            elif self._reading:
-                return False
             else:
                 self.open_sets += 1
                 self._sent_bytes += len(words[2])
@@ -290,6 +301,14 @@ class Session:
         except Wrong as wrong:
             self.answer(error(str(wrong)))
         return True
+
+    def _must_wait(self, write: bool, key: bytes) -> bool:
+        """For a command behind a read. Only within one range can the pipeline keep their order."""
+        if write or self._chained:
+            if self.deferred or not self._pipeline.chain(key):
+                return True
+            self._chained = True
+        return False
 
     def _check_or_queue(self, name: bytes, words: Words) -> bool:
         """Return whether the command is to run now. Raises: Wrong."""
@@ -321,15 +340,18 @@ class Session:
 
     def _on_keys(self, name: bytes, words: Words) -> bool:
         db, command, size = self.server.db, COMMANDS[name], sum(map(len, words))
-        if command.write and (
-            self._reading or (self.open >= VALUE_WRITES_IN_FLIGHT_MAX and _returns_value(name, words))
-        ):
+        if command.write and self.open >= VALUE_WRITES_IN_FLIGHT_MAX and _returns_value(name, words):
+            return False
+        if self._reading and (command.write or self._chained) and len(words) > CHAINED_WORDS_MAX:
             return False
         plan = command.make_plan(words[1:], db.now_ms())
         self._check_ready()
         if isinstance(plan, Plan) and (
             len(plan.calls) == 1 or name not in _DIVISIBLE or (db.upgraded and fits_a_batch(plan.calls, size))
         ):
+            for call in plan.calls if self._reading else ():
+                if self._must_wait(plan.write, call[1]):
+                    return False
             self._reading |= not plan.write
             self._sent_bytes += size
             self._submit((Divisible if name in _DIVISIBLE else Planned)(self, plan.write, plan))
@@ -344,8 +366,10 @@ class Session:
         return True
 
     def _submit(self, reply: Found | Planned) -> None:
+        is_paused = self._chained and reply is self._repeating
+        pipeline = self.server.db.pipeline() if is_paused else self._pipeline
         try:
-            self._pipeline.batch(reply.request if type(reply) is Found else reply.request.calls, reply)
+            pipeline.batch(reply.request if type(reply) is Found else reply.request.calls, reply)
         except MultiraftError as cause:
             reply.fail(cause)
 

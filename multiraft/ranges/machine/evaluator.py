@@ -6,7 +6,7 @@ A request that will probably be refused stays as it is. Apply finds the real rea
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from multiraft.ranges.machine.execution import packed_effect, run_calls
 from multiraft.ranges.machine.expiry import is_outdated
@@ -38,6 +38,9 @@ from multiraft.ranges.model.values import dumps
 
 if TYPE_CHECKING:
     from multiraft.ranges.machine.machine import RangeMachine
+
+CARRIED_BYTES_MAX: Final = 4000
+"""The result of a read that travels with writes, whose `max_bytes` is 0. A larger one is not logged."""
 
 
 def _decoded(data: bytes) -> Command | None:
@@ -167,7 +170,7 @@ class Evaluator:
         if timing is not None and is_outdated(forecast.keys, items.values(), timing, forecast.time):
             made, effects = evaluated_body(body, guards, [LATE, None], (), 0), []
         growth = len(made.data) - len(body.data)
-        if growth > self._most:
+        if growth > self._most or (body.max_bytes == 0 and not effects and growth > CARRIED_BYTES_MAX):
             return self._send_back(body, SLOW)
         self._room -= growth
         if self._room < 0:

@@ -4,12 +4,14 @@ from multiraft.cluster.routing.batching cimport Batch, Batcher, Order
 from multiraft.cluster.routing.routes cimport Routes
 from multiraft.ranges.model.commands cimport Write, encode
 from multiraft.ranges.requests.request cimport Request
+from multiraft.ranges.requests.waves cimport Waves
 
 @cython.final
 cdef class Sender:
     cdef dict __dict__  # lets the simulator hold a call of `request`
     cdef public Batcher batcher
     cdef public Routes router
+    cdef public Waves waves
     cdef public object proposer, replicas, peers, host, tasks, small_bytes, counts, _coordinator
     cdef public object legacy, _flusher
 
@@ -26,6 +28,7 @@ cdef class _Writes:
     cdef public Batch _batch
 
     cpdef start(self)
+    cpdef _ended(self)
     cpdef _finish(self, outcomes)
 
 @cython.final

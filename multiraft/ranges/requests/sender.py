@@ -33,6 +33,8 @@ from multiraft.poller import Standby
 from multiraft.ranges.model.commands import (
     Body,
     Call,
+    are_built_in,
+    body_of,
     encode,
 )
 from multiraft.ranges.model.limits import SKEW_MS
@@ -44,8 +46,9 @@ from multiraft.ranges.requests.legacy import Answer, LegacyClient
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.proposer import PROPOSE, Proposer
 from multiraft.ranges.requests.replica import READ, READ_ONE, NotHere, Replicas, reachable, read_now
-from multiraft.ranges.requests.request import Read, Request
+from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request
 from multiraft.ranges.requests.retry import Retry
+from multiraft.ranges.requests.waves import Waves
 
 PUT_RESULTS: Final = (None,)
 
@@ -78,6 +81,7 @@ class Sender:
         self.small_bytes = self.host.config.max_proposal_bytes // 4
         """Requests up to this size can share an entry with others, and with drops."""
         self.batcher = Batcher(self.router.ranges, self, self.small_bytes)
+        self.waves = Waves(self.batcher)
         self.counts = Counts(replicas)
         self._coordinator = coordinator
         self.legacy = legacy
@@ -108,7 +112,13 @@ class Sender:
         results: Sequence[Any] = await later
         return results
 
+    async def _end_holds(self) -> None:
+        while True:
+            await self.waves.overdue()
+            self.flush()
+
     async def run(self) -> None:
+        self.tasks.nursery.start_soon(task_entry, self._end_holds)
         try:
             while True:
                 if self.flush():
@@ -123,6 +133,9 @@ class Sender:
 
     def flush(self) -> bool:
         if self.batcher.unsent:
+            if not self.tasks.closed and self.waves.holds():
+                self.batcher.scheduled = False
+                return False
             self.batcher.flush()
         return bool(self.batcher.unsent)
 
@@ -131,6 +144,12 @@ class Sender:
             trio.lowlevel.current_trio_token().run_sync_soon(self.flush)
         else:
             self._flusher.wake()
+
+    def carry(self, read: Any) -> None:
+        # Only the leader can bound a result before it is logged, and it does not run built-in calls.
+        if self.peers.current and not (read.reads or read.token or are_built_in(read.calls)):
+            read.carried = body_of(read.calls, max_bytes=0)
+            read.size = len(read.carried.data) + OVERHEAD_BYTES
 
     def send(self, batch: Batch) -> None:
         first = batch.requests[0]
@@ -206,9 +225,8 @@ class Sender:
             return
         behind = ProposalDropped(f"an earlier request for the same range failed: {error}")
         for request in batch.requests:
-            self.batcher.fail(
-                request, fresh(error), behind if is_unknown or isinstance(error, NoLeader) else None
-            )
+            own = fresh(error if request.write is batch.write else behind)
+            self.batcher.fail(request, own, behind if is_unknown or isinstance(error, NoLeader) else None)
 
     def finish(self, batch: Batch, outcomes: Sequence[Any]) -> None:
         assert len(outcomes) == len(batch.requests)
@@ -259,8 +277,9 @@ class _Writes:
         requests, now, streams = batch.requests, sender.host.now_ms(), None
         bodies, timed = [], False
         for request in requests:
-            bodies.append(request.body)
-            timed |= type(request.body) is Body  # plain puts do not depend on the time
+            body = request.body if request.write else request.carried
+            bodies.append(body)
+            timed |= type(body) is Body  # plain puts do not depend on the time
         if batch.ordered:
             numbers: dict[object, int] = {}
             streams = [numbers.setdefault(each.stream or each, len(numbers)) for each in requests]
@@ -281,17 +300,24 @@ class _Writes:
             return
         data = encode(self._entry, sender.peers.format)
         group = sender.router.local(batch.range, may_write=True)
+        sender.waves.sent(batch)
         if group is None:
             sender.router.start_at(batch.range.group, PROPOSE, [first.key, data, None], self)
             return
         try:
             reachable(group).start_proposal(data, self)
         except StorageFull as error:  # at the leader it might wait in vain for a majority with disk space
+            self._ended()
             sender.fail(batch, error)
         except MultiraftError as error:
             self.fail(error)
 
+    def _ended(self) -> None:
+        self._sender.waves.ended(self._batch)
+        self._sender.batcher.schedule()
+
     def resolve(self, outcomes: Any) -> None:
+        self._ended()
         if type(outcomes) is Refused:
             self._sender.fail(self._batch, OutcomeUnknown(outcomes.reason))
         elif outcomes is NOT_MINE or code_of(outcomes[0]) == AHEAD:
@@ -300,6 +326,7 @@ class _Writes:
             self._finish(outcomes)
 
     def fail(self, error: Exception) -> None:
+        self._ended()
         if isinstance(error, OutcomeUnknown):
             self._sender.in_task(self._batch, partial(self._settle, error))
         elif isinstance(error, (Elsewhere, ProposalTooLarge)) or is_elsewhere(error):

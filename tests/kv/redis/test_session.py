@@ -35,6 +35,9 @@ class Outcomes:
     def pipeline(self):
         return self
 
+    def chain(self, _key):
+        return False
+
     def flush(self):
         self.flushes += 1
 
