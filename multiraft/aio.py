@@ -1,4 +1,4 @@
-"""multiraft for asyncio. The calls are those of the trio API, which runs in a thread of its own.
+"""multiraft for asyncio. The calls are those of the trio API. An embedded host runs in a thread of its own.
 
 async with multiraft.aio.connect(["10.0.0.1:8001", "10.0.0.2:8001"]) as db:
     await db.put(b"greeting", b"hello")
@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Set
 from contextlib import (
     AbstractAsyncContextManager,
     asynccontextmanager,
+    closing,
     suppress,
 )
 from functools import partial, wraps
@@ -21,11 +22,14 @@ import anyio
 
 from multiraft import cluster, public, ranges
 from multiraft.bridge import members
+from multiraft.bridge.direct import AsyncioDirect
 from multiraft.bridge.portal import Job, Portal
 from multiraft.bridge.proxy import Attribute, Awaited, Buffer, Proxy
 from multiraft.errors import HostClosed
 from multiraft.ranges import Item
 from multiraft.ranges.model.tokens import IdempotencyKey
+from multiraft.ranges.remote.client import configure, connected
+from multiraft.ranges.remote.link import Remote
 
 __all__ = [
     "Cluster",
@@ -214,6 +218,69 @@ class Database(AsyncProxy, members.DatabaseMembers):
 AsyncProxy._classes = {Buffer: Stream, public.Group: Group, public.Host: Host, cluster.Cluster: Cluster}
 
 
+class _Connected(AsyncProxy):
+    def _call(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
+        return function(*args, **options)
+
+
+class _ConnectedStream(_Connected, Stream[Any]):
+    pass
+
+
+class _ConnectedTransaction(Transaction):
+    def __init__(self, portal: AsyncioDirect, target: ranges.Transaction) -> None:
+        super().__init__(portal, target)
+        self._loop = asyncio.get_running_loop()
+
+    async def _call(self, function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+        if asyncio.get_running_loop() is self._loop:
+            return await function(*args, **options)
+        return await asyncio.wrap_future(
+            asyncio.run_coroutine_threadsafe(function(*args, **options), self._loop)
+        )
+
+
+class _ConnectedDatabase(_Connected, Database):
+    async def transact(
+        self,
+        body: Callable[[Transaction, *Ts], Any],
+        *args: *Ts,
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> Any:
+        @wraps(body, (), ())  # an idempotency key is bound to the caller's body
+        def run(tx: ranges.Transaction, *args: Any) -> Any:
+            return body(_ConnectedTransaction(self._portal, tx), *args)
+
+        return await self._target.transact(run, *args, idempotency_key=idempotency_key)
+
+    async def run_in_trio(self, function: Callable[[Any], Awaitable[R]]) -> R:
+        self._portal.check_open()
+        async with _bridged(connected, Database)(self._portal.remote) as db:
+            return await db.run_in_trio(function)
+
+
+_Connected._classes = {Buffer: _ConnectedStream}
+
+
+def _require_asyncio() -> None:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        raise RuntimeError("multiraft.aio needs asyncio; under trio, use the API without .aio") from None
+
+
+def _direct(settings: Callable[P, Remote]) -> Callable[P, AbstractAsyncContextManager[Database]]:
+    @asynccontextmanager
+    @wraps(ranges.connect, assigned=("__name__", "__qualname__", "__doc__"))
+    async def connect(*args: P.args, **options: P.kwargs) -> AsyncIterator[Database]:
+        _require_asyncio()
+        with closing(AsyncioDirect(await asyncio.to_thread(settings, *args, **options))) as direct:
+            await direct.hosts().repeat(["ping"])
+            yield _ConnectedDatabase(direct, direct.database)
+
+    return connect
+
+
 async def _close(portal: Portal) -> None:
     """Defer cancellation until the thread has released the ports and the data directory."""
     portal.stop()
@@ -237,10 +304,7 @@ def _bridged(
     @asynccontextmanager
     @wraps(opener, assigned=("__name__", "__qualname__", "__doc__"))
     async def bridged(*args: P.args, **options: P.kwargs) -> AsyncIterator[Opened]:
-        try:
-            asyncio.get_running_loop()
-        except RuntimeError:
-            raise RuntimeError("multiraft.aio needs asyncio; under trio, use the API without .aio") from None
+        _require_asyncio()
         portal = Portal(opener(*args, **options))
         try:
             yield kind(portal, await AsyncProxy(portal, None)._call(portal.target))
@@ -251,6 +315,6 @@ def _bridged(
 
 
 open_database = _bridged(ranges.open_database, Database)
-connect = _bridged(ranges.connect, Database)
+connect = _direct(configure)
 open_host = _bridged(public.open_host, Host)
 open_cluster = _bridged(cluster.open_cluster, Cluster)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import os
+import time
 from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
@@ -29,13 +30,11 @@ import httpx
 from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
 from multiraft.counts import count
 from multiraft.errors import ConfigError, MultiraftError, NoLeader, OutcomeUnknown
+from multiraft.failover import CLUSTER_HEADER, MISDIRECTED, PAUSE_S_MIN, Failover
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.model.errors import Compacted
 from multiraft.transport.tls import load_tls
 
-PAUSE_S_MIN: Final = 0.02
-PAUSE_S_MAX: Final = 1.0
-"""Between tries; twice as long each time."""
 CBOR: Final = "application/cbor"
 BATCH: Final = "/batch"
 VALUE: Final = "application/octet-stream"
@@ -103,7 +102,9 @@ class Client:
                 raise ConfigError("http_token_file", "cannot be given together with http_token")
             http_token = read_token(http_token_file, "http_token_file")
         scheme = "http" if tls is None else "https"
-        self._hosts = [f"{scheme}://{normalize_address(host, 'hosts')}" for host in hosts]
+        self._failover = Failover(
+            [f"{scheme}://{normalize_address(host, 'hosts')}" for host in hosts], attempt_s
+        )
         self._attempt_s = attempt_s
         self._patience_s = patience_s
         self._retry_writes = retry_writes
@@ -280,45 +281,45 @@ class Client:
             deadline = deadline or anyio.current_time() + self._patience_s
             if anyio.current_time() >= deadline:
                 raise NoLeader(f"the feed did not continue within {self._patience_s:g} s: {reason}")
-            self._hosts.append(self._hosts.pop(0))
+            self._failover.failed(answer.extensions["host"])
             await anyio.sleep(PAUSE_S_MIN)
 
     async def _ask(
         self, method: str, path: str, *, repeatable: bool = False, once: str | None = None, **request: Any
     ) -> httpx.Response:
-        """Ask hosts in turn, the one that answered last first, until one did it."""
-        pause, reason, asked = PAUSE_S_MIN, "no host answered", False
+        """Ask the best host, and the next one after each failure, until one did it."""
+        failover, failures, reason, asked = self._failover, 0, "no host answered", False
         writes, unknown = once is not None or not repeatable, False
         with anyio.move_on_after(self._patience_s):
             while True:
-                for host in [*self._hosts]:
-                    asked = True
-                    try:
-                        answer = await self._try(host, method, path, once, request)
-                    except _NotApplied as error:
-                        reason, asked = error.reason, False
-                    except OutcomeUnknown as error:
-                        if not repeatable:
-                            raise
-                        reason, unknown = str(error), writes
-                    except StoreRefused as error:
-                        if unknown:  # the earlier attempt may still be applied
-                            raise OutcomeUnknown(f"{reason}; the retry was refused: {error}") from None
+                host, asked, asked_at = failover.hosts[0], True, time.monotonic()
+                try:
+                    return await self._try(host, method, path, once, request)
+                except _NotApplied as error:
+                    failover.failed(host)
+                    reason, asked = error.reason, False
+                except OutcomeUnknown as error:
+                    failover.failed(host)
+                    if not repeatable:
                         raise
-                    else:
-                        self._hosts.sort(key=host.__ne__)
-                        return answer
-                await anyio.sleep(pause)
-                pause = min(2 * pause, PAUSE_S_MAX)
+                    reason, unknown = str(error), writes
+                except StoreRefused as error:
+                    if unknown:  # the earlier attempt may still be applied
+                        raise OutcomeUnknown(f"{reason}; the retry was refused: {error}") from None
+                    raise
+                except anyio.get_cancelled_exc_class():
+                    failover.abandoned(host, asked_at, time.monotonic())
+                    raise
+                await anyio.sleep(failover.pause_s(failures := failures + 1))
         if unknown or (asked and writes):
-            raise OutcomeUnknown(f"no outcome within {self._patience_s:g} s")
+            raise OutcomeUnknown(f"no outcome within {self._patience_s:g} s: {reason}")
         raise NoLeader(f"not done within {self._patience_s:g} s: {reason}")
 
     async def _try(
         self, host: str, method: str, path: str, once: str | None, request: dict[str, Any]
     ) -> httpx.Response:
         """Ask one host, once. Raises: _NotApplied, and what the caller is to be told."""
-        headers = {"Accept": CBOR, "Content-Type": CBOR}
+        headers = {"Accept": CBOR, "Content-Type": CBOR, CLUSTER_HEADER: self._failover.cluster}
         if once is not None:
             headers["Idempotency-Key"] = f'"{once}"'
         try:
@@ -332,11 +333,18 @@ class Client:
         except httpx.TransportError as error:
             reason = f"lost the connection to {host}: {error or type(error).__name__}"
             raise OutcomeUnknown(reason) from None
-        if answer.status_code == 204 or (answer.status_code, answer.headers.get("content-type")) in DONE:
+        answer.extensions["host"] = host
+        is_done = (
+            answer.status_code == 204 or (answer.status_code, answer.headers.get("content-type")) in DONE
+        )
+        told = {} if is_done else _told(answer)
+        if is_done or told.get("error") == "no_such_key":
+            self._failover.answered(host, answer.headers.get(CLUSTER_HEADER))
             return answer
-        told = _told(answer)
-        if told.get("error") == "no_such_key":
-            return answer
+        if answer.status_code == MISDIRECTED:
+            raise _NotApplied(f"{host} belongs to another cluster")
+        if answer.status_code < 300:  # a proxy may have forwarded the request, and replaced the reply
+            raise OutcomeUnknown(f"{host} is not a host of the store (HTTP {answer.status_code})")
         if path == BATCH and answer.status_code == 404:
             raise _KeyRefused(f"{host} does not serve {BATCH}; upgrade it")
         if answer.status_code in (408, 429) and "error" not in told:  # a proxy may have forwarded it first

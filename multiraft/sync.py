@@ -16,20 +16,23 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Set
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
+    closing,
     contextmanager,
     suppress,
 )
-from contextvars import ContextVar
 from functools import partial, wraps
 from typing import Any, Generic, ParamSpec, Self, TypeVar, TypeVarTuple, cast
 
 from multiraft import cluster, public, ranges
-from multiraft.bridge import members
+from multiraft.bridge import drivers, members
+from multiraft.bridge.direct import BlockingDirect
 from multiraft.bridge.portal import Portal
 from multiraft.bridge.proxy import Attribute, Awaited, Buffer, Proxy
 from multiraft.errors import HostClosed
 from multiraft.ranges import Item
 from multiraft.ranges.model.tokens import IdempotencyKey
+from multiraft.ranges.remote.client import configure, connected
+from multiraft.ranges.remote.link import Remote
 
 __all__ = [
     "Cluster",
@@ -50,31 +53,28 @@ R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
 Opened = TypeVar("Opened", bound=Proxy)
 
-_deadline: ContextVar[float | None] = ContextVar("multiraft_deadline", default=None)
-
 
 @contextmanager
 def timeout(seconds: float) -> Iterator[None]:
     """Cancel calls of this module in the block after `seconds` in total. They raise `TimeoutError`."""
     if math.isnan(seconds):
         raise ValueError("a timeout must be a number of seconds, not NaN")
-    deadline, outer = time.monotonic() + min(seconds, threading.TIMEOUT_MAX / 2), _deadline.get()
-    token = _deadline.set(deadline if outer is None else min(deadline, outer))
+    deadline = time.monotonic() + min(seconds, threading.TIMEOUT_MAX / 2)
+    token = drivers.deadline.set(min(deadline, drivers.deadline.get()))
     try:
         yield
     finally:
-        _deadline.reset(token)
+        drivers.deadline.reset(token)
 
 
 class BlockingProxy(Proxy):
     """The base of this module's classes."""
 
     def _call(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
-        deadline = _deadline.get()
-        left_s = -1 if deadline is None else max(deadline - time.monotonic(), 0)
-        if not left_s:
-            raise TimeoutError("the timeout had expired before the call")
-        return self._portal.block(self._portal.start(function, *args, **options), left_s)
+        left_s = drivers.time_left_s()
+        return self._portal.block(
+            self._portal.start(function, *args, **options), -1 if left_s == math.inf else left_s
+        )
 
     def run_in_trio(self, function: Callable[[Any], Awaitable[R]]) -> R:
         """Run a trio function in the host's thread. Its argument is the trio object behind this proxy."""
@@ -166,7 +166,7 @@ class Database(BlockingProxy, members.DatabaseMembers):
 
     def query(self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts, stale: bool = False) -> R:
         """`call` for a read-only function, which can also be `stale` like `get`."""
-        return cast("R", self._call(self._target.query, function, key, *args, stale=stale))
+        return cast("R", self._call(ranges.Database.query, self._target, function, key, *args, stale=stale))
 
     def transact(
         self, body: Callable[[Transaction, *Ts], R], *args: *Ts, idempotency_key: IdempotencyKey | None = None
@@ -179,16 +179,89 @@ class Database(BlockingProxy, members.DatabaseMembers):
                     result, error = body(Transaction(self._portal, tx), *args), None
                 except Exception as raised:
                     result, error = None, raised
-                if inspect.iscoroutine(result) or (
-                    inspect.isgenerator(result) and inspect.isgeneratorfunction(body)
-                ):
-                    result.close()
-                    raise TypeError("with multiraft.sync, a transaction's body must not be async or yield")
+                _check_plain(body, result)
                 tx = self._call(steps.report, result, error)
         return cast("R", steps.result)
 
 
 BlockingProxy._classes = {Buffer: Stream, public.Group: Group, public.Host: Host, cluster.Cluster: Cluster}
+
+
+def _check_plain(body: object, result: object) -> None:
+    if inspect.iscoroutine(result) or (inspect.isgenerator(result) and inspect.isgeneratorfunction(body)):
+        result.close()
+        raise TypeError("with multiraft.sync, a transaction's body must not be async or yield")
+
+
+class _Connected(BlockingProxy):
+    def _call(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
+        return self._portal.run(function, *args, **options)
+
+
+class _ConnectedStream(_Connected, Stream[Any]):
+    def close(self) -> None:
+        if self._portal.driver.is_reentered():  # a signal handler ends the feed that its thread waits for
+            with suppress(StopIteration):
+                self._target.aclose().send(None)
+        else:
+            super().close()
+
+
+class _ConnectedTransaction(Transaction, _Connected):
+    pass
+
+
+class _ConnectedDatabase(_Connected, Database):
+    def _call(self, function: Callable[..., Awaitable[Any]], /, *args: Any, **options: Any) -> Any:
+        if not self._portal.driver.is_reentered():
+            return self._portal.run(function, *args, **options)
+        # A signal handler cannot use the connections of the call that it has interrupted.
+        with _connected(self._portal.remote) as db:
+            return db._call(function, db._target, *args[1:], **options)
+
+    def transact(
+        self,
+        body: Callable[[Transaction, *Ts], Any],
+        *args: *Ts,
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> Any:
+        @wraps(body, (), ())  # an idempotency key is bound to the caller's body
+        async def run(tx: ranges.Transaction, *args: Any) -> Any:
+            result = self._portal.driver.outside(
+                partial(body, _ConnectedTransaction(self._portal, tx), *args)
+            )
+            _check_plain(body, result)
+            return result
+
+        if not self._portal.driver.is_reentered():
+            return self._portal.run(self._target.transact, run, *args, idempotency_key=idempotency_key)
+        with _connected(self._portal.remote) as db:
+            return db.transact(body, *args, idempotency_key=idempotency_key)
+
+    def run_in_trio(self, function: Callable[[Any], Awaitable[R]]) -> R:
+        self._portal.check_open()
+        with _bridged(connected, Database)(self._portal.remote) as db:
+            return db.run_in_trio(function)
+
+
+_Connected._classes = {Buffer: _ConnectedStream}
+
+
+@contextmanager
+def _connected(remote: Remote) -> Iterator[Database]:
+    with closing(BlockingDirect(remote)) as direct:
+        direct.run(direct.hosts().repeat, ["ping"])
+        yield _ConnectedDatabase(direct, direct.database)
+
+
+def _direct(settings: Callable[P, Remote]) -> Callable[P, AbstractContextManager[Database]]:
+    @contextmanager
+    @wraps(ranges.connect, assigned=("__name__", "__qualname__", "__doc__"))
+    def connect(*args: P.args, **options: P.kwargs) -> Iterator[Database]:
+        with _connected(settings(*args, **options)) as db:
+            yield db
+
+    return connect
 
 
 def _bridged(
@@ -207,6 +280,6 @@ def _bridged(
 
 
 open_database = _bridged(ranges.open_database, Database)
-connect = _bridged(ranges.connect, Database)
+connect = _direct(configure)
 open_host = _bridged(public.open_host, Host)
 open_cluster = _bridged(cluster.open_cluster, Cluster)

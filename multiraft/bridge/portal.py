@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -90,6 +91,8 @@ class Portal:
     """
 
     def __init__(self, context: AbstractAsyncContextManager[Any]) -> None:
+        if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_module_patched("threading"):
+            raise RuntimeError("a host needs real threads, which gevent has replaced; use connect() instead")
         self.failure: BaseException | None = None
         self.is_closed = False
         self.exited: Future[None] = Future()
@@ -183,6 +186,9 @@ class Portal:
             return function()
 
         return function() if threading.current_thread() is self._thread else self.block(self.start(run))
+
+    def lock(self) -> trio.Lock:
+        return trio.Lock()
 
     def stop(self) -> None:
         """Start closing, or cancel opening."""

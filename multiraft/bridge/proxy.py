@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Set
+from contextlib import AbstractAsyncContextManager
 from functools import partial, update_wrapper
 from inspect import signature
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar, overload
-
-import trio
-
-from multiraft.bridge.portal import Portal
 
 if TYPE_CHECKING:
     from multiraft import aio, sync
@@ -21,12 +18,12 @@ T = TypeVar("T")
 
 
 class Proxy:
-    """Stands for `target`, which only the portal's thread may touch."""
+    """Stands for `target`, which only the portal's thread may touch. A connected database has a `Direct`."""
 
     _classes: ClassVar[dict[type, type[Proxy]]]
     """The proxy class for each class of results that needs one."""
 
-    def __init__(self, portal: Portal, target: Any) -> None:
+    def __init__(self, portal: Any, target: Any) -> None:
         self._portal, self._target = portal, target
 
     def __eq__(self, other: object) -> bool:
@@ -157,7 +154,8 @@ class Iterated(_Member, Generic[P, T]):
     def _bind(self, proxy: Proxy, method: Any) -> Callable[..., Any]:
         def iterate(*args: Any, **options: Any) -> Any:
             make = partial(method, *args, **options)
-            return proxy._export(Buffer(make() if self._lazy else proxy._portal.evaluate(make)))
+            source = make() if self._lazy else proxy._portal.evaluate(make)
+            return proxy._export(Buffer(source, proxy._portal.lock()))
 
         return iterate
 
@@ -165,10 +163,10 @@ class Iterated(_Member, Generic[P, T]):
 class Buffer:
     """Items of an async iterator. They wait here, not in a job's result, so that cancellation loses none."""
 
-    def __init__(self, source: Any) -> None:
+    def __init__(self, source: Any, lock: AbstractAsyncContextManager[object]) -> None:
         self.items: deque[Any] = deque()
         self.has_ended = False
-        self._source, self._lock = source, trio.Lock()
+        self._source, self._lock = source, lock
 
     async def fill(self) -> None:
         async with self._lock:

@@ -11,7 +11,6 @@ from typing import Any, Final
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.groups.group import Group
 from multiraft.ranges.database import Database
-from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import GET, PUT
 from multiraft.ranges.model.limits import check_bytes, check_key
@@ -31,9 +30,7 @@ class _OnlyResult:
 
 
 def _submit(waiter: Waiter, db: Database, call: Call, write: bool) -> bool:
-    if not isinstance(db._backend, LocalBackend):
-        return False
-    db._backend.submit([call], write, _OnlyResult(waiter))
+    db._local.submit([call], write, _OnlyResult(waiter))
     return True
 
 

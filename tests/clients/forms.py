@@ -1,5 +1,6 @@
 """A server in the test's process, and an async face for the blocking API."""
 
+import os
 from contextlib import asynccontextmanager
 from functools import partial, wraps
 
@@ -19,7 +20,12 @@ def echo(_item, value):
     return value
 
 
-FUNCTIONS = [*hosts.FUNCTIONS, echo]
+@function("draw")
+def draw(item):
+    return [hosts.push(item, value := os.urandom(8)), value]
+
+
+FUNCTIONS = [*hosts.FUNCTIONS, echo, draw]
 
 
 def config(folder):
@@ -27,16 +33,18 @@ def config(folder):
 
 
 @asynccontextmanager
-async def server(folder):
+async def server(folder, *, websocket=True):
     """Yields the address, the database and the service."""
     settings = config(folder)
     async with (
         open_door(attrs.evolve(settings.host, http="127.0.0.1:0")) as door,
-        open_database(settings, FUNCTIONS) as db,
+        open_database(settings, FUNCTIONS, large_values=False) as db,
     ):
         app = HttpApp("test", body_bytes_max=1 << 20, body_timeout_s=30)
         named = {each.name: each for each in FUNCTIONS}
         service = serve_clients(app, db, named, refusal=lambda: None, not_ready=lambda: None)
+        if not websocket:
+            app.upgrades.clear()
         async with serving(db.cluster.host, app, door):
             yield door.address, db, service
 

@@ -1,4 +1,4 @@
-"""One contract for the database under trio, asyncio and threads, embedded and connected."""
+"""One contract for the database under trio, asyncio and threads, embedded and over both protocols."""
 
 from contextlib import ExitStack, suppress
 from datetime import UTC, date, datetime
@@ -20,14 +20,22 @@ from multiraft.ranges import (
     WatchConflict,
     function,
 )
-from tests.clients.forms import FUNCTIONS, InThreads, config, echo, server
+from tests.clients.forms import FUNCTIONS, InThreads, config, draw, echo, server
 from tests.ranges.hosts import add, lease, listed, misbehave, push
 
 pytestmark = [pytest.mark.slow, pytest.mark.timing]
 APIS = {"trio": ranges, "aio": aio, "sync": sync}
 FORMS = ["aio-embedded", "sync-connected"] + [
     pytest.param(name, marks=pytest.mark.full)
-    for name in ("trio-embedded", "trio-connected", "aio-connected", "sync-embedded")
+    for name in (
+        "trio-embedded",
+        "trio-connected",
+        "aio-connected",
+        "sync-embedded",
+        "trio-post",
+        "aio-post",
+        "sync-post",
+    )
 ]
 
 
@@ -37,9 +45,11 @@ def form(request, tmp_path_factory):
     api, folder = APIS[name], tmp_path_factory.mktemp(name)
     with ExitStack() as stack:
         enter = stack.enter_context
-        if way == "connected":
+        if way != "embedded":
             address, *_ = enter(
-                enter(start_blocking_portal("trio")).wrap_async_context_manager(server(folder))
+                enter(start_blocking_portal("trio")).wrap_async_context_manager(
+                    server(folder, websocket=way != "post")
+                )
             )
             opening = api.connect([address])
         else:
@@ -220,6 +230,32 @@ async def test_a_body_returns_any_object_and_can_catch_an_abort(db):
     with pytest.raises(Abort):
         await db.transact(body, -2)
     assert [pair async for pair in db.scan()] == [(b"z", b"1")]
+
+
+@contract
+async def test_values_can_exceed_a_log_entry(db):
+    async def copy(tx):
+        tx.put(b"z", await tx.get(b"a"))
+
+    await db.put(b"a", value := bytes(range(256)) * 6000)
+    await db.transact(copy)
+    assert await db.call(push, b"q", value, idempotency_key="large") == 1
+    assert await db.query(listed, b"q") == [await db.get(b"z")] == [value]
+
+
+@contract
+async def test_concurrent_previews_commit_what_they_returned(db):
+    async def body(tx):
+        async def take():
+            drawn.append(await tx.preview(draw, b"a"))
+
+        drawn = []
+        async with anyio.create_task_group() as tasks:
+            for _ in range(5):
+                tasks.start_soon(take)
+        return sorted(drawn)
+
+    assert await db.transact(body) == [[*each] for each in enumerate(await db.query(listed, b"a"), 1)]
 
 
 @contract

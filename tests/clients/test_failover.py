@@ -13,7 +13,7 @@ import trio
 from multiraft import ConfigError, HostClosed, HostUnreachable, OutcomeUnknown, ProposalDropped
 from multiraft.cli.ports import free_ports
 from multiraft.ranges import Abort, AccessDenied, TransactionTooLarge, connect
-from multiraft.ranges.remote import sessions, transaction, wire
+from multiraft.ranges.remote import sessions, wire
 from tests.clients.forms import server
 from tests.ranges.hosts import add, until
 
@@ -39,9 +39,12 @@ async def lossy(address, methods, fault):
         with suppress(trio.BrokenResourceError):
             async for chunk in stream:
                 head, ended, body = (data := data + chunk).partition(b"\r\n\r\n")
+                if data.startswith(b"GET"):
+                    return
                 if not ended or len(body) < int(re.search(rb"Content-Length: (\d+)", head)[1]):
                     continue
-                if cbor2.loads(body)[0] in methods:
+                request = cbor2.loads(body)
+                if (f"tx-{request[4]}" if request[0] == "tx" else request[0]) in methods:
                     spoiled.append(body)
                     if fault == "reply lost":
                         await post(address, body)
@@ -74,7 +77,7 @@ async def test_a_write_is_applied_once(tmp_path, fault, keyed):
     async with server(tmp_path) as (address, local, _):
         for total, method, call, *args in [
             (1, "write", "batch", [(add, b"a", 1), (add, b"z", 1)]),
-            (2, "tx-read", "transact", increment),
+            (2, "tx-preview", "transact", increment),
             (3, "tx-end", "transact", increment),
             (4, "tx-end", "transact", blind_increment, 4),
         ]:
@@ -144,9 +147,8 @@ async def test_a_transaction_cancelled_in_its_first_read_is_closed_on_the_host(t
         await trio.sleep_forever()
 
     monkeypatch.setattr(sessions, "IDLE_S", 3600)
-    monkeypatch.setattr(transaction, "CANCEL_S", 60)
     async with server(tmp_path) as (address, _, service), connect([address], attempt_s=60) as db:
-        monkeypatch.setattr(service, "_step", cancel_the_client)
+        monkeypatch.setattr(service._transactions, "_read", cancel_the_client)
         with trio.CancelScope() as scope:
             await db.transact(increment)
         await until(lambda: not service.sessions.open)
@@ -168,7 +170,7 @@ async def test_open_transactions_are_bounded(tmp_path, monkeypatch):
             await db.transact(nested)
         with pytest.raises(TransactionTooLarge):
             await db.transact(endless)
-        await until(lambda: not service.sessions.open and not service.sessions.used)
+        await until(lambda: not service.sessions.open and not service.sessions.memory.held)
 
 
 def mutations(value):
@@ -181,6 +183,7 @@ def mutations(value):
 async def test_malformed_requests_get_errors(tmp_path):
     calls, token = [["add", b"a", 1]], [b"key", b"a", b""]
     async with server(tmp_path) as (address, local, service):
+        host, stamp = local.cluster.host.address, [bytes(12), 1]
         for body in (
             b"",
             b"\xff",
@@ -202,6 +205,11 @@ async def test_malformed_requests_get_errors(tmp_path):
             ["tx-scan", b"2", token, b"a", b"z", 1],
             ["tx-end", b"3", token, "commit", calls, None],
             ["tx-cancel", b"1"],
+            ["write", calls, [], stamp],
+            ["settle", b"a", stamp],
+            ["once", b"a", stamp, ["retain", b"a", b"z", 60]],
+            ["tx", host, b"4", token, "preview", [calls, [[b"a", b"name"]], b"name"]],
+            ["tx", host, b"5", [None, b"a", b""], "end", "commit", calls, None, stamp],
         ]:
             for mutated in mutations(request):
                 with suppress(*wire.REPORTED):

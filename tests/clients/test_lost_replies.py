@@ -6,11 +6,12 @@ Success means that the write was applied once, `OutcomeUnknown` at most once, an
 import re
 import socket
 import struct
+import time
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import count, product
-from uuid import UUID
+from types import SimpleNamespace
 
 import cbor2
 import pytest
@@ -20,7 +21,7 @@ from multiraft import OutcomeUnknown, errors
 from multiraft.client import Client
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import Abort, connect
-from multiraft.ranges.remote import wire
+from multiraft.ranges.remote import keys, link, wire
 from tests.kv.hosts import RANGES, config
 from tests.ranges.hosts import add, until
 from tests.ranges.simulated_cluster import DEFINITE, UNKNOWN, outcome_of
@@ -85,6 +86,11 @@ class Proxy:
     async def _relay(self, stream):
         with suppress(trio.BrokenResourceError):
             while request := await read_message(stream):
+                if request.startswith(b"GET /db/v1"):
+                    return
+                if request.endswith(b"ping"):
+                    await stream.send_all(await self.deliver(request))
+                    continue
                 fault = self.script.pop(0) if self.script else self.rest
                 if fault is None:
                     await stream.send_all(await self.deliver(request))
@@ -224,7 +230,8 @@ async def test_which_replies_leave_a_connected_write_in_doubt(served):
 async def test_clear_is_repeated_only_if_it_was_not_applied(served):
     run = partial(attempt, served, connected, lambda db, *_: db.clear())
     assert await run([DROPPED], "never") == "done"
-    assert await run([CLOSED], "at once") == await run([CLOSED], "late") == "unknown"
+    assert await run([CLOSED], "late") == "done"
+    assert await run([CLOSED], "at once") == "unknown"
 
 
 @pytest.mark.parametrize("write", [call, keyed(call), blind_transaction, keyed(blind_transaction)])
@@ -251,7 +258,7 @@ async def test_a_host_that_has_lost_a_transaction_does_not_commit_it_without_its
             is_empty = not await (tx.get(b"a") if read == "value" else tx.scan(b"a", b"a\0"))
         if is_empty:
             head, _, request = proxy.last.partition(b"\r\n\r\n")
-            cancel = cbor2.dumps(["tx-cancel", cbor2.loads(request)[1]])
+            cancel = cbor2.dumps(["tx-cancel", cbor2.loads(request)[2]])
             await proxy.deliver(
                 re.sub(rb"(?<=Length: )\d+", b"%d" % len(cancel), head) + b"\r\n\r\n" + cancel
             )
@@ -264,14 +271,17 @@ async def test_a_host_that_has_lost_a_transaction_does_not_commit_it_without_its
     assert await served.db.get(b"z") == b"current"
 
 
-async def test_a_client_dates_its_own_keys_so_that_the_horizon_stops_a_very_late_request(served):
+async def test_a_client_with_a_wrong_clock_dates_its_writes_by_the_cluster(served, monkeypatch):
+    for module in (keys, link):
+        monkeypatch.setattr(
+            module, "time", SimpleNamespace(time_ns=time.monotonic_ns, monotonic=time.monotonic)
+        )
     proxy = Proxy(served, "never")
     async with proxy.running() as address, connected([address]) as db:
-        start_ms = db.now_ms()
+        start_ms = served.db.now_ms()
         await db.put(b"a", b"1")
-        key = UUID(bytes=cbor2.loads(proxy.last.partition(b"\r\n\r\n")[2])[-1])
-        assert key.version == 7
-        assert start_ms <= key.int >> 80 <= db.now_ms()
+        _, time_us = cbor2.loads(proxy.last.partition(b"\r\n\r\n")[2])[-1]
+        assert start_ms - 60_000 <= time_us // 1000 <= served.db.now_ms()
 
 
 def test_errors_keep_their_class_and_attributes():
@@ -325,6 +335,7 @@ async def test_which_replies_leave_a_write_of_the_store_client_in_doubt(served):
     plain = partial(store, retry_writes=False)
     for fault in [
         *BROKEN,
+        *map(reply, (200, 202)),
         problem(503, "timeout", "maybe"),
         reply(500, b'{"error": "x"}', "application/json"),
     ]:

@@ -72,12 +72,26 @@ else:
 """
 
 
+GEVENT = """
+from gevent import monkey, pool, spawn
+monkey.patch_all()
+import sys
+from multiraft import sync
+with sync.connect([sys.argv[1].replace("127.0.0.1", "localhost")]) as db:
+    waiting = spawn(db.wait, [db.watch(b"g49")])
+    pool.Pool().map(lambda n: db.transact(lambda tx: tx.put(b"g%d" % n, tx.get(b"final"))), range(50))
+    waiting.get()
+    print(db.count())
+"""
+
+
 def test_the_documented_client_and_the_rules_for_browsers(tmp_path):
     example = re.search(r"```python\n(.*?)```", (ROOT / "docs/clients.md").read_text(), re.DOTALL)[1]
     with served(tmp_path, "") as http, httpx.Client(base_url=f"http://{http}", trust_env=False) as web:
         program = re.sub(r"127.0.0.1:800\d", http, example + FORK_AND_EXIT)
         output = subprocess.check_output([sys.executable, "-uc", program], text=True, timeout=60)
         assert output == "[(b'final', b'hello')]\nb'hello'\n"
+        assert subprocess.check_output([sys.executable, "-c", GEVENT, http], timeout=60) == b"51\n"
         for status, headers in [
             (415, {"Content-Type": "text/plain"}),
             (403, {"Content-Type": wire.MEDIA_TYPE, "Host": "rebound.example"}),

@@ -93,7 +93,7 @@ async def test_another_server_has_no_keys_and_takes_none(status: str) -> None:
         async with Client([f"127.0.0.1:{port}"], patience_s=1.0) as store:
             with pytest.raises(NoLeader, match="is not a host of the store"):
                 await store.get(b"a")
-            with pytest.raises(NoLeader, match="is not a host of the store"):
+            with pytest.raises(OutcomeUnknown if status.startswith("2") else NoLeader, match="is not a host"):
                 await store.put(b"a", b"b")
         nursery.cancel_scope.cancel()
 

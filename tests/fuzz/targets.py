@@ -29,6 +29,8 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
+from multiraft.ranges.remote.frames import Frames
+from multiraft.ranges.remote.wire import decode_request
 from multiraft.storage import format as wal_format
 from multiraft.storage.inspect import verify_log
 from multiraft.storage.memory import MemoryFiles
@@ -243,6 +245,37 @@ def wal_seeds():
     return [start + record for record in records]
 
 
+def client_frames(data):
+    """Both ends find the same bodies however the bytes are cut, and buffer no more than a message."""
+    for is_client in (False, True):
+        whole, cut = (Frames(is_client=is_client, body_bytes_max=1000) for _ in range(2))
+        bodies, pieces = whole.receive(data), []
+        for at in range(0, len(data), step := len(data) // 5 + 1):
+            pieces += cut.receive(data[at : at + step])
+            assert cut.buffered() < 1200
+        assert (pieces, cut.ended is None) == (bodies, whole.ended is None)
+        assert getattr(whole._protocol.close_sent, "code", 0) != 1011 or whole._protocol.close_rcvd
+        for id_, body in bodies:
+            whole.add(id_, body)
+            with suppress(TypeError):
+                decode_request(body)
+        whole.take()
+
+
+def client_seeds():
+    request = ["write", [["add", b"a", 1 << 70, {1: {2}}]], [[b"a", 1]], [bytes(12), 5]]
+    message = cbor2.dumps([1, cbor2.dumps(["ping"]), 2, cbor2.dumps(request)])
+    streams = [
+        [(0x82, message)] * 2,
+        [(2, message[:9]), (0x89, b"ping"), (0x80, message[9:]), (0x88, b"\3\xe8")],
+    ]
+    return [
+        b"".join(bytes([head, len(data) | 32 * len(mask)]) + mask + data for head, data in frames)
+        for frames in streams
+        for mask in (b"", bytes(4))
+    ]
+
+
 PUT = b"PUT /kv/a%%20b HTTP/1.1\r\nHost: localhost\r\nContent-Length: %b\r\n\r\nabc"
 GET = b"GET /kv/a HTTP/1.1\r\nHost: [::1]:80\r\nConnection: keep-alive\r\ntraceparent: 00\r\n\r\n"
 TARGETS = {
@@ -265,6 +298,7 @@ TARGETS = {
             http2.frame(http2.PING, 0, 0, bytes(8)) + http2.frame(http2.GOAWAY, 0, 0, bytes(8)),
         ],
     ),
+    "client": (client_frames, client_seeds()),
     "wire": (wire_rows, wire_seeds()),
     "wal": (wal, wal_seeds()),
     "snapshot": (snapshot, [SNAPSHOT, b"\x83\x01\x02" + wal_format.encode_snapshot(POINT)]),

@@ -137,7 +137,7 @@ async def test_a_retry_after_a_lost_reply_does_not_undo_a_later_write(tmp_path):
             for _ in range(2):  # as a batch, and then as a PUT
                 await store.put(b"a", b"first")
                 assert await store.get(b"a") == b"later"
-                store._hosts.reverse()
+                store._failover.failed(f"http://{served.http}")
         async with Client([proxy, served.http], retry_writes=False) as store:
             with pytest.raises(OutcomeUnknown):
                 await store.put(b"a", b"first")

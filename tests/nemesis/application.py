@@ -6,12 +6,15 @@ from functools import partial
 from itertools import count
 from math import inf
 
+import attrs
 import trio
 
 from multiraft import HostConfig, MultiraftError, OutcomeUnknown
+from multiraft.admin.serve import open_door, serving
+from multiraft.admin.web import HttpApp
 from multiraft.cluster import ClusterConfig
 from multiraft.logs import get_logger, log_to_stderr
-from multiraft.ranges import function, open_database
+from multiraft.ranges import function, open_database, serve_clients
 from tests.nemesis.wire import Wire
 from tests.ranges.hosts import add
 
@@ -111,7 +114,7 @@ def dial_through(proxies):
     trio.open_tcp_stream = lambda host, port, **options: dial(host, proxies[str(port)], **options)
 
 
-async def serve(config):
+async def serve(config, http):
     wire = Wire(trio.socket.socket(fileno=sys.stdin.fileno()))
 
     async def answer(number, name, arguments):
@@ -120,14 +123,21 @@ async def serve(config):
         except MultiraftError as error:
             await wire.send(number, "UNKNOWN" if isinstance(error, OutcomeUnknown) else "FAILED", repr(error))
 
-    async with open_database(config, [add, append, read]) as db, trio.open_nursery() as nursery:
-        await wire.send(None, "DONE", None)
-        await wire.receive_all(partial(nursery.start_soon, answer))
-        nursery.cancel_scope.cancel()
+    functions = {each.name: each for each in (add, append, read)}
+    async with (
+        open_database(config, functions.values()) as db,
+        open_door(attrs.evolve(config.host, http=http)) as door,
+    ):
+        app = HttpApp("nemesis", body_bytes_max=1 << 20, body_timeout_s=30)
+        serve_clients(app, db, functions, refusal=lambda: None, not_ready=db.node.not_ready)
+        async with serving(db.cluster.host, app, door), trio.open_nursery() as nursery:
+            await wire.send(None, "DONE", None)
+            await wire.receive_all(partial(nursery.start_soon, answer))
+            nursery.cancel_scope.cancel()
 
 
 if __name__ == "__main__":
-    host_fields, cluster_fields, proxy_ports = json.loads(sys.argv[1])
+    host_fields, cluster_fields, proxy_ports, http_address = json.loads(sys.argv[1])
     log_to_stderr()
     dial_through(proxy_ports)
-    trio.run(serve, ClusterConfig(host=HostConfig(**host_fields), **cluster_fields))
+    trio.run(serve, ClusterConfig(host=HostConfig(**host_fields), **cluster_fields), http_address)

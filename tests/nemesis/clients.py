@@ -1,11 +1,15 @@
 """The workloads, their history and its checks: append-only lists, counters and a bank."""
 
 from collections import Counter, defaultdict
+from contextlib import AsyncExitStack
 from functools import partial
 
 import trio
 
+from multiraft import MultiraftError, OutcomeUnknown
+from multiraft.ranges import connect
 from multiraft.testing.simulator.world import Violation
+from tests.nemesis.application import Requests
 from tests.sim.linearizability import Outcome
 from tests.sim.serializability import ListTransaction, check_lists
 
@@ -33,11 +37,29 @@ def check_counter(key, value, results):
         raise Violation(f"miscounted: {key} is {value} after {len(results)} increments: {results[-50:]}")
 
 
+class Connected:
+    """A client in this process, which is asked like a `Host` and fails over between them."""
+
+    ready = True
+
+    def __init__(self, db):
+        self._requests = Requests(db)
+
+    def __repr__(self):
+        return "connect()"
+
+    async def ask(self, name, *arguments):
+        try:
+            return Outcome.DONE, await getattr(self._requests, name)(*arguments)
+        except MultiraftError as error:
+            return Outcome.UNKNOWN if isinstance(error, OutcomeUnknown) else Outcome.FAILED, repr(error)
+
+
 class Clients:
-    """Requests start at a fixed mean rate, however long the earlier ones take."""
+    """Requests start at a fixed mean rate, however long the earlier ones take. Half use `connect`."""
 
     def __init__(self, cluster, random, stale_reads):
-        self._hosts, self._random, self._stale_reads = cluster.hosts, random, stale_reads
+        self._hosts, self._random, self._stale_reads = [*cluster.hosts], random, stale_reads
         self.outcomes, self.errors = Counter(), Counter()
         self.unknown = []
         """Host, start, end and error of each request with an unknown outcome."""
@@ -49,7 +71,11 @@ class Clients:
     async def run(self, rate, stop):
         workloads = [self.get, self.batch, self.transact, self.transfer] * 2
         workloads += [self.count, self.count_with_retries, self.audit]
-        async with trio.open_nursery() as nursery:
+        addresses = [host.http for host in self._hosts]
+        async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
+            for first in range(len(addresses)):
+                opening = connect(addresses[first:] + addresses[:first], attempt_s=2, timeout_s=60)
+                self._hosts.append(Connected(await stack.enter_async_context(opening)))
             while not stop.is_set():
                 await trio.sleep(self._random.expovariate(rate))
                 nursery.start_soon(self._random.choice(workloads))
@@ -62,6 +88,7 @@ class Clients:
         outcome, result = await host.ask(name, *arguments)
         self._in_flight[host] -= 1
         self.outcomes[outcome.name.lower()] += 1
+        self.outcomes["connected"] += isinstance(host, Connected) and outcome is Outcome.DONE
         if outcome is not Outcome.DONE:
             self.errors[result.partition("(")[0]] += 1
         if outcome is Outcome.UNKNOWN:

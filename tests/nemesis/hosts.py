@@ -32,7 +32,8 @@ class Host:
 
     def __init__(self, cluster, name, **fields):
         self.cluster, self.name, self.fields = cluster, name, fields | {"machine": name}
-        (self.port,) = free_ports(1)
+        self.port, http_port = free_ports(2)
+        self.http = f"127.0.0.1:{http_port}"
         self.address, self.folder = f"127.0.0.1:{self.port}", cluster.folder / name
         self.log, self.stall = self.folder / "log", self.folder / "hang"
         self.process, self.ready, self.proxies = None, False, {}
@@ -45,7 +46,7 @@ class Host:
     def start(self):
         host = self.cluster.host_fields | {"data_dir": "data", "listen": self.address}
         ports = {other.port: int(proxy.address.split(":")[1]) for other, proxy in self.proxies.items()}
-        argument = json.dumps([host, self.fields, ports | {self.port: self.port}])
+        argument = json.dumps([host, self.fields, ports | {self.port: self.port}, self.http])
         ours, theirs = socket.socketpair()
         with theirs, self.log.open("ab") as log:
             self.process = subprocess.Popen(

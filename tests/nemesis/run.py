@@ -10,7 +10,7 @@ import trio
 
 from multiraft.testing.simulator.world import Violation
 from tests.nemesis.backups import run_backups
-from tests.nemesis.clients import ACCOUNTS, COUNTERS, LISTS, RETRIED, TOTAL, Clients
+from tests.nemesis.clients import ACCOUNTS, COUNTERS, LISTS, RETRIED, TOTAL, Clients, Connected
 from tests.nemesis.faults import FAULTS, cut_off
 from tests.nemesis.feed import FeedReader
 from tests.nemesis.hosts import TIMEOUT_S
@@ -20,7 +20,7 @@ BOUNDARIES = ACCOUNTS + COUNTERS + LISTS + RETRIED
 SETTINGS = {"gone_after_s": 10, "ready_after_s": 1, "spread_s": 1, "merge_after_s": 0}
 CALM_S = 3
 """Between two faults. Hosts get this long to reconnect."""
-EVIDENCE = ("audits", "splits", "merges", "moves", "changes", "backups")
+EVIDENCE = ("audits", "splits", "merges", "moves", "changes", "backups", "connected")
 """A run that has none of one of these shows nothing."""
 
 
@@ -128,7 +128,8 @@ class Run:
             for host, called, ended, error in self.clients.unknown
             if ended >= since
             and not any(
-                host in hosts and called < end and start < ended for hosts, start, end in self._outages
+                (host in hosts or isinstance(host, Connected)) and called < end and start < ended
+                for hosts, start, end in self._outages
             )
         ]
 

@@ -18,14 +18,16 @@ from multiraft.cluster.bootstrap.peers import Peers, PeersConfig
 from multiraft.cluster.bootstrap.registration import meet_moved, register
 from multiraft.cluster.cluster import Cluster
 from multiraft.cluster.config import ClusterConfig
+from multiraft.cluster.partition import FIRST_GROUP
 from multiraft.cluster.standing import is_blank, key_range
 from multiraft.errors import (
     ConfigError,
     NoLeader,
 )
+from multiraft.failover import identity
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.host import Host
-from multiraft.types import GroupId, KeyRange
+from multiraft.types import DIRECTORY, GroupId, KeyRange
 
 if TYPE_CHECKING:
     from multiraft.admin.guard import Guard
@@ -61,6 +63,17 @@ class Node:
     def not_ready(self) -> str | None:
         """Why requests must be refused now, or None."""
         return self._host.dismissed or self._starting or (self._peers.not_ready() if self._peers else None)
+
+    def identity(self) -> str:
+        """Tells this cluster from others, for clients. Compare it with `failover.is_same_cluster`."""
+        groups = [self._host.groups.get(id_) for id_ in (DIRECTORY, FIRST_GROUP)]
+        return identity(
+            self._host.config.cluster_id,
+            *(
+                () if each is None or is_blank(each) else (each.generation, *each.meta.former)
+                for each in groups
+            ),
+        )
 
     def unhealthy(self) -> str | None:
         """Why a load balancer should avoid this host, or None. It may still serve some keys."""

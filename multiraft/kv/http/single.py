@@ -25,6 +25,7 @@ import trio
 
 from multiraft.admin.memory import SMALL_BYTES, Pool, Reservation
 from multiraft.errors import MultiraftError
+from multiraft.failover import CLUSTER_HEADER, is_same_cluster
 from multiraft.kv.http.access import OPEN, KeyGuard
 from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, timed_out, wrong_type
 from multiraft.kv.http.bodies import JSON, BadRequest, Format
@@ -50,8 +51,9 @@ just when its connection is closed."""
 
 BEGINNINGS: Final = (b"GET /kv/", b"PUT /kv/", b"DELETE /kv/")
 TRACE: Final = (b"traceparent", b"tracestate")
+CLUSTER: Final = CLUSTER_HEADER.lower().encode()
 USED: Final = frozenset(
-    (b"host", b"authorization", b"content-length", b"connection", IDEMPOTENCY_KEY, *TRACE)
+    (b"host", b"authorization", b"content-length", b"connection", IDEMPOTENCY_KEY, CLUSTER, *TRACE)
 )
 UNSUPPORTED: Final = CONDITIONAL | {b"expect", b"transfer-encoding", b"upgrade"}
 """A request with one of these headers, or with a USED one twice, goes to the HTTP server. Both ignore all
@@ -204,7 +206,7 @@ class _Client:
         """Of the request that has begun, once its head is there."""
         self._head_bytes = 0
         self._parser = httptools.HttpRequestParser(self)
-        self._url = b""
+        self._url = self._cluster = b""
         self._headers: dict[bytes, bytes] = {}
         self._plain = True
         self._parked: trio.lowlevel.Task | None = None
@@ -303,6 +305,12 @@ class _Client:
         host, authorization = self._headers[b"host"], self._headers.get(b"authorization", b"")
         if singles.guard.refusal(host.decode("latin-1"), authorization.decode("latin-1")) is not None:
             return False
+        self._cluster = b""
+        if CLUSTER in self._headers:
+            identity = singles.db.node.identity()
+            if not is_same_cluster(self._headers[CLUSTER].decode("latin-1"), identity):
+                return False
+            self._cluster = b"%b: %b\r\n" % (CLUSTER, identity.encode())
         try:
             key = read_key(self._url)
             once = read_idempotency_key(self._headers.items()) if IDEMPOTENCY_KEY in self._headers else None
@@ -396,7 +404,7 @@ class _Client:
 
     def answer(self, status: int, fields: bytes, body: bytes) -> None:
         """Have an answer sent."""
-        self._answer = self.singles.head(status, len(body), fields) + body
+        self._answer = self.singles.head(status, len(body), fields + self._cluster) + body
         self.ends = self.singles.closing
         self.sending = True
         self.since = self.singles.tick

@@ -1,36 +1,41 @@
-"""`connect`: a `Database` whose requests go to hosts over HTTP."""
+"""`connect`: a `Database` whose requests go to hosts over the network."""
 
 from __future__ import annotations
 
 import math
 import os
-import ssl
 import time
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar, TypeVarTuple
+from functools import partial
+from typing import Any, Final
 
 import trio
 
 from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
 from multiraft.errors import ConfigError
+from multiraft.failover import Failover
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import Function, by_name
-from multiraft.ranges.model.limits import check_bytes
+from multiraft.ranges.model.limits import FIRST_KEY, KEY_BYTES_MAX, check_bytes
 from multiraft.ranges.model.tokens import IdempotencyKey
-from multiraft.ranges.remote.hosts import Failed, Hosts, Retry, uncertain
+from multiraft.ranges.remote.driver import TrioDriver
+from multiraft.ranges.remote.failures import Failed, uncertain
+from multiraft.ranges.remote.hosts import Hosts, Retry
 from multiraft.ranges.remote.keys import encode_key
+from multiraft.ranges.remote.link import POLLS, Remote, Request
 from multiraft.ranges.remote.transaction import transact
+from multiraft.ranges.remote.wire import POLL_S
 from multiraft.ranges.requests.request import Invocation, Seen, make_call
-from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span
+from multiraft.ranges.requests.scans import Page
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.threads import require_trio, run_in_thread
 from multiraft.transport.tls import load_tls
 
-R = TypeVar("R")
-Ts = TypeVarTuple("Ts")
+TIMEOUT_S: Final = 30.0
+ATTEMPT_S: Final = 5.0
 
 
 @asynccontextmanager
@@ -40,8 +45,8 @@ async def connect(
     token: str | None = None,
     token_file: str | os.PathLike[str] | None = None,
     tls: TlsConfig | None = None,
-    timeout_s: float = 30.0,
-    attempt_s: float = 5.0,
+    timeout_s: float = TIMEOUT_S,
+    attempt_s: float = ATTEMPT_S,
 ) -> AsyncIterator[Database]:
     """Connect to hosts that run `multiraft serve`, and wait until one is ready.
 
@@ -61,6 +66,33 @@ async def connect(
         HostUnreachable: No host was ready within `timeout_s`.
     """
     require_trio("connect")
+    options = partial(
+        configure, token=token, token_file=token_file, tls=tls, timeout_s=timeout_s, attempt_s=attempt_s
+    )
+    async with connected(await run_in_thread(options, addresses)) as db:
+        yield db
+
+
+@asynccontextmanager
+async def connected(remote: Remote) -> AsyncIterator[Database]:
+    hosts = Hosts(remote, TrioDriver())
+    try:
+        await hosts.repeat(["ping"])
+        yield Database(RemoteBackend(remote, lambda: hosts))
+    finally:
+        hosts.close()
+
+
+def configure(
+    addresses: Sequence[str],
+    *,
+    token: str | None = None,
+    token_file: str | os.PathLike[str] | None = None,
+    tls: TlsConfig | None = None,
+    timeout_s: float = TIMEOUT_S,
+    attempt_s: float = ATTEMPT_S,
+) -> Remote:
+    """Check the arguments of `connect`, and read its files."""
     if isinstance(addresses, (str, bytes)) or not isinstance(addresses, Collection) or not addresses:
         raise ConfigError("addresses", f"expected a list of host:port addresses, not {addresses!r}")
     if tls is None and any(str(each).startswith("https://") for each in addresses):
@@ -74,117 +106,82 @@ async def connect(
     if token_file is not None:
         if token is not None:
             raise ConfigError("token_file", "cannot be given together with token")
-        token = await run_in_thread(read_token, token_file, "token_file")
-    # Without a context, httpx would load the system's certificates for each connection.
-    scheme, context = "http", ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if tls is not None:
-        scheme, context = "https", (await run_in_thread(load_tls, tls, "tls")).client
-    urls = dict.fromkeys(f"{scheme}://{normalize_address(each, 'addresses')}" for each in addresses)
-    hosts = Hosts([*urls], token, context, timeout_s, attempt_s)
-    try:
-        await hosts.repeat(["ping"])
-        yield Database(RemoteBackend(hosts))
-    finally:
-        await hosts.aclose()
+        token = read_token(token_file, "token_file")
+    context = None if tls is None else load_tls(tls, "tls", ["http/1.1"]).client
+    failover = Failover([normalize_address(each, "addresses") for each in addresses], attempt_s)
+    return Remote(failover, token, context, timeout_s, attempt_s)
 
 
 class _Catalog:
     """The functions that this client has called. The host checks that it has them."""
 
-    def __init__(self) -> None:
-        self.functions = by_name(())
+    def __init__(self, remote: Remote) -> None:
+        self.functions, self._remote = by_name(()), remote
 
     def make_call(self, invocation: Invocation) -> Call:
         match invocation:
-            case [Function() as function, *_]:
+            case [Function() as function, *_] if self.functions.get(function.name) is not function:
                 self.functions[function.name] = function
+                self._remote.function_s = max(self._remote.function_s, function.timeout_s)
         return make_call(invocation, self.functions, {})
 
     def writes(self, calls: Sequence[Call]) -> bool:
+        if len(calls) == 1:
+            return not self.functions[calls[0][0]].read_only
         return not all(self.functions[call[0]].read_only for call in calls)
 
 
 class RemoteBackend:
-    def __init__(self, hosts: Hosts) -> None:
-        self._hosts, self.catalog = hosts, _Catalog()
+    """A `Backend`. `hosts` returns the links of the caller's event loop."""
 
-    async def checkpoint(self) -> None:
-        await trio.lowlevel.checkpoint()
+    def __init__(self, remote: Remote, hosts: Callable[[], Hosts]) -> None:
+        self._hosts, self.catalog = hosts, _Catalog(remote)
 
-    async def read(self, call: Call, stale: bool) -> Any:
-        return await self._hosts.repeat(["read", [call], [], bool(stale)])
+    def checkpoint(self) -> Awaitable[None]:
+        return self._hosts().driver.checkpoint()
 
-    async def request(self, calls: Sequence[Call], seen: Sequence[Seen], key: IdempotencyKey | None) -> Any:
-        hosts, watched = self._hosts, [each.encode() for each in seen]
+    def read(self, call: Call, stale: bool) -> Awaitable[Any]:
+        return self._hosts().repeat(["read", [call], [], bool(stale)])
+
+    def request(
+        self, calls: Sequence[Call], seen: Sequence[Seen], key: IdempotencyKey | None
+    ) -> Awaitable[Any]:
+        hosts, watched = self._hosts(), [each.encode() for each in seen] if seen else ()
         if key is not None:
-            return await self._write(["write", calls, watched, encode_key(key)], is_idempotent=True)
-        if not self.catalog.writes(calls):
-            return await hosts.repeat(["read", calls, watched, False])
-        retry = Retry(hosts)
-        while True:
-            own_key = encode_key(None)
-            try:
-                return await hosts.send(["write", calls, watched, own_key], retry)
-            except Failed as failure:
-                # Settle rather than resend: if the repeat failed, the first could still be applied later.
-                if results := await hosts.settle(["settle", calls, own_key], failure, retry):
-                    return results
+            return _resend(hosts, ["write", calls, watched, encode_key(key)], is_idempotent=True)
+        if self.catalog.writes(calls):
+            return _write(hosts, calls, watched)
+        return hosts.repeat(["read", calls, watched, False])
 
-    async def _write(self, request: Sequence[Any], *, is_idempotent: bool) -> Any:
-        retry, in_doubt = Retry(self._hosts), False
-        try:
-            while True:
-                try:
-                    return await self._hosts.send(request, retry)
-                except Failed as failure:
-                    in_doubt |= failure.is_unknown
-                    await retry.after(failure)
-                    if in_doubt and not is_idempotent:
-                        raise failure.error from None
-        except Exception as error:
-            if in_doubt:
-                raise uncertain(error) from error
-            raise
-
-    async def transact(self, body: Body, key: IdempotencyKey | None, digest: bytes) -> Any:
-        return await transact(self._hosts, self.catalog, body, key, digest)
+    def transact(self, body: Body, key: IdempotencyKey | None, digest: bytes) -> Awaitable[Any]:
+        return transact(self._hosts(), self.catalog, body, key, digest)
 
     async def wait(self, seen: Sequence[Seen]) -> None:
-        while not await self._hosts.repeat(["wait", [each.encode() for each in seen]], poll=True):
+        while not await self._hosts().repeat(["wait", [each.encode() for each in seen]], poll=True):
             pass
 
     async def scan_page(
-        self,
-        start: bytes,
-        end: bytes | None,
-        limit: int = PAGE_ITEMS,
-        max_bytes: int = PAGE_BYTES,
-        tag: int | None = None,
-        stale: bool = False,
+        self, start: bytes, end: bytes | None, limit: int, max_bytes: int, tag: int | None, stale: bool
     ) -> Page:
-        check_span(start, end, limit)
-        items, *rest = await self._hosts.repeat(["scan", start, end, limit, max_bytes, tag, bool(stale)])
+        items, *rest = await self._hosts().repeat(["scan", start, end, limit, max_bytes, tag, bool(stale)])
         return Page([*map(tuple, items)], *rest)
 
-    async def list_keys(
-        self, cursor: int = 0, count: int = 1000, tag: int | None = None
-    ) -> tuple[int, list[bytes]]:
-        cursor, keys = await self._hosts.repeat(["keys", cursor, count, tag])
+    async def list_keys(self, cursor: int, count: int, tag: int | None) -> tuple[int, list[bytes]]:
+        cursor, keys = await self._hosts().repeat(["keys", cursor, count, tag])
         return cursor, keys
 
-    async def count(self) -> int:
-        return int(await self._hosts.repeat(["count"]))
+    def count(self) -> Awaitable[int]:
+        return self._hosts().repeat(["count"])
 
-    async def clear(self) -> None:
-        await self._write(["clear"], is_idempotent=False)
+    def clear(self) -> Awaitable[None]:
+        return _once(self._hosts(), FIRST_KEY, ["clear"], is_idempotent=False)
 
-    async def retain_changes(self, start: bytes, end: bytes | None, seconds: float) -> None:
-        await self._write(["retain", start, end, seconds], is_idempotent=True)
+    def retain_changes(self, start: bytes, end: bytes | None, seconds: float) -> Awaitable[None]:
+        return _once(
+            self._hosts(), start[:KEY_BYTES_MAX], ["retain", start, end, seconds], is_idempotent=True
+        )
 
-    def changes(
-        self, start: bytes = b"", end: bytes | None = None, after: bytes | None = None, follow: bool = True
-    ) -> Any:
-        check_span(start, end)
+    def changes(self, start: bytes, end: bytes | None, after: bytes | None, follow: bool) -> _Feed:
         if after is not None:
             check_bytes(after, "a cursor")
         return _Feed(self._hosts, start, end, after, bool(follow))
@@ -193,36 +190,112 @@ class RemoteBackend:
         return time.time_ns() // 1_000_000
 
 
+async def _write(hosts: Hosts, calls: Sequence[Call], watched: Sequence[object]) -> Any:
+    """Apply calls exactly once. Their name changes only after a host has barred the previous one."""
+    retry, remote = Retry(hosts), hosts.remote
+    async with hosts.writes:
+        while True:
+            name = hosts.stamps.take(remote.clock_offset_us) if remote.is_current else encode_key(None)
+            try:
+                while True:
+                    try:
+                        return await hosts.send(["write", calls, watched, name], retry)
+                    except Failed as failure:
+                        if failure.is_unknown:
+                            raise
+                        await retry.after(failure)
+            except Failed as failure:
+                # Settle rather than resend: if the repeat failed, the first could still be applied later.
+                settle = ["settle", calls if isinstance(name, bytes) else calls[0][1], name]
+                if results := await hosts.settle(settle, failure, retry):
+                    return results
+            finally:
+                hosts.stamps.release(name)
+
+
+async def _once(hosts: Hosts, anchor: bytes, request: Sequence[Any], *, is_idempotent: bool) -> None:
+    """Run a request that is not atomic, so that no late copy of it can start afterwards."""
+    if not hosts.remote.is_current:
+        await _resend(hosts, request, is_idempotent=is_idempotent)
+        return
+    retry, in_doubt = Retry(hosts), False
+    while True:
+        stamp = hosts.stamps.take(hosts.remote.clock_offset_us)
+        try:
+            try:
+                await hosts.send(["once", anchor, stamp, request], retry)
+            except Failed as failure:
+                has_started = await hosts.settle(["settle", anchor, stamp], failure, retry)
+                in_doubt |= bool(has_started) and failure.is_unknown
+                if in_doubt and not is_idempotent:
+                    raise failure.error from None
+            else:
+                return
+        except Exception as error:
+            if in_doubt:
+                raise uncertain(error) from error
+            raise
+        finally:
+            hosts.stamps.release(stamp)
+
+
+async def _resend(hosts: Hosts, request: Sequence[Any], *, is_idempotent: bool) -> Any:
+    retry, in_doubt = Retry(hosts), False
+    try:
+        while True:
+            try:
+                return await hosts.send(request, retry)
+            except Failed as failure:
+                in_doubt |= failure.is_unknown
+                await retry.after(failure)
+                if in_doubt and not is_idempotent:
+                    raise failure.error from None
+    except Exception as error:
+        if in_doubt:
+            raise uncertain(error) from error
+        raise
+
+
 class _Feed:
     """Every request carries the cursor, so any host can answer it."""
 
     def __init__(
-        self, hosts: Hosts, start: bytes, end: bytes | None, after: bytes | None, follow: bool
+        self, hosts: Callable[[], Hosts], start: bytes, end: bytes | None, after: bytes | None, follow: bool
     ) -> None:
         self._hosts, self._cursor, self._follow = hosts, after, follow
         self._request = ["changes", os.urandom(16), start, end]
-        self._scope: trio.CancelScope | None = None
-        self._has_ended = False
+        self._interrupt: Callable[[], None] = lambda: None
+        self._is_reading = self._has_ended = False
 
     def __aiter__(self) -> _Feed:
         return self
 
     async def __anext__(self) -> ChangePage:
-        if self._scope is not None:
+        if self._is_reading:
             raise trio.BusyResourceError("another task is reading this feed")
+        self._is_reading = True
         try:
-            with trio.CancelScope() as self._scope:
-                while not self._has_ended:
-                    reply = await self._hosts.repeat([*self._request, self._cursor, self._follow], poll=True)
-                    if reply:
-                        self._cursor = reply[1]
-                        return ChangePage([Change(*each) for each in reply[0]], reply[1])
-                    self._has_ended |= reply is None
+            while not self._has_ended:
+                if reply := await self._poll(self._hosts()):
+                    self._cursor = reply[1]
+                    return ChangePage([Change(*each) for each in reply[0]], reply[1])
+                self._has_ended |= reply is None
         finally:
-            self._scope = None
+            self._is_reading = False
         raise StopAsyncIteration
+
+    async def _poll(self, hosts: Hosts) -> Any:
+        retry, message = Retry(hosts), [*self._request, self._cursor, self._follow]
+        while not self._has_ended:
+            link, request = hosts.link(), Request(message, POLLS, retry.attempt_s + POLL_S)
+            self._interrupt = partial(hosts.driver.from_thread, partial(link.abandon, request))
+            try:
+                return await link.call(request)
+            except Failed as failure:
+                await retry.after(failure)
+        return None
 
     async def aclose(self) -> None:
         self._has_ended = True
-        if self._scope is not None:
-            self._scope.cancel()
+        if self._is_reading:
+            self._interrupt()

@@ -1,24 +1,25 @@
-"""The HTTP route that `connect` talks to."""
+"""The HTTP routes that `connect` talks to."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final
 
-import trio
 from quart import Response, request
 
-from multiraft.admin.web import HttpApp
-from multiraft.errors import HostUnreachable
+from multiraft.admin.guard import check_origin
+from multiraft.admin.upgrade import Upgraded, accept
+from multiraft.admin.web import TOO_MANY_STREAMS, HttpApp
+from multiraft.errors import ProposalDropped
+from multiraft.failover import CLUSTER_HEADER, MISDIRECTED, is_same_cluster
 from multiraft.ranges.database import Database
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.service import READS, Service
-
-INLINE_BYTES_MAX: Final = 16 << 10
-"""A longer body is decoded in a thread, so that heartbeats continue."""
+from multiraft.ranges.remote.connection import Connection
+from multiraft.ranges.remote.frames import SUBPROTOCOL
+from multiraft.ranges.remote.service import Service, is_poll, is_read
 
 
 def serve_clients(
@@ -29,14 +30,15 @@ def serve_clients(
     refusal: Callable[[], Response | None],
     not_ready: Callable[[], str | None],
 ) -> Service:
-    """Add the route for `connect` to an app.
+    """Add the routes for `connect` to an app, and make all its routes refuse clients of another cluster.
 
     Args:
         functions: Those of the database's functions that clients may call, by the names that they use.
         refusal: Checks the current request's credentials, and returns the reply if it is refused.
         not_ready: Returns why requests cannot be served yet, or None.
     """
-    service, decoding = Service(db, functions), trio.CapacityLimiter(1)
+    limit = app.body_limits[wire.PATH] = max(wire.BODY_BYTES_MAX, app.config["MAX_CONTENT_LENGTH"])
+    service, connections = Service(db, functions, not_ready, app.memory, limit), set[Connection]()
 
     async def run(message: object) -> Response:
         return _reply(dumps([None, await service.run(message)]))
@@ -46,25 +48,67 @@ def serve_clients(
             return refused
         if request.mimetype != wire.MEDIA_TYPE:
             return Response(f"Content-Type must be {wire.MEDIA_TYPE}\n", 415, content_type="text/plain")
-        if (reason := not_ready()) is not None:
-            return _reply(wire.encode_error(HostUnreachable(f"the host is not ready: {reason}")))
+        if (unready := service.refusal()) is not None:
+            return _reply(wire.encode_error(unready))
         body = await request.get_data(cache=True, as_text=False, parse_form_data=False)
         try:
-            if len(body) <= INLINE_BYTES_MAX:
-                message, size = wire.decode_request(body)
-            else:
-                message, size = await trio.to_thread.run_sync(wire.decode_request, body, limiter=decoding)
+            message, size = await service.decode(body)
+            if is_poll(message) and not app.try_stay():
+                return _reply(wire.encode_error(ProposalDropped(TOO_MANY_STREAMS)))
             with service.sessions.holding(size):
-                if isinstance(message, list) and message and message[0] in READS:
+                if is_read(message):
                     return await app.bounded(partial(run, message))
                 return await run(message)
         except wire.REPORTED as error:
             return _reply(wire.encode_error(error))
 
+    async def upgrade() -> Response:
+        if (refused := refusal()) is not None:
+            return refused
+        # Browsers let any page open a WebSocket, without a preflight.
+        if foreign := check_origin(request.headers.get("Origin"), request.headers.get("Host")):
+            return _refused(403, "forbidden", foreign.reason)
+        return accept(SUBPROTOCOL, serve)
+
+    async def serve(upgraded: Upgraded) -> None:
+        connections.add(connection := Connection(upgraded, service, app.memory))
+        try:
+            await connection.run()
+        finally:
+            connections.remove(connection)
+
+    def close() -> None:
+        service.end_polls()
+        for connection in connections:
+            connection.close()
+
     app.add_url_rule(wire.PATH, wire.PATH, handle, methods=["POST"])
-    app.body_limits[wire.PATH] = max(wire.BODY_BYTES_MAX, app.config["MAX_CONTENT_LENGTH"])
-    app.at_close(service.end_polls)
+    app.add_url_rule(wire.PATH, f"GET {wire.PATH}", upgrade, methods=["GET"])
+    app.upgrades.add(wire.PATH)
+    app.at_close(close)
+    _check_cluster(app, db)
     return service
+
+
+def _check_cluster(app: HttpApp, db: Database) -> None:
+    async def before() -> Response | None:
+        expected = request.headers.get(CLUSTER_HEADER)
+        if expected is None or is_same_cluster(expected, db.node.identity()):
+            return None
+        return _refused(MISDIRECTED, "wrong_cluster", "this host belongs to another cluster")
+
+    async def after(response: Response) -> Response:
+        if CLUSTER_HEADER in request.headers and response.status_code not in (401, 403, MISDIRECTED):
+            response.headers[CLUSTER_HEADER] = db.node.identity()
+        return response
+
+    app.before_request(before)
+    app.after_request(after)
+
+
+def _refused(status: int, code: str, reason: str) -> Response:
+    body = json.dumps({"error": code, "reason": reason, "applied": "no"})
+    return Response(body, status, content_type="application/json")
 
 
 def _reply(body: bytes) -> Response:

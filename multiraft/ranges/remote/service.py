@@ -1,79 +1,130 @@
-"""Checks clients' requests and runs them on a `Database`. No part of a request is trusted."""
+"""Runs clients' requests, whichever way they came. docs/client-protocol.md describes them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final, cast
 
 import attrs
 import trio
 
+from multiraft.admin.memory import DECODED_FACTOR, MemoryBudget, Reservation
+from multiraft.cluster.routing.batching import Waiter
+from multiraft.errors import ClusterMismatch, HostUnreachable, MultiraftError, OutcomeUnknown
+from multiraft.host.calls import Later
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.model.commands import Call
-from multiraft.ranges.model.errors import Abort, UnknownFunction
-from multiraft.ranges.model.functions import GET, PUT, VERSION, AnyFunction
-from multiraft.ranges.model.limits import KEYS_MAX, check_key
-from multiraft.ranges.model.tokens import Token
+from multiraft.ranges.model.functions import AnyFunction
+from multiraft.ranges.model.limits import KEYS_MAX
+from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
+from multiraft.ranges.model.values import dumps
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.arguments import Arguments, checked_tag, watches
+from multiraft.ranges.remote.coordination import Coordination
+from multiraft.ranges.remote.once import Once, barred
 from multiraft.ranges.remote.sessions import Session, Sessions
 from multiraft.ranges.remote.wire import POLL_S
-from multiraft.ranges.requests.request import Seen, check_key_count
 from multiraft.ranges.requests.scans import PAGE_BYTES, check_span
-from multiraft.ranges.transactions.attempt import Restart
-from multiraft.ranges.transactions.coordinator import ReadOnly
-from multiraft.ranges.transactions.transaction import Transaction
+from multiraft.ranges.requests.tasks import Tasks
 
-READS: Final = ("read", "scan", "keys", "changes", "tx-read", "tx-scan")
-"""Methods that can be run again if their reply has to wait for memory."""
+STEP: Final = "ranges-client-step"
+"""The call that takes a step of a transaction to its coordinator, if a load balancer chose another host."""
 SCANS_MAX: Final = 16
-READ_BYTES: Final = 256
-"""The memory for recording one read of a transaction, besides its key."""
+STARTING_S: Final = 0.5
 WAIT_BYTES: Final = 16 << 10
 """The memory for one key's long poll, or one feed."""
 FEEDS_BYTES: Final = 16 << 20
 
 
 class Service:
-    """Serves `functions` and the built-in ones. The host's other functions stay private."""
-
-    def __init__(self, db: Database, functions: Mapping[str, AnyFunction]) -> None:
-        self.sessions = Sessions(db._local.sender.tasks)
-        self._db, self._functions = db, functions
-        self._scans = trio.CapacityLimiter(SCANS_MAX)
+    def __init__(
+        self,
+        db: Database,
+        functions: Mapping[str, AnyFunction],
+        not_ready: Callable[[], str | None],
+        memory: MemoryBudget,
+        request_bytes: int,
+    ) -> None:
+        self._db, self._backend, self._host, self._not_ready = db, db._local, db.cluster.host, not_ready
+        self.sessions, self.request_bytes = Sessions(self._backend.tasks, memory), request_bytes
+        self._arguments, self._once = Arguments(self._backend, functions), Once(self._backend)
+        self._scans, self._decoding = trio.CapacityLimiter(SCANS_MAX), trio.CapacityLimiter(1)
+        self._transactions = Coordination(self._backend, self.sessions, self._arguments, self._scans)
+        self._host.answer(STEP, self._serve_step)
         self._polls: set[trio.CancelScope] = set()
         self._feeds: dict[tuple[object, ...], tuple[Feed, int]] = {}
         """Feeds between two pages, oldest first. One that was evicted is made again from its cursor."""
         self._feeds_bytes = 0
 
-    async def run(self, request: Any) -> Any:
-        db = self._db
+    def refusal(self) -> Exception | None:
+        reason = self._not_ready()
+        return None if reason is None else HostUnreachable(f"the host is not ready: {reason}")
+
+    async def decode(self, body: bytes) -> tuple[Any, int]:
+        if len(body) <= wire.INLINE_BYTES_MAX:
+            return wire.decode_request(body)
+        return await trio.to_thread.run_sync(wire.decode_request, body, limiter=self._decoding)
+
+    def submit(self, request: Any, waiter: Waiter) -> bool:
+        """Start a read or a write without a task. Returns False for any other request."""
+        if type(request) is not list or len(request) != 4:
+            return False
+        (method, calls, seen, option), backend = request, self._backend
+        if type(calls) is not list or type(seen) is not list or not (calls or seen):
+            return False
+        if method == "read" and type(option) is bool and (not option or seen or len(calls) > 1):
+            backend.submit(self._reads(calls), False, waiter, seen and watches(seen))
+        elif method == "write" and type(option) in (list, bytes):
+            calls, seen = self._arguments.calls(calls), seen and watches(seen)
+            anchor = calls[0][1] if calls else seen[0].key
+            if type(option) is bytes:
+                token: Token = ClientToken(*backend.token(option, anchor, calls))
+            else:
+                token = self._once.token(anchor, option)
+                waiter = _Stamped(self._once, backend.tasks, token, waiter)
+            backend.submit(calls, True, waiter, seen, token)
+        else:
+            return False
+        return True
+
+    async def run(self, request: Any, owned: set[Session] | None = None) -> Any:
+        """Return a request's result. A transaction that it begins is added to `owned`."""
+        db, arguments, later = self._db, self._arguments, Later()
+        if self.submit(request, later):
+            return [*await later]
         match request:
+            case ["tx", str(owner), bytes(name), attempt, *step] if len(name) <= 16:
+                if owner != self._host.address:
+                    return await self._forward(owner, [name, attempt, step])
+                return await self._transactions.step(name, attempt, step, owned)
+            case ["tx-hold", str(owner), bytes(name)]:
+                return await self._hold(owner, name)
             case ["ping"]:
-                return None
-            case ["read", list(calls), list(seen), bool(stale)] if calls or seen:
-                return await self._read(self._calls(calls), _seen(seen), stale)
-            case ["write", list(calls), list(seen), bytes(key)] if calls or seen:
-                return [*await db._local.request(self._calls(calls), _seen(seen), key)]
-            case ["settle", list(calls), bytes(key)] if calls:
-                made = self._calls(calls)
-                return await self._settle(db._local.token(key, made[0][1], made), [])
+                return await self._hello()
+            case ["read", [call], [], True]:
+                return await self._backend.read(self._reads([call])[0], True)
+            case ["settle", bytes(anchor), list(stamp)]:
+                return await self._once.settle(self._once.token(anchor, stamp))
+            case ["once", anchor, list(stamp), ["clear" | "retain", *_] as inner]:
+                return await self._once.run(self._once.token(anchor, stamp), partial(self.run, inner))
             case ["scan", start, end, int(limit), int(size), None | int() as tag, bool(stale)]:
                 limit, size = min(limit, KEYS_MAX), min(max(size, 0), PAGE_BYTES)
                 async with self._scans:
                     return await db.scan_page(
-                        start, end, limit=limit, max_bytes=size, tag=_tag(tag), stale=stale
+                        start, end, limit=limit, max_bytes=size, tag=checked_tag(tag), stale=stale
                     )
             case ["keys", int(cursor), int(count), None | int() as tag]:
                 async with self._scans:
-                    return await db.list_keys(cursor, min(max(count, 1), KEYS_MAX), tag=_tag(tag))
+                    return await db.list_keys(cursor, min(max(count, 1), KEYS_MAX), tag=checked_tag(tag))
             case ["count"]:
                 return await db.count()
             case ["clear"]:
                 return await db.clear()
             case ["wait", list(seen)]:
-                watched = _seen(seen)
+                watched = watches(seen)
                 with self.sessions.holding(WAIT_BYTES * len(watched)), self._poll() as poll:
                     await db.wait(watched)
                 return not poll.cancelled_caught
@@ -81,120 +132,82 @@ class Service:
                 return await db.retain_changes(start, end, seconds)
             case ["changes", bytes(name), start, end, None | bytes() as after, bool(follow)]:
                 return await self._changes(name, start, end, after, follow)
+            # What clients send while they, or any host, are of an earlier release.
+            case ["settle", list(calls), bytes(key)] if calls:
+                made = arguments.calls(calls)
+                return await self._settle(self._backend.token(key, made[0][1], made), [])
             case ["tx-settle", list(token)]:
-                return await self._settle(self._token(token), [False])  # a commit stores [None]
+                return await self._settle(arguments.token(token), [False])  # a commit stores [None]
             case ["tx-cancel", bytes(name)]:
-                return self.sessions.use(name).scope.cancel()
+                return self.sessions.cancel(name)
             case ["tx-read" | "tx-scan" | "tx-end" as method, bytes(name), token, *rest] if len(name) <= 16:
-                if token is not None:
-                    self.sessions.begin(
-                        name, partial(db._local.coordinator.transact, token=self._token(token))
-                    )
-                return await self._step(self.sessions.use(name), [method, *rest])
+                return await self._transactions.legacy_step(name, token, [method[3:], *rest], owned)
         raise TypeError("the request has an unknown method, or an argument of the wrong type")
 
-    def _calls(self, calls: list[Any]) -> list[Call]:
-        made = [*map(self._call, calls)]
-        if sum(call[0] == GET for call in made) > 1:  # bounds the reply
-            raise ValueError("a request can get only one value")
+    def _reads(self, calls: list[Any]) -> list[Call]:
+        made = self._arguments.calls(calls)
+        if self._backend.catalog.writes(made):
+            raise ValueError("a function is read_only in the client but not on the host")
         return made
 
-    def _call(self, call: Any) -> Call:
-        match call:
-            case [name, key] if name in (GET, VERSION):
-                check_key(key)
-                return name, key
-            case [name, key, int(mark)] if name == VERSION and 0 <= mark < 1 << 64:
-                check_key(key)
-                return name, key, mark
-            case [name, key, None | bytes() as value] if name == PUT:
-                check_key(key)
-                return name, key, value
-            case [str(name), key, *args]:
-                if name not in self._functions:
-                    raise UnknownFunction(f"the host does not serve function {name!r:.100}; see --functions")
-                return self._db._local.peers.make_call((self._functions[name], key, *args))
-        raise TypeError("a call must be [function, key, *args]")
+    async def _hello(self) -> dict[str, object]:
+        node, peers, is_ready = self._db.node, self._backend.peers, False
+        with trio.move_on_after(STARTING_S), suppress(MultiraftError):
+            await peers.is_upgraded()
+            is_ready = not await self._host.not_ready()
+        return {
+            "cluster": node.identity(),
+            "host": self._host.address,
+            "now_ms": self._backend.now_ms(),
+            "request_bytes": self.request_bytes,
+            "current": peers.current,
+            "ready": is_ready,
+            "trouble": node.unhealthy() or self._host.disk_full,
+        }
 
-    def _token(self, token: object) -> Token:
-        match token:
-            case [bytes(key), None | bytes() as anchor, bytes(digest)]:
-                if anchor is not None:
-                    check_key(anchor)
-                return self._db._local.token(key, anchor, digest)
-        raise TypeError("a token must be [idempotency key, anchor, digest]")
-
-    async def _read(self, calls: list[Call], seen: list[Seen], stale: bool) -> list[Any]:
-        if self._db._local.peers.writes(calls):
-            raise ValueError("a function is read_only in the client but not on the host")
-        if stale and len(calls) == 1 and not seen:
-            return [*await self._db._local.read(calls[0], True)]
-        return [*await self._db._local.request(calls, seen, None)]
-
-    async def _settle(self, token: Token, barred: list[Any]) -> list[Any]:
-        """Return the results stored under a key. Else store `barred` to stop a late request; return []."""
-        results = [*await self._db._local.sender.request((), True, token=token._replace(results=barred))]
-        return [] if results == barred else results
+    async def _settle(self, token: Token, marker: list[Any]) -> list[Any]:
+        """Return the results stored under a key. Else store `marker` to stop a late request; return []."""
+        results = [*await self._once.store(token, marker)]
+        return [] if results == marker else results
 
     # --- transactions -----------------------------------------------------------------------------
 
-    async def _step(self, session: Session, request: Sequence[Any]) -> Any:
-        if (tx := await session.steps.attempt()) is None:
-            raise ValueError("the transaction has ended")
-        match request:
-            case ["tx-read", list(calls)]:
-                made = self._calls(calls)
-                keys = [*dict.fromkeys(call[1] for call in made)]
-                self._record(session, tx, keys)
-                return await tx._execute(keys, made)
-            case ["tx-scan", bytes(start), None | bytes() as end, int(limit)] if limit > 0:
-                start = check_span(start, end, limit)
-                if end is not None and end <= start:
-                    raise ValueError("the span is empty")
-                self.sessions.charge(session, len(start) + len(end or b"") + READ_BYTES)
-                async with self._scans:
-                    page = await tx._page(start, end, min(limit, KEYS_MAX + 1))
-                self._record(session, tx, [key for key, _ in page.items])
-                return page
-            case ["tx-end", "commit" | "validate" | "fail" | "restart" as verdict, list(calls), result]:
-                return await self._end(session, tx, verdict, calls, result)
-        raise TypeError("a transaction's request has an argument of the wrong type")
-
-    def _record(self, session: Session, tx: Transaction, keys: list[bytes]) -> None:
-        self.sessions.charge(session, sum(map(len, keys)) + READ_BYTES * len(keys))
-        tx._use(keys)
-
-    async def _end(
-        self, session: Session, tx: Transaction, verdict: str, calls: list[Any], result: Any
-    ) -> Any:
-        """Returns ["done", result], ["again", None], or ["failed", None] if the body's exception stands."""
-        failed = Abort()
-        error: Exception | None = {"fail": failed, "restart": Restart("a read was refused")}.get(verdict)
+    async def _forward(self, owner: str, step: list[Any]) -> Any:
+        if owner not in self._db.peers():
+            raise HostUnreachable(f"the transaction's host {owner!r:.100} is not in this cluster")
         try:
-            for call in self._calls(calls):
-                tx._buffer(call)
-        except Exception as invalid:
-            error = invalid
+            return wire.result_of(await self._host.call(owner, STEP, dumps(step)))
+        except ClusterMismatch as error:
+            raise HostUnreachable(str(error)) from None
+
+    async def _serve_step(self, body: bytes) -> bytes:
+        memory, running = self.sessions.memory, Reservation()
         try:
-            again = await session.steps.report(ReadOnly() if verdict == "validate" else result, error)
+            with self.sessions.holding(len(body)):
+                await memory.admit(running, DECODED_FACTOR * len(body))
+            (name, attempt, step), size = await self.decode(body)
+            with self.sessions.holding(size):
+                return dumps([None, await self._transactions.step(name, attempt, step, None)])
+        except wire.REPORTED as error:
+            return wire.encode_error(error)
+        finally:
+            memory.running.release(running)
+
+    async def _hold(self, owner: str, name: bytes) -> bool:
+        """End a transaction if its client disconnects during this poll."""
+        try:
+            with self._poll(wire.HOLD_S):
+                await trio.Event().wait()
         except trio.Cancelled:
-            session.scope.cancel()  # its writes are accounted for only as part of this request
+            self._backend.tasks.try_soon(self.run, ["tx", owner, name[:16], None, "cancel"])
             raise
-        except Abort as raised:
-            if raised is not failed:
-                raise
-            return ["failed", None]
-        if again is None:
-            return ["done", None if verdict == "validate" else session.steps.result]
-        session.steps.result = None
-        self.sessions.release(session)
-        return ["again", None]
+        return True
 
     # --- long polls -------------------------------------------------------------------------------
 
     @contextmanager
-    def _poll(self) -> Iterator[trio.CancelScope]:
-        with trio.move_on_after(POLL_S) as scope:
+    def _poll(self, seconds: float = POLL_S) -> Iterator[trio.CancelScope]:
+        with trio.move_on_after(seconds) as scope:
             self._polls.add(scope)
             try:
                 yield scope
@@ -232,16 +245,44 @@ class Service:
         return feed
 
 
-def _seen(pairs: list[Any]) -> list[Seen]:
-    check_key_count(len(pairs))
-    for key, *numbers in pairs:
-        check_key(key)
-        if not all(type(each) is int and 0 <= each < 1 << 64 for each in numbers):
-            raise TypeError("a version must be an unsigned integer")
-    return [Seen(*pair) for pair in pairs]
+class _Stamped:
+    """Waits for a write that has a stamp."""
+
+    __slots__ = ("_once", "_tasks", "_token", "_waiter")
+
+    def __init__(self, once: Once, tasks: Tasks, token: Token, waiter: Waiter) -> None:
+        self._once, self._tasks, self._token, self._waiter = once, tasks, token, waiter
+
+    def resolve(self, results: object) -> None:
+        if type(results) is Replayed and (error := barred(self._token, results)) is not None:
+            self._waiter.fail(error)
+        else:
+            self._waiter.resolve(results)
+
+    def fail(self, error: Exception) -> None:
+        if self._tasks.closed:
+            self._waiter.fail(OutcomeUnknown(f"the host is closing: {error}"))
+        else:
+            self._tasks.try_soon(self._bar, error)
+
+    async def _bar(self, error: Exception) -> None:
+        try:
+            results = await self._once.failed(self._token, error)
+        except Exception as final:
+            self._waiter.fail(final)
+        else:
+            self._waiter.resolve(results)
 
 
-def _tag(tag: int | None) -> int | None:
-    if tag is not None and not 0 <= tag <= 255:
-        raise ValueError("a tag must be between 0 and 255")
-    return tag
+def is_poll(request: object) -> bool:
+    return isinstance(request, list) and request[:1] in (["wait"], ["changes"], ["tx-hold"])
+
+
+def is_read(request: object) -> bool:
+    """Whether it can be run again if its reply has to wait for memory."""
+    match request:
+        case ["read" | "scan" | "keys" | "changes" | "tx-read" | "tx-scan", *_]:
+            return True
+        case ["tx", _, _, _, method, *_]:
+            return bool(method != "end")
+    return False

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
 import trio
 
-from multiraft.errors import ProposalDropped
+from multiraft.admin.memory import BUSY, MemoryBudget
+from multiraft.errors import OutcomeUnknown, ProposalDropped
 from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.steps import Steps
 
-MEMORY_BYTES: Final = 256 << 20
-"""For decoded requests and the read sets of open transactions."""
 SESSION_BYTES: Final = 64 << 20
 SESSIONS_MAX: Final = 4096
 IDLE_S: Final = 60.0
@@ -23,24 +23,48 @@ IDLE_S: Final = 60.0
 
 
 class Session:
-    """A transaction whose body runs in a client."""
+    """A transaction whose body runs in a client. `owned` are the sessions of its connection."""
 
-    def __init__(self) -> None:
+    def __init__(self, anchor: bytes, owned: set[Session]) -> None:
         self.steps, self.scope = Steps(), trio.CancelScope()
+        self.anchor, self.owned = anchor, owned
+        self.attempt = self.first_attempt = os.urandom(8)
         self.size = 0
+        self.reads: set[trio.CancelScope] = set()
         self.is_open = True
+        self.is_ending = self.has_read = False
+        self._no_reads: trio.Event | None = None
+        owned.add(self)
+
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        """A read ends with its transaction, or it could take a lock afterwards."""
+        self.reads.add(scope := trio.CancelScope())
+        try:
+            with scope:
+                yield
+        finally:
+            self.reads.remove(scope)
+            if not self.reads and self._no_reads is not None:
+                self._no_reads.set()
+        if scope.cancelled_caught:
+            raise OutcomeUnknown("the transaction has ended")
+
+    async def wait_for_reads(self) -> None:
+        if self.reads:
+            self._no_reads = trio.Event()
+            await self._no_reads.wait()
 
 
 class Sessions:
-    def __init__(self, tasks: Tasks) -> None:
-        self.used = 0
+    def __init__(self, tasks: Tasks, memory: MemoryBudget) -> None:
+        self.memory = memory
         self.open: dict[bytes, Session] = {}
         self._tasks = tasks
 
-    def _take(self, size: int) -> None:
-        if self.used + size > MEMORY_BYTES:
-            raise ProposalDropped("the host is busy with large requests and transactions")
-        self.used += size
+    def _take(self, size: int, own: int = 0) -> None:
+        if not self.memory.try_hold(size, own):
+            raise ProposalDropped(BUSY)
 
     @contextmanager
     def holding(self, size: int) -> Iterator[None]:
@@ -49,16 +73,20 @@ class Sessions:
         try:
             yield
         finally:
-            self.used -= size
+            self.memory.drop(size)
 
-    def begin(self, name: bytes, transact: Callable[[Body], Awaitable[Any]]) -> None:
-        """Start a transaction, unless it is open already. Raises: ProposalDropped, HostClosed."""
+    def begin(
+        self,
+        name: bytes,
+        anchor: bytes,
+        transact: Callable[[Body], Awaitable[Any]],
+        owned: set[Session] | None,
+    ) -> None:
+        """Start a transaction. Raises: ProposalDropped, HostClosed."""
         self._tasks.check_open()
-        if name in self.open:
-            return
         if len(self.open) >= SESSIONS_MAX:
             raise ProposalDropped(f"the host already has {SESSIONS_MAX} open transactions")
-        self.open[name] = Session()
+        self.open[name] = Session(anchor, set() if owned is None else owned)
         self._tasks.nursery.start_soon(self._run, name, self.use(name), transact)
 
     async def _run(self, name: bytes, session: Session, transact: Callable[[Body], Awaitable[Any]]) -> None:
@@ -68,13 +96,21 @@ class Sessions:
         finally:
             del self.open[name]
             session.is_open = False
+            session.owned.discard(session)
+            for read in session.reads:
+                read.cancel()
             self.release(session)
 
+    def cancel(self, name: bytes) -> None:
+        if name in self.open:
+            self.open[name].scope.cancel()
+
     def use(self, name: bytes) -> Session:
-        """Return an open transaction, and restart its idle timer. Raises: ProposalDropped."""
+        """Return an open transaction, and restart its idle timer. Raises: OutcomeUnknown."""
         if name not in self.open:
-            raise ProposalDropped(
-                f"the transaction is not open on this host; it may have idled for {IDLE_S:g} s"
+            raise OutcomeUnknown(
+                f"the transaction is not open on this host: it has ended, idled for {IDLE_S:g} s, or a load "
+                "balancer has moved an older client to another host"
             )
         session = self.open[name]
         session.scope.deadline = trio.current_time() + IDLE_S
@@ -89,12 +125,12 @@ class Sessions:
             )
         if session.is_open:
             try:
-                self._take(size)
+                self._take(size, session.size)
             except ProposalDropped:
                 session.scope.cancel()
                 raise
             session.size += size
 
     def release(self, session: Session) -> None:
-        self.used -= session.size
+        self.memory.drop(session.size)
         session.size = 0

@@ -4,98 +4,91 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
-import trio
-
-from multiraft.errors import MultiraftError
+from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.model.limits import KEY_BYTES_MAX
 from multiraft.ranges.model.tokens import IdempotencyKey
-from multiraft.ranges.remote.hosts import Connection, Failed, Hosts, Retry, uncertain
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.driver import Semaphore
+from multiraft.ranges.remote.failures import Failed, reported, uncertain
+from multiraft.ranges.remote.hosts import Hosts, Retry
 from multiraft.ranges.remote.keys import encode_key
+from multiraft.ranges.remote.link import CALLS, ENDS, POLLS, READS, Link, Request
+from multiraft.ranges.remote.sockets import HttpConnection
+from multiraft.ranges.requests.previews import Preview
 from multiraft.ranges.requests.scans import Page
 from multiraft.ranges.transactions.attempt import Restart
-from multiraft.ranges.transactions.coordinator import Body
+from multiraft.ranges.transactions.coordinator import OPTIMISTIC_ATTEMPTS, Body
 from multiraft.ranges.transactions.transaction import Catalog, Transaction
-
-CANCEL_S: Final = 0.1
-"""How long a cancelled transaction tries to tell its host, which otherwise waits for the idle timeout."""
 
 
 async def transact(
     hosts: Hosts, catalog: Catalog, body: Body, key: IdempotencyKey | None, digest: bytes
 ) -> Any:
     """Run a transaction, and start again on another host if its coordinator fails."""
-    retry, in_doubt = Retry(hosts), False
+    retry, in_doubt, raw = Retry(hosts), False, None if key is None else encode_key(key)
     try:
         while True:
-            try:
-                async with hosts.connection(hosts.transactions) as connection:
-                    session = _Session(connection, retry, key, digest)
+            async with hosts.transactions:
+                session = await _open(hosts, retry, [raw, None, digest])
+                try:
                     return await session.run(catalog, body)
-            except Failed as failure:
-                failure.is_unknown &= session.is_committing
-                if key is not None:
-                    in_doubt |= failure.is_unknown
-                    await retry.after(failure)
-                elif await hosts.settle(["tx-settle", session.token], failure, retry):
-                    return session.result
+                except Failed as failure:
+                    if key is not None or not session.is_committing:
+                        in_doubt |= failure.is_unknown and session.is_committing
+                        await retry.after(failure)
+                    # Also after a refusal, which may answer a proxy's second copy of the commit.
+                    elif await hosts.settle(session.settlement(), failure, retry):
+                        return session.result
+                finally:
+                    hosts.stamps.release(session.stamp)
     except Exception as error:
         if in_doubt:
             raise uncertain(error) from error
         raise
 
 
+async def _open(hosts: Hosts, retry: Retry, token: list[bytes | None]) -> _Session:
+    while (link := hosts.link()).hello is None:
+        try:
+            await link.call(Request(["ping"], CALLS, retry.attempt_s))
+        except Failed as failure:
+            await retry.after(failure)
+    return (_Session if link.hello.get("current") else _LegacySession)(hosts, link, retry, token)
+
+
 class _Session:
-    """The attempts on one host."""
+    """The attempts on one host. `token` is the caller's idempotency key, an anchor and a digest."""
 
-    def __init__(
-        self, connection: Connection, retry: Retry, key: IdempotencyKey | None, digest: bytes
-    ) -> None:
-        self.token: list[bytes | None] = [encode_key(key), None, digest]
+    def __init__(self, hosts: Hosts, link: Link, retry: Retry, token: list[bytes | None]) -> None:
         self.result: Any = None
-        self.is_committing = False
-        self._connection, self._retry, self._has_key = connection, retry, key is not None
-        self._name, self._lock = os.urandom(16), trio.Lock()
-        self._has_sent = self._has_begun = self._has_ended = False
+        self.stamp: list[Any] | None = None
+        self.is_committing = self._has_sent = False
+        self.hosts, self._link, self._retry = hosts, link, retry
+        self._token, self._has_key = token, token[0] is not None
+        self._owner, self._name = (link.hello or {}).get("host"), os.urandom(16)
         self._failure: Failed | None = None
-
-    async def send(self, method: str, near: bytes | None, *arguments: object) -> Any:
-        async with self._lock:
-            if self._failure is not None:
-                raise self._failure
-            if not self._has_key and not self._has_begun:
-                # Store the outcome in a range that the transaction uses anyway.
-                self.token[1] = self.token[1] or near
-            # A token begins the transaction. It must not be sent after any read has been answered: a host
-            # that has restarted would begin again, and commit without validating that read.
-            request = [method, self._name, None if self._has_begun else self.token, *arguments]
-            self._has_sent = True  # the host may open the transaction even if no reply is read
-            try:
-                reply = await self._connection.send(request, self._retry.attempt_s)
-            except Failed as failure:
-                self._failure = failure
-                raise
-            except MultiraftError:  # such as Abort, which tells the body something about a key
-                self._has_begun = True
-                raise
-            self._has_begun = True
-            return reply
+        self._hold: Request | None = None
 
     async def run(self, catalog: Catalog, body: Body) -> Any:
+        state, value, attempts = "again", None, 0
+        self._link.transactions += 1
         try:
-            while not self._has_ended:  # the host limits the attempts
-                await self._attempt(_ClientTransaction(catalog, self), body)
+            while state == "again":  # the host limits the attempts
+                if (attempts := attempts + 1) > OPTIMISTIC_ATTEMPTS:
+                    self._tie_to_client()
+                state, value, error = await self._attempt(_ClientTransaction(catalog, self, value), body)
         finally:
-            if self._has_sent and not self._has_ended and self._failure is None:
-                with trio.CancelScope(shield=True), suppress(Failed, MultiraftError):
-                    await self._connection.send(["tx-cancel", self._name], CANCEL_S)
-        return self.result
+            self._link.transactions -= 1
+            self._close(is_open=self._has_sent and state == "again")
+        if state == "failed" and error is not None:
+            raise error
+        return value if self._has_key else self.result
 
-    async def _attempt(self, tx: _ClientTransaction, body: Body) -> None:
+    async def _attempt(self, tx: _ClientTransaction, body: Body) -> tuple[str, Any, Exception | None]:
         error: Exception | None
         try:
             self.result, error = await body(tx), tx._too_large
@@ -103,41 +96,137 @@ class _Session:
             error = raised
         finally:
             tx._is_open = False
+        calls: Sequence[Call] = ()
         if tx.must_restart or error is not None:
-            verdict, calls, stored = "restart" if tx.must_restart else "fail", [], None
+            verdict, stored = "restart" if tx.must_restart else "fail", None
         else:
-            verdict = "commit" if tx._calls or self._has_key else "validate"
             calls, stored = tx._calls, self.result if self._has_key else None
-        self.is_committing = verdict == "commit"
+            verdict = "commit" if calls or self._has_key else "validate"
+        self.is_committing = verdict == "commit" and self._failure is None
         try:
-            state, stored = await self.send("tx-end", calls[0][1] if calls else None, verdict, calls, stored)
+            state, value = await self.step(tx, "end", calls[0][1] if calls else None, verdict, calls, stored)
         except Failed:
             if isinstance(error, TransactionTooLarge):  # the host has dropped it, and so would the next one
                 raise error from None
             raise
-        self.is_committing, self._has_ended = False, state != "again"
-        if state == "failed" and error is not None:
-            raise error
-        if self._has_key:
-            self.result = stored
+        self.is_committing = False
+        return state, value, error
+
+    async def step(self, tx: _ClientTransaction, method: str, near: bytes | None, *arguments: object) -> Any:
+        if not self._has_key and not self._has_sent:
+            self._token[1] = near or self._name  # store the outcome in a range that is used anyway
+        if self._failure is not None:
+            raise self._failure
+        if self._hold is not None:
+            self._tie_to_client()
+        self._has_sent = True  # the host may open the transaction even if no reply is read
+        try:
+            return await self._send(tx, method, arguments)
+        except Failed as failure:
+            self._failure = failure
+            self._link.failed()
+            raise
+
+    async def _send(self, tx: _ClientTransaction, method: str, arguments: Sequence[object]) -> Any:
+        link, hosts = self._link, self.hosts
+        request = ["tx", self._owner, self._name, tx.attempt or self._token, method, *arguments]
+        if method == "end":
+            hosts.stamps.release(self.stamp)
+            self.stamp = None
+            if self.is_committing and not self._has_key:
+                self.stamp = hosts.stamps.take(hosts.remote.clock_offset_us)
+            return await link.call(Request([*request, self.stamp], ENDS, self._retry.attempt_s))
+        attempt, error, result = await link.call(Request(request, READS, self._retry.attempt_s))
+        # The commit names the attempt that has recorded every read that the body has seen.
+        tx.attempt = tx.attempt or attempt
+        if attempt != tx.attempt:
+            raise Failed(link.host, ProposalDropped("the host has lost the transaction's earlier reads"))
+        if error is not None:
+            raise reported(link.host, error)
+        return result
+
+    def settlement(self) -> list[Any]:
+        return ["settle", self._token[1], self.stamp]
+
+    def _tie_to_client(self) -> None:
+        """An attempt that locks must end with this process. Without a WebSocket, a long poll shows that."""
+        if self._link.frames is None and (self._hold is None or self._hold.result or self._hold.error):
+            request = ["tx-hold", self._owner, self._name]
+            self._hold = Request(request, POLLS, wire.HOLD_S + self._retry.attempt_s)
+            self._link.start(self._hold)
+
+    def _close(self, *, is_open: bool) -> None:
+        if self._hold is not None:
+            self._link.abandon(self._hold)
+        if is_open:
+            request = ["tx", self._owner, self._name, None, "cancel"]
+            self._link.start(Request(request, ENDS, self._retry.attempt_s))
+
+
+class _LegacySession(_Session):
+    """While a host is of an earlier release: one request at a time, all on the same connection."""
+
+    def __init__(self, hosts: Hosts, link: Link, retry: Retry, token: list[bytes | None]) -> None:
+        super().__init__(hosts, link, retry, token)
+        token[0] = token[0] or encode_key(None)
+        self._lock, self._pool, self._has_begun = Semaphore(hosts.driver), list[HttpConnection](), False
+
+    async def _send(self, _: _ClientTransaction, method: str, arguments: Sequence[object]) -> Any:
+        async with self._lock:
+            if self._failure is not None:
+                raise self._failure
+            # A token begins the transaction. It must not be sent after any read has been answered: a host
+            # that has restarted would begin again, and commit without validating that read.
+            request = [f"tx-{method}", self._name, None if self._has_begun else self._token, *arguments]
+            pinned = Request(request, ENDS, self._retry.attempt_s)
+            pinned.pool = self._pool
+            try:
+                reply = await self._link.call(pinned)
+            except MultiraftError:  # such as Abort, which tells the body something about a key
+                self._has_begun = True
+                raise
+            finally:
+                pinned.pool = None  # a late reply must not return its connection here
+            self._has_begun = True
+            return reply
+
+    def settlement(self) -> list[Any]:
+        return ["tx-settle", self._token]
+
+    def _tie_to_client(self) -> None:
+        pass
+
+    def _close(self, *, is_open: bool) -> None:
+        while self._pool:
+            self._link.keep(self._pool.pop())
+        if is_open and self._failure is None:
+            self._link.start(Request(["tx-cancel", self._name], ENDS, self._retry.attempt_s))
 
 
 class _ClientTransaction(Transaction):
-    def __init__(self, catalog: Catalog, session: _Session) -> None:
+    def __init__(self, catalog: Catalog, session: _Session, attempt: bytes | None) -> None:
         super().__init__(catalog)
-        self.must_restart = False
-        self._session = session
+        self.attempt, self.must_restart = attempt, False
+        self._session, self._turn = session, Semaphore(session.hosts.driver)
+
+    async def _checkpoint(self) -> None:
+        await self._session.hosts.driver.checkpoint()
 
     async def _send(self, method: str, near: bytes | None, *arguments: object) -> Any:
         try:
-            return await self._session.send(method, near, *arguments)
+            return await self._session.step(self, method, near, *arguments)
         except (Failed, Restart) as error:
             self.must_restart = True  # even if the body catches it
             raise Restart(f"this attempt will be repeated: {error}") from None
 
     async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
-        return [*await self._send("tx-read", keys[0], calls)] if keys else []
+        return [*await self._send("read", keys[0], calls)] if keys else []
+
+    async def _preview(self, preview: Preview, /) -> Any:
+        if isinstance(self._session, _LegacySession) or not preview.calls:
+            return None
+        return await self._send("preview", preview.calls[0][1], [*preview])
 
     async def _page(self, start: bytes, end: bytes | None, limit: int) -> Page:
-        items, *rest = await self._send("tx-scan", start[:KEY_BYTES_MAX], start, end, limit)
+        items, *rest = await self._send("scan", start[:KEY_BYTES_MAX], start, end, limit)
         return Page([*map(tuple, items)], *rest)

@@ -8,19 +8,25 @@ from multiraft import cbor, errors
 from multiraft.errors import MultiraftError, OutcomeUnknown, outcome_unknown
 from multiraft.ranges.model import errors as database_errors
 from multiraft.ranges.model.limits import BYTES_MAX
-from multiraft.ranges.model.values import REFUSED_TAG, Refused, copied, dumps
+from multiraft.ranges.model.values import REFUSED_TAG, Refused, copied, dumps, loads
 from multiraft.ranges.transactions.attempt import Restart
 
 PATH: Final = "/db/v1"
 MEDIA_TYPE: Final = "application/vnd.multiraft.db+cbor"
 """A web page cannot send this type to another origin without a preflight, which hosts do not grant."""
 BODY_BYTES_MAX: Final = BYTES_MAX + (2 << 20)
+REPLY_BYTES_MAX: Final = 512 << 20
+SLOT_BYTES: Final = 12
+INLINE_BYTES_MAX: Final = 16 << 10
+"""A longer request is decoded in a thread, so that heartbeats continue."""
 ITEMS_MAX: Final = 1 << 18
 ANY_KEYS_ITEMS_MAX: Final = 4096
 """For a request with map keys or set members other than strings, whose hashes can be made to collide."""
 INTEGER_BYTES_MAX: Final = 256
 POLL_S: Final = 5.0
 """The length of a long poll."""
+HOLD_S: Final = 25.0
+"""The length of `tx-hold`. A proxy that timed it out would end the transaction."""
 REPORTED: Final = (MultiraftError, TypeError, ValueError)
 
 _ERRORS: Final[dict[str, type[Exception]]] = {
@@ -63,7 +69,7 @@ def decode_request(body: bytes) -> tuple[Any, int]:
             request = cbor.loads(body, items_max=ANY_KEYS_ITEMS_MAX, tags=_TAGS, any_keys=True)
         except cbor.InvalidCBOR:
             raise TypeError(f"not a CBOR value that a client can send: {error}") from None
-    return request, len(body) + 128 * _count(request)
+    return request, len(body) + 128 * (len(body) // 4 if len(body) < 256 else _count(request))
 
 
 def _count(value: object) -> int:
@@ -74,11 +80,25 @@ def _count(value: object) -> int:
     return 1 + sum(map(_count, value)) if isinstance(value, (list, tuple, set, frozenset)) else 1
 
 
+def result_of(reply: bytes) -> Any:
+    """Return the result in a reply, or raise its error."""
+    described, result = loads(reply)
+    if described is not None:
+        raise decode_error(*described)
+    return result
+
+
 def encode_error(error: Exception) -> bytes:
+    return dumps([describe(error), None])
+
+
+def describe(error: Exception) -> list[Any]:
+    if not isinstance(error, REPORTED):
+        error = OutcomeUnknown(f"the host failed with {error!r}")
     name = next(kind.__name__ for kind in type(error).__mro__ if kind.__name__ in _ERRORS)
     args = [*map(_encodable, error.args)] if isinstance(error, MultiraftError) else [str(error)]
     fields = {field: _encodable(value) for field, value in vars(error).items() if field != "proposal"}
-    return dumps([[name, args, fields, isinstance(error, OutcomeUnknown)], None])
+    return [name, args, fields, isinstance(error, OutcomeUnknown)]
 
 
 def _encodable(value: object) -> object:

@@ -1,0 +1,72 @@
+"""Checks the parts of clients' requests. None of them is trusted."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from multiraft.ranges.local import LocalBackend
+from multiraft.ranges.model.commands import Call, is_call
+from multiraft.ranges.model.errors import UnknownFunction
+from multiraft.ranges.model.functions import EFFECT, GET, PUT, VERSION, AnyFunction
+from multiraft.ranges.model.limits import check_key
+from multiraft.ranges.model.tokens import ClientToken, Token
+from multiraft.ranges.requests.request import Seen, check_key_count
+
+
+class Arguments:
+    """Admits `functions` and the built-in ones. The host's other functions stay private."""
+
+    def __init__(self, backend: LocalBackend, functions: Mapping[str, AnyFunction]) -> None:
+        self._backend, self._functions = backend, functions
+
+    def calls(self, calls: list[Any]) -> list[Call]:
+        if len(calls) == 1:
+            return [self.call(calls[0])]
+        made = [*map(self.call, calls)]
+        if sum(call[0] == GET for call in made) > 1:  # bounds the reply
+            raise ValueError("a request can get only one value")
+        return made
+
+    def call(self, call: Any) -> Call:
+        match call:
+            case [name, key] if name in (GET, VERSION):
+                check_key(key)
+                return name, key
+            case [name, key, value] if name == PUT and (value is None or type(value) is bytes):
+                check_key(key)
+                return name, key, value
+            case [name, key, mark] if name == VERSION and type(mark) is int and 0 <= mark < 1 << 64:
+                check_key(key)
+                return name, key, mark
+            case [name, key, *_] if name == EFFECT and is_call(call) and self._backend.peers.current:
+                check_key(key)
+                return [*call]
+            case [name, key, *args] if type(name) is str:
+                if name not in self._functions:
+                    raise UnknownFunction(f"the host does not serve function {name!r:.100}; see --functions")
+                return self._backend.catalog.make_call((self._functions[name], key, *args))
+        raise TypeError("a call must be [function, key, *args]")
+
+    def token(self, token: object) -> Token:
+        match token:
+            case [bytes(key), None | bytes() as anchor, bytes(digest)]:
+                if anchor is not None:
+                    check_key(anchor)
+                return ClientToken(*self._backend.token(key, anchor, digest))
+        raise TypeError("a token must be [idempotency key, anchor, digest]")
+
+
+def watches(pairs: list[Any]) -> list[Seen]:
+    check_key_count(len(pairs))
+    for key, *numbers in pairs:
+        check_key(key)
+        if not all(type(each) is int and 0 <= each < 1 << 64 for each in numbers):
+            raise TypeError("a version must be an unsigned integer")
+    return [Seen(*pair) for pair in pairs]
+
+
+def checked_tag(tag: int | None) -> int | None:
+    if tag is not None and not 0 <= tag <= 255:
+        raise ValueError("a tag must be between 0 and 255")
+    return tag

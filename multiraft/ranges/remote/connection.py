@@ -1,0 +1,297 @@
+"""A host's end of a client's WebSocket. Simple calls need no task, and replies of one turn share a message.
+
+1. Nothing is read while replies cannot be written, and what is in flight is charged to the host's memory.
+2. The connection's transactions end with it.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+
+from multiraft.admin.memory import BUSY, DECODED_FACTOR, SMALL_BYTES, MemoryBudget, Reservation
+from multiraft.admin.upgrade import Upgraded
+from multiraft.errors import HostClosed, ProposalDropped
+from multiraft.logs import get_logger
+from multiraft.poller import Standby
+from multiraft.ranges.model.values import dumps
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.frames import BATCH_BYTES, Frames
+from multiraft.ranges.remote.service import Service, is_read
+from multiraft.ranges.remote.sessions import Session
+
+READ_BYTES: Final = 1 << 16
+REQUESTS_MAX: Final = 4096
+TASK_BYTES: Final = 4 << 10
+STALL_S: Final = 60
+"""How long a client may take to send one message, or to read on."""
+BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
+
+log = get_logger("multiraft.ranges")
+
+
+class Connection:
+    def __init__(self, upgraded: Upgraded, service: Service, memory: MemoryBudget) -> None:
+        self._upgraded, self._stream, self._service = upgraded, upgraded.stream, service
+        self._memory, self._replies = memory, memory.replies
+        self._socket = self._stream.socket if isinstance(self._stream, trio.SocketStream) else None
+        self._frames = Frames(is_client=False, body_bytes_max=service.request_bytes)
+        self._requests: dict[int, _Request] = {}
+        self._sessions: set[Session] = set()
+        self._reservations: list[Reservation] = []
+        self._last_id = self._quiet_s = self._held = self._buffered = self._backlog = 0
+        self._unsent = b""
+        self._writer = Standby(self._write_now)
+        self._drained: trio.Event | None = None
+        """While the writer is blocked."""
+        self._scope = trio.CancelScope()
+        self._is_closing = False
+
+    async def run(self) -> None:
+        try:
+            with self._scope:
+                async with trio.open_nursery() as self._nursery:
+                    for job in (self._read, self._write, self._watch):
+                        self._nursery.start_soon(job)
+        finally:
+            self._scope.cancel()
+            for session in self._sessions:
+                session.scope.cancel()
+            self._drop(self._buffered)
+            self._release(self._reservations, self._backlog)
+
+    def close(self) -> None:
+        """Refuse further requests, and end once the others are answered."""
+        self._is_closing = True
+        self._writer.wake()
+
+    def _hold(self, size: int, *, force: bool = False) -> None:
+        if force:
+            self._memory.held += size
+        elif not self._memory.try_hold(size, self._held):
+            raise ProposalDropped(BUSY)
+        self._held += size
+
+    def _drop(self, size: int) -> None:
+        self._memory.drop(size)
+        self._held -= size
+
+    async def _watch(self) -> None:
+        visit = self._upgraded.visit
+        while visit.stream.socket.fileno() >= 0:
+            await trio.sleep(1)
+            self._quiet_s += 1
+            visit.kept = len(self._requests) + len(self._sessions)
+            if self._buffered or self._drained is not None:
+                if self._quiet_s > STALL_S:
+                    break
+            elif visit.kept:
+                self._quiet_s = 0
+            elif self._quiet_s > self._upgraded.idle_s:
+                self.close()
+        self._scope.cancel()
+
+    # --- requests ---------------------------------------------------------------------------------
+
+    async def _read(self) -> None:
+        with suppress(*BROKEN, EOFError, ProposalDropped):
+            while self._socket is None or self._socket.fileno() >= 0:
+                if self._drained is not None:
+                    await self._drained.wait()
+                if self._socket is None:
+                    self._receive(bytes(await self._stream.receive_some(READ_BYTES)))
+                else:
+                    await Standby(self._read_now).read(self._socket.fileno())
+        self._scope.cancel()
+
+    def _read_now(self) -> bool:
+        assert self._socket is not None
+        try:
+            data = os.read(self._socket.fileno(), READ_BYTES)
+        except BlockingIOError:
+            return False
+        self._receive(data)
+        return self._drained is not None
+
+    def _receive(self, data: bytes) -> None:
+        if not data:
+            raise EOFError
+        frames = self._frames
+        bodies = frames.receive(data)
+        if bodies or not self._buffered:
+            self._quiet_s, self._upgraded.visit.kept = 0, 1
+        if (buffered := frames.buffered()) != self._buffered:
+            self._hold(buffered - self._buffered, force=buffered <= max(self._buffered, BATCH_BYTES))
+            self._buffered = buffered
+        refusal = (
+            HostClosed("the host is closing the connection") if self._is_closing else self._service.refusal()
+        )
+        for id_, body in bodies:
+            if id_ > self._last_id:  # otherwise it is a repeat
+                self._last_id = id_
+                request = self._requests[id_] = _Request(self, id_)
+                if refusal is None:
+                    self._start(request, body)
+                else:
+                    request.fail(refusal)
+        if frames.has_control:
+            self._writer.wake()
+
+    def _start(self, request: _Request, body: bytes) -> None:
+        try:
+            if len(self._requests) > REQUESTS_MAX:
+                request.fail(ProposalDropped(f"the connection has {REQUESTS_MAX} requests in flight"))
+            elif len(body) > wire.INLINE_BYTES_MAX:
+                self._in_task(request, body)
+            else:
+                request.message, size = wire.decode_request(body)
+                self._charge(request, size)
+                if not self._service.submit(request.message, request):
+                    self._in_task(request)
+        except wire.REPORTED as error:
+            request.fail(error)
+
+    def _charge(self, request: _Request, size: int) -> None:
+        self._hold(size)
+        request.size += size
+
+    def _in_task(self, request: _Request, body: bytes = b"", reply_bytes: int = 0) -> None:
+        self._charge(request, len(body) + TASK_BYTES)
+        request.scope = trio.CancelScope()
+        self._nursery.start_soon(self._run, request, request.scope, body, reply_bytes)
+
+    async def _run(self, request: _Request, scope: trio.CancelScope, body: bytes, reply_bytes: int) -> None:
+        running, reservation, reply = Reservation(), Reservation(self), None
+        try:
+            with scope:
+                if body:
+                    await self._memory.admit(running, DECODED_FACTOR * len(body))
+                    request.message, size = await self._service.decode(body)
+                    self._charge(request, size - len(body))
+                while reply is None:
+                    await self._replies.reserve(reservation, reply_bytes)
+                    reply = dumps([None, await self._result(request.message)])
+                    if not self._replies.try_reserve(reservation, len(reply)) and is_read(request.message):
+                        reply_bytes, reply = len(reply), None
+        except Exception as error:
+            if not isinstance(error, wire.REPORTED):
+                log.exception("a client's request failed")
+            reply = wire.encode_error(error)
+        finally:
+            self._memory.running.release(running)
+            self.reply(request, reply, reservation)
+
+    async def _result(self, message: Any) -> Any:
+        match message:
+            case ["cancel", int(id_)]:
+                if id_ in self._requests and (scope := self._requests[id_].scope) is not None:
+                    scope.cancel()
+                return None
+        return await self._service.run(message, self._sessions)
+
+    # --- replies ----------------------------------------------------------------------------------
+
+    def reply_large(self, request: _Request, reply: bytes) -> None:
+        """Without memory for the reply, a read waits for some and runs again."""
+        reservation = Reservation(self)
+        if (
+            self._scope.cancel_called
+            or self._replies.try_reserve(reservation, len(reply))
+            or not is_read(request.message)
+        ):
+            self.reply(request, reply, reservation)
+            return
+        try:
+            self._in_task(request, reply_bytes=len(reply))
+        except ProposalDropped as error:
+            request.fail(error)
+
+    def reply(self, request: _Request, reply: bytes | None, reservation: Reservation | None = None) -> None:
+        del self._requests[request.id]
+        self._drop(request.size)
+        self._writer.wake()
+        if reply is None or self._scope.cancel_called:
+            if reservation is not None:
+                self._replies.release(reservation)
+            return
+        self._frames.add(request.id, reply)
+        if reservation is not None and reservation.size:
+            reservation.disconnect = self._scope.cancel  # until now, delays were not the client's
+            self._reservations.append(reservation)
+            return
+        try:
+            self._hold(len(reply), force=self._backlog + len(reply) <= BATCH_BYTES)
+            self._backlog += len(reply)
+        except ProposalDropped:
+            self._scope.cancel()
+
+    def _release(self, reservations: list[Reservation], backlog: int) -> None:
+        self._drop(backlog)
+        self._backlog -= backlog
+        while reservations:
+            self._replies.release(reservations.pop())
+
+    def _write_now(self) -> bool:
+        """Returns whether the writer's task has something to do."""
+        if self._is_closing and not self._requests:
+            self._frames.close("the host is stopping, or the connection was idle")
+        data = self._unsent + self._frames.take()
+        if data and self._socket is not None:
+            with suppress(BlockingIOError):
+                data = data[os.write(self._socket.fileno(), data) :]
+        self._unsent = data
+        if not data:
+            self._release(self._reservations, self._backlog)
+        return bool(data) or self._frames.ended is not None
+
+    async def _write(self) -> None:
+        with suppress(*BROKEN):
+            while True:
+                if not self._write_now():
+                    await self._writer.wait()
+                elif self._unsent:
+                    await self._drain()
+                else:
+                    break
+        self._scope.cancel()
+
+    async def _drain(self) -> None:
+        data, reservations, backlog = memoryview(self._unsent), self._reservations, self._backlog
+        self._unsent, self._reservations, self._drained = b"", [], trio.Event()
+        try:
+            for at in range(0, len(data), 4 * READ_BYTES):
+                self._quiet_s = 0
+                for each in (*reservations, *self._reservations):
+                    each.sent += 4 * READ_BYTES
+                await self._stream.send_all(data[at : at + 4 * READ_BYTES])
+        finally:
+            self._release(reservations, backlog)
+        self._drained.set()
+        self._drained = None
+
+
+class _Request:
+    """A `Waiter`."""
+
+    message: Any = None
+    size = 0
+    scope: trio.CancelScope | None = None
+
+    def __init__(self, connection: Connection, id_: int) -> None:
+        self._connection, self.id = connection, id_
+
+    def resolve(self, results: Any) -> None:
+        try:
+            reply = dumps([None, results])
+        except TypeError as error:
+            reply = wire.encode_error(error)
+        if len(reply) <= SMALL_BYTES:
+            self._connection.reply(self, reply)
+        else:
+            self._connection.reply_large(self, reply)
+
+    def fail(self, error: Exception) -> None:
+        self._connection.reply(self, wire.encode_error(error))

@@ -1,0 +1,190 @@
+"""The steps of clients' transactions, on the host that coordinates them. Any step may arrive twice, or late.
+
+1. Each attempt has a random id, which its reads return and its end names. So a commit is accepted only by the
+   attempt that has recorded its reads, and only once.
+2. An end that names no attempt has no reads, and could begin the transaction again. Its stamp stops that.
+3. A step for an attempt that is gone has an unknown outcome: another copy may have committed.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import OrderedDict
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from multiraft.errors import MultiraftError, OutcomeUnknown
+from multiraft.ranges.local import LocalBackend
+from multiraft.ranges.model.errors import Abort, IdempotencyError
+from multiraft.ranges.model.limits import KEYS_MAX
+from multiraft.ranges.model.tokens import Token
+from multiraft.ranges.model.values import dumps
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.arguments import Arguments
+from multiraft.ranges.remote.once import Once, barred
+from multiraft.ranges.remote.sessions import Session, Sessions
+from multiraft.ranges.requests.previews import Preview
+from multiraft.ranges.requests.scans import check_span
+from multiraft.ranges.transactions.attempt import Restart
+from multiraft.ranges.transactions.coordinator import ReadOnly
+from multiraft.ranges.transactions.transaction import Transaction
+
+READ_BYTES: Final = 256
+"""The memory for recording one read of a transaction, besides its key."""
+ENDS_MAX: Final = 1024
+END_BYTES_MAX: Final = 4096
+"""Replies to the latest ends are kept up to this size, so that a proxy's repeat costs no new attempt."""
+VERDICTS: Final = ("commit", "validate", "fail", "restart")
+ENDED: Final = "this attempt of the transaction has ended"
+
+
+class Coordination:
+    def __init__(
+        self, backend: LocalBackend, sessions: Sessions, arguments: Arguments, scans: trio.CapacityLimiter
+    ) -> None:
+        self._backend, self._sessions, self._arguments, self._scans = backend, sessions, arguments, scans
+        self._once = Once(backend)
+        self._ends: OrderedDict[bytes, bytes] = OrderedDict()
+
+    async def step(
+        self, name: bytes, attempt: object, step: Sequence[Any], owned: set[Session] | None
+    ) -> Any:
+        """`attempt` is an id, or a token until the client knows one. `owned` is as in `Session`."""
+        match step:
+            case ["cancel"]:
+                return self._sessions.cancel(name)
+            case ["end", verdict, list(calls), result, stamp] if verdict in VERDICTS:
+                which = name + (attempt[:16] if isinstance(attempt, bytes) else b"")
+                if which in self._ends:
+                    return wire.result_of(self._ends[which])
+                session, tx = await self._attempt(name, attempt, owned)
+                try:
+                    if stamp is None or verdict != "commit":
+                        reply = await self._end(session, tx, verdict, calls, result)
+                    else:
+                        reply = await self._commit(session, tx, calls, stamp, is_blind=type(attempt) is list)
+                except wire.REPORTED as error:
+                    session.scope.cancel()
+                    self._keep(which, wire.encode_error(error))
+                    raise
+                self._keep(which, dumps([None, reply]))
+                return reply
+        session, tx = await self._attempt(name, attempt, owned)
+        id_ = session.attempt
+        try:
+            return [id_, None, await self._read(session, tx, step)]
+        except wire.REPORTED as error:  # such as Abort, which tells the body something about a key
+            return [id_, wire.describe(error), None]
+
+    async def legacy_step(
+        self, name: bytes, token: object, step: Sequence[Any], owned: set[Session] | None
+    ) -> Any:
+        """For clients of an earlier release, whose steps name no attempt."""
+        session, tx = await self._attempt(name, token or self._sessions.use(name).attempt, owned)
+        match step:
+            case ["end", verdict, list(calls), result] if verdict in VERDICTS:
+                if session.has_read and not session.size:  # a copy of the previous attempt's end, then
+                    session.scope.cancel()
+                    raise OutcomeUnknown(ENDED)
+                return await self._end(session, tx, verdict, calls, result)
+        session.has_read = True
+        return await self._read(session, tx, step)
+
+    def _keep(self, which: bytes, reply: bytes) -> None:
+        if len(reply) <= END_BYTES_MAX:
+            self._ends[which] = reply
+            if len(self._ends) > ENDS_MAX:
+                self._ends.popitem(last=False)
+
+    async def _attempt(
+        self, name: bytes, attempt: object, owned: set[Session] | None
+    ) -> tuple[Session, Transaction]:
+        if not isinstance(attempt, bytes) and name not in self._sessions.open:
+            match attempt:
+                case [None, *rest]:  # only the anchor counts: the commit brings a stamp
+                    attempt = [b"transaction " + name, *rest]
+            token = self._arguments.token(attempt)
+            transact = partial(self._backend.coordinator.transact, token=token)
+            self._sessions.begin(name, token.anchor, transact, owned)
+        session = self._sessions.use(name)
+        id_ = attempt if isinstance(attempt, bytes) else session.first_attempt
+        tx = await session.steps.attempt() if id_ == session.attempt and not session.is_ending else None
+        if tx is None or id_ != session.attempt or session.is_ending:
+            raise OutcomeUnknown(ENDED)
+        return session, tx
+
+    async def _read(self, session: Session, tx: Transaction, step: Sequence[Any]) -> Any:
+        with session.reading():
+            match step:
+                case ["read", list(calls)]:
+                    made = self._arguments.calls(calls)
+                    keys = [*dict.fromkeys(call[1] for call in made)]
+                    self._record(session, tx, keys)
+                    return await tx._execute(keys, made)
+                case ["preview", list() as fields]:
+                    preview = Preview.checked(fields)
+                    self._record(session, tx, preview.keys())
+                    return await tx._preview(preview._replace(calls=self._arguments.calls(fields[0])))
+                case ["scan", bytes(start), None | bytes() as end, int(limit)] if limit > 0:
+                    start = check_span(start, end, limit)
+                    if end is not None and end <= start:
+                        raise ValueError("the span is empty")
+                    self._sessions.charge(session, len(start) + len(end or b"") + READ_BYTES)
+                    async with self._scans:
+                        page = await tx._page(start, end, min(limit, KEYS_MAX + 1))
+                    self._record(session, tx, [key for key, _ in page.items])
+                    return page
+        raise TypeError("a transaction's request has an argument of the wrong type")
+
+    def _record(self, session: Session, tx: Transaction, keys: list[bytes]) -> None:
+        if not tx._is_open:
+            raise OutcomeUnknown(ENDED)
+        self._sessions.charge(session, sum(map(len, keys)) + READ_BYTES * len(keys))
+        tx._use(keys)
+
+    async def _commit(
+        self, session: Session, tx: Transaction, calls: list[Any], stamp: object, *, is_blind: bool
+    ) -> Any:
+        token = self._once.token(session.anchor, stamp)
+        try:
+            state, value = await self._end(session, tx, "commit", calls, token)
+        except MultiraftError as error:
+            if not (is_blind or isinstance(error, IdempotencyError)):
+                raise
+            state, (value, *_) = "done", await self._once.failed(token, error)
+        if state == "again" and is_blind and await self._once.bar(token, None):
+            session.scope.cancel()
+            return ["done", None]
+        if (earlier := barred(token, [value])) is not None:
+            raise earlier
+        return [state, value]
+
+    async def _end(
+        self, session: Session, tx: Transaction, verdict: str, calls: list[Any], result: Token | object
+    ) -> Any:
+        """Returns ["done", result], ["again", attempt], or ["failed", None] if the body's error stands."""
+        failed, session.is_ending = Abort(), True
+        error: Exception | None = {"fail": failed, "restart": Restart("a read was refused")}.get(verdict)
+        try:
+            await session.wait_for_reads()  # one that the body has abandoned could still take a lock
+            try:
+                for call in self._arguments.calls(calls):
+                    tx._buffer(call)
+            except Exception as invalid:
+                error = invalid
+            again = await session.steps.report(ReadOnly() if verdict == "validate" else result, error)
+        except trio.Cancelled:
+            session.scope.cancel()  # its writes are accounted for only as part of this request
+            raise
+        except Abort as raised:
+            if raised is not failed:
+                raise
+            return ["failed", None]
+        if again is None:
+            return ["done", None if verdict == "validate" else session.steps.result]
+        session.steps.result, session.attempt, session.is_ending = None, os.urandom(8), False
+        self._sessions.release(session)
+        return ["again", session.attempt]

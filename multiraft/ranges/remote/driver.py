@@ -1,0 +1,153 @@
+"""What the client needs from an event loop, and the driver for trio. `bridge/drivers.py` has the others.
+
+Connections run in callbacks. Calls are coroutines that await only what their driver gives them.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import suppress
+from typing import Any, Protocol
+
+import trio
+
+Callback = Callable[[], None]
+
+
+class Signal(Protocol):
+    """Wakes one caller once. An asyncio future is one."""
+
+    def set_result(self, result: None, /) -> None: ...
+
+    def done(self) -> bool: ...
+
+    def __await__(self) -> Generator[Any, None, Any]: ...
+
+
+class Driver(Protocol):
+    """Callbacks and calls of one driver never run at the same time."""
+
+    def signal(self) -> Signal: ...
+
+    def checkpoint(self) -> Awaitable[None]: ...
+
+    def soon(self, callback: Callback, /) -> object:
+        """Call it once the callers that can run now have done so."""
+
+    def from_thread(self, callback: Callback, /) -> None:
+        """`soon` from any thread."""
+
+    def later(self, seconds: float, callback: Callback, /) -> Callable[[], object]:
+        """Return a function that cancels the timer."""
+
+    def watch(self, sock: socket.socket, writable: bool, callback: Callback | None, /) -> None:
+        """Call it whenever the socket is readable, or `writable`. None stops that."""
+
+    def close(self, sock: socket.socket, /) -> None:
+        """Close a socket that is no longer watched."""
+
+
+def wake(signal: Signal) -> None:
+    if not signal.done():
+        signal.set_result(None)
+
+
+async def sleep(driver: Driver, seconds: float) -> None:
+    signal = driver.signal()
+    cancel = driver.later(seconds, lambda: wake(signal))
+    try:
+        await signal
+    finally:
+        cancel()
+
+
+class Semaphore:
+    """First in, first out. It does not yield while a place is free."""
+
+    def __init__(self, driver: Driver, places: int = 1) -> None:
+        self._driver, self._free = driver, places
+        self._waiting: OrderedDict[Signal, None] = OrderedDict()
+
+    async def __aenter__(self) -> None:
+        if self._free:
+            self._free -= 1
+            return
+        self._waiting[signal := self._driver.signal()] = None
+        try:
+            await signal
+        except BaseException:
+            if self._waiting.pop(signal, True):  # it had been given a place
+                await self.__aexit__()
+            raise
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._waiting:
+            wake(self._waiting.popitem(last=False)[0])
+        else:
+            self._free += 1
+
+
+class _TrioSignal:
+    def __init__(self) -> None:
+        self._event = trio.Event()
+
+    def set_result(self, _: None) -> None:
+        self._event.set()
+
+    def done(self) -> bool:
+        return self._event.is_set()
+
+    def __await__(self) -> Generator[Any, None, None]:
+        return self._event.wait().__await__()
+
+
+class TrioDriver:
+    """Uses system tasks: a nursery would wrap the exceptions of the caller's block in a group."""
+
+    def __init__(self) -> None:
+        self._token = trio.lowlevel.current_trio_token()
+        self._watches: dict[tuple[socket.socket, bool], trio.CancelScope] = {}
+
+    def signal(self) -> Signal:
+        return _TrioSignal()
+
+    async def checkpoint(self) -> None:
+        await trio.lowlevel.checkpoint()
+
+    def soon(self, callback: Callback) -> None:
+        with suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(callback)
+
+    from_thread = soon
+
+    def later(self, seconds: float, callback: Callback) -> Callback:
+        async def run() -> None:
+            with scope:
+                await trio.sleep(seconds)
+            if not scope.cancel_called:
+                callback()
+
+        scope = trio.CancelScope()
+        trio.lowlevel.spawn_system_task(run)
+        return scope.cancel
+
+    def watch(self, sock: socket.socket, writable: bool, callback: Callback | None) -> None:
+        async def run(scope: trio.CancelScope, callback: Callback) -> None:
+            wait = trio.lowlevel.wait_writable if writable else trio.lowlevel.wait_readable
+            with scope:
+                while not scope.cancel_called:
+                    await wait(sock)
+                    if self._watches.get((sock, writable)) is scope:
+                        callback()
+
+        if (earlier := self._watches.pop((sock, writable), None)) is not None:
+            earlier.cancel()
+        if callback is not None:
+            self._watches[sock, writable] = scope = trio.CancelScope()
+            trio.lowlevel.spawn_system_task(run, scope, callback)
+
+    def close(self, sock: socket.socket) -> None:
+        trio.lowlevel.notify_closing(sock)
+        sock.close()

@@ -1,0 +1,87 @@
+"""What a reply, or its absence, tells a client: a result, the caller's error, or a reason to try again."""
+
+from __future__ import annotations
+
+import json
+import ssl
+from contextlib import suppress
+from typing import Any, Final
+
+from multiraft.cluster.routing.wire import NOT_HERE
+from multiraft.errors import (
+    ClusterMismatch,
+    ConfigError,
+    HostClosed,
+    HostUnreachable,
+    MultiraftError,
+    NoLeader,
+    NotLeader,
+    OutcomeUnknown,
+    ProposalDropped,
+    outcome_unknown,
+)
+from multiraft.failover import MISDIRECTED
+from multiraft.ranges.model.errors import AccessDenied, TransactionTooLarge, UpgradeInProgress
+from multiraft.ranges.remote import wire
+
+TRANSIENT: Final = (*NOT_HERE, HostUnreachable, NoLeader, NotLeader, ProposalDropped)
+
+
+class Failed(Exception):
+    """A request failed in a way that another host, or a later attempt, may not.
+
+    Attributes:
+        is_unknown: It may have been applied, or may still be.
+    """
+
+    def __init__(
+        self, host: str, error: MultiraftError, *, is_unknown: bool = False, timed_out: bool = False
+    ) -> None:
+        super().__init__(host, error)
+        self.host, self.error, self.is_unknown, self.timed_out = host, error, is_unknown, timed_out
+
+
+def uncertain(error: Exception) -> Exception:
+    """The error for a retry that failed while an earlier attempt can still be applied."""
+    if isinstance(error, TimeoutError):  # the blocking client's cancellation
+        return TimeoutError(*error.args)
+    reason = f"the request may have been applied: its reply was lost, and then: {error!r}"
+    return outcome_unknown(error, reason) if isinstance(error, HostClosed) else OutcomeUnknown(reason)
+
+
+def reported(host: str, described: Any) -> Exception:
+    """The exception for an error that a host has sent."""
+    error = wire.decode_error(*described)
+    if isinstance(error, OutcomeUnknown):
+        return Failed(host, error, is_unknown=True)
+    if isinstance(error, TRANSIENT) and not isinstance(error, UpgradeInProgress):
+        return Failed(host, error)
+    return error
+
+
+def broken(host: str, cause: object, *, is_unknown: bool = False) -> Failed:
+    if type(cause) in (ssl.SSLError, ssl.SSLCertVerificationError):
+        return Failed(host, ConfigError("tls", f"TLS with {host} failed: {cause}"), is_unknown=is_unknown)
+    error = HostUnreachable(f"{host} did not answer: {cause or 'the connection was closed'}")
+    return Failed(host, error, is_unknown=is_unknown)
+
+
+def foreign(host: str) -> Failed:
+    return Failed(host, ClusterMismatch(f"{host} belongs to another cluster than this client connected to"))
+
+
+def refused(host: str, status: int, body: bytes) -> Exception:
+    """The exception for an HTTP response that holds no reply."""
+    reason = f"HTTP {status}"
+    with suppress(ValueError, TypeError, KeyError, RecursionError):
+        reason = json.loads(body)["reason"]
+    if status in (401, 403):
+        return Failed(host, AccessDenied(f"{host}: {reason}"))
+    if status == 413:
+        return TransactionTooLarge(f"the request is too large: {reason}")
+    if status == MISDIRECTED:
+        return foreign(host)
+    if status >= 500 or status in (408, 429):
+        return Failed(host, HostUnreachable(f"{host}: {reason}"), is_unknown=True)
+    reason = f"{host} is not the --http address of a current `multiraft serve` (HTTP {status})"
+    return Failed(host, ConfigError("addresses", reason), is_unknown=status < 300)

@@ -1,0 +1,399 @@
+"""A client's requests to one address: over a WebSocket, or as POSTs while the upgrade is refused.
+
+1. Nothing is sent before a ping has shown that the host is ready and of the right cluster.
+2. A request keeps its deadline when its caller leaves, so impatient callers also detect a hung host.
+3. Time is counted in ticks of a timer, so a client that was stalled itself does not blame its host.
+4. Pings that find the host ready extend deadlines: the request waits for a lock, or runs a slow function.
+"""
+
+from __future__ import annotations
+
+import math
+import ssl
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final
+
+from websockets.utils import accept_key, generate_key
+
+from multiraft.errors import HostClosed, HostUnreachable
+from multiraft.failover import CLUSTER_HEADER, Failover
+from multiraft.ranges.model.errors import TransactionTooLarge
+from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.driver import Driver, Signal, wake
+from multiraft.ranges.remote.failures import Failed, broken, foreign, refused, reported
+from multiraft.ranges.remote.frames import SUBPROTOCOL, Frames
+from multiraft.ranges.remote.sockets import HttpConnection, Outcome, Response
+
+CALLS, READS, ENDS, POLLS = range(4)
+"""Lanes, with separate limits: neither polls nor requests that wait for a lock may hold up its release."""
+MULTIPLEXED_MAX: Final = (1024, 1024, 256, 512)
+POSTS_MAX: Final = (64, 64, 256, 512)
+LANE_BYTES: Final = 4 << 20
+"""A lane sends more while less than this is in flight."""
+IDLE_MAX: Final = 64
+SLOW_BYTES_S: Final = 1 << 20
+"""A request gets one more second for each of these in flight."""
+TICKS: Final = 8
+"""In `attempt_s`."""
+RECONNECT_S: Final = 1.0
+"""After a failure, an older link is replaced, so that a load balancer can choose another host."""
+POST_S_MAX: Final = 600.0
+UPGRADE_S_MAX: Final = 60.0
+
+
+@dataclass
+class Remote:
+    """A client's settings, and what it knows of its cluster. All its event loops share it.
+
+    Attributes:
+        is_current: Every host takes stamps.
+        clock_offset_us: The cluster's time minus this machine's.
+        function_s: The longest `timeout_s` of the functions that were called.
+    """
+
+    failover: Failover
+    token: str | None = field(repr=False)
+    tls: ssl.SSLContext | None
+    timeout_s: float
+    attempt_s: float
+    is_current: bool = False
+    clock_offset_us: int = 0
+    function_s: float = 0
+
+
+class Request:
+    id = 0
+    """0 until it is sent."""
+    sent_at = deadline = 0.0
+    signal: Signal | None = None
+    result: Any = None
+    error: Exception | None = None
+    connection: HttpConnection | None = None
+    pool: list[HttpConnection] | None = None
+    """Idle connections to use in place of the link's."""
+
+    def __init__(self, message: object, lane: int, timeout_s: float) -> None:
+        self.body, self.lane, self.timeout_s = dumps(message), lane, timeout_s
+
+
+class _Lane:
+    def __init__(self) -> None:
+        self.queue: OrderedDict[Request, None] = OrderedDict()
+        self.count = self.size = 0
+
+
+class Link:
+    """Connects when it is made, and is never reopened.
+
+    Attributes:
+        hello: The result of the last ping; empty for a host of an earlier release, None before the first.
+        is_retired: It gets no new calls, and closes when its requests and `transactions` have ended.
+    """
+
+    def __init__(self, remote: Remote, driver: Driver, host: str) -> None:
+        self.host, self._remote, self._driver = host, remote, driver
+        self.hello: dict[str, Any] | None = None
+        self.is_retired = self._is_flushing = self._is_ticking = False
+        self.closed: Failed | None = None
+        self.transactions = 0
+        self.frames: Frames | None = None
+        self.idle: list[HttpConnection] = []
+        self._lanes = [_Lane() for _ in POSTS_MAX]
+        self._sent: dict[int, Request] = {}
+        self._ping: Request | None = None
+        self._last_id = self._size = 0
+        self._body_bytes_max = math.inf
+        self._now = self._heard_at = self._pinged_at = 0.0
+        self._opened_at, self._upgrade_pause_s = time.monotonic(), RECONNECT_S
+        self._cancel_tick: Callable[[], object] = lambda: None
+        self._upgrade()
+
+    # --- requests ---------------------------------------------------------------------------------
+
+    async def call(self, request: Request) -> Any:
+        """Send a request once, and return its result. Raises: Failed, or the host's error."""
+        signal = request.signal = self._driver.signal()
+        try:
+            self.start(request)
+            await signal
+        except BaseException:
+            self.abandon(request)
+            raise
+        if request.error is not None:
+            raise request.error
+        return request.result
+
+    def start(self, request: Request) -> None:
+        if self.closed is not None:
+            self._finish(request, Failed(self.host, self.closed.error))
+        else:
+            self._lanes[request.lane].queue[request] = None
+            self._flush_soon()
+
+    def abandon(self, request: Request) -> None:
+        """Withdraw a request that is unsent, or a long poll. Its result is then None."""
+        if request in (queue := self._lanes[request.lane].queue):
+            del queue[request]
+            self._finish(request, None)
+        elif request.lane == POLLS and request.id in self._sent:
+            if request.connection is None:
+                self.start(Request(["cancel", request.id], ENDS, self._remote.attempt_s))
+            self._finish(request, None)
+
+    def _flush_soon(self) -> None:
+        if not self._is_flushing:
+            self._driver.soon(self._flush)
+            self._is_flushing = True
+
+    def _flush(self) -> None:
+        self._is_flushing = False
+        if self.closed is not None:
+            return
+        if not self._is_ticking:
+            self._cancel_tick = self._driver.later(self._remote.attempt_s / TICKS, self._tick)
+            self._is_ticking = True
+        if self.hello is not None:
+            for lane, limit in zip(self._lanes, MULTIPLEXED_MAX if self.frames else POSTS_MAX, strict=True):
+                while lane.queue and lane.count < limit and lane.size < LANE_BYTES:
+                    request = next(iter(lane.queue))
+                    self._send(request)
+                    del lane.queue[request]  # last, so that `close` finds it after an interrupt
+        if self.frames is not None:
+            self._websocket.write(self.frames.take())
+
+    def _send(self, request: Request) -> None:
+        lane, size = self._lanes[request.lane], len(request.body)
+        if size > self._body_bytes_max:
+            reason = f"the request is too large: it has more than {self._body_bytes_max} bytes"
+            self._finish(request, TransactionTooLarge(reason))
+            return
+        request.id = self._last_id = self._last_id + 1
+        self._sent[request.id] = request
+        lane.count += 1
+        lane.size += size
+        self._size += size
+        request.sent_at = self._now
+        request.deadline = self._now + request.timeout_s + self._size // SLOW_BYTES_S
+        if self.frames is not None and not request.pool:
+            self.frames.add(request.id, request.body)
+            return
+        pool = request.pool or self.idle
+        while pool and pool[-1].stream.is_closed:
+            pool.pop()
+        connection = request.connection = pool.pop() if pool else self._connect()
+        connection.request(self._headers(), request.body, partial(self._posted, request, connection))
+
+    def _answer(self, request: Request, body: bytes) -> None:
+        try:
+            described, request.result = loads(body)
+            error = None if described is None else reported(self.host, described)
+        except (TypeError, ValueError):
+            error = Failed(self.host, HostUnreachable(f"{self.host} sent a damaged reply"), is_unknown=True)
+        self._finish(request, error)
+
+    def _finish(self, request: Request, error: Exception | None) -> None:
+        request.error = error
+        if request.signal is not None:
+            wake(request.signal)
+        if self._sent.pop(request.id, None) is None:
+            return
+        lane, size = self._lanes[request.lane], len(request.body)
+        lane.count -= 1
+        lane.size -= size
+        self._size -= size
+        if request.connection is not None:
+            request.connection.stream.close()
+        if self.closed is None:
+            if lane.queue:
+                self._flush_soon()
+            if type(error) is Failed:
+                self.failed()
+            if request is self._ping:
+                self._pinged(request)
+
+    # --- health -----------------------------------------------------------------------------------
+
+    def failed(self) -> None:
+        if not self.is_retired:
+            self._remote.failover.failed(self.host)
+            self.is_retired = time.monotonic() > self._opened_at + RECONNECT_S
+
+    def _is_busy(self) -> bool:
+        return bool(self._sent) or any(lane.queue for lane in self._lanes)
+
+    def _tick(self) -> None:
+        attempt_s, self._is_ticking = self._remote.attempt_s, False
+        self._now += attempt_s / TICKS
+        for request in [each for each in self._sent.values() if each.deadline < self._now]:
+            if request.id in self._sent:
+                error = HostUnreachable(f"{self.host} did not answer within {request.timeout_s:g} s")
+                failure = Failed(self.host, error, is_unknown=_may_have_arrived(request), timed_out=True)
+                self._finish(request, failure)
+                self._fail_queued(self._lanes[request.lane], failure)
+        if self.is_retired and not (self.transactions or self._is_busy()):
+            self.close()
+        if self.closed is not None:
+            return
+        if self._now >= self._pinged_at + attempt_s / 2:
+            self._send_ping()  # also as the first POST, if a proxy leaves the upgrade unanswered
+        if self.frames is None and time.monotonic() >= self._upgrade_at:
+            self._websocket.close()
+            self._upgrade()
+        if self.hello is None or self.is_retired or self._is_busy():
+            self._flush()
+
+    def _send_ping(self) -> None:
+        if self._ping is None:
+            timeout_s = self._remote.attempt_s
+            if self.hello is None:  # as long as the callers would wait for their own requests
+                waits = [each.timeout_s for each in self._lanes[CALLS].queue]
+                timeout_s = max([timeout_s, *waits]) - self._now
+            self._ping, self._pinged_at = Request(["ping"], ENDS, timeout_s), self._now
+            self._send(self._ping)
+            self._flush_soon()
+
+    def _pinged(self, ping: Request) -> None:
+        remote, error, self._ping = self._remote, ping.error, None
+        if error is not None:
+            failure = error if isinstance(error, Failed) else broken(self.host, error)
+            if self.hello is None or (failure.timed_out and self._heard_at <= self._pinged_at):
+                self._broke(failure)
+            return
+        hello: dict[str, Any]
+        match ping.result:
+            case None if not remote.is_current:
+                hello = {}
+            case {
+                "cluster": str(cluster),
+                "host": str(),
+                "now_ms": int(now),
+                "request_bytes": int(limit),
+            } if remote.failover.answered(self.host, cluster):
+                hello, self._body_bytes_max = ping.result, limit
+                remote.is_current |= bool(hello.get("current"))
+                # A reply that waited while this client was idle has an old time.
+                if self.hello is None:
+                    remote.clock_offset_us = 1000 * now - time.time_ns() // 1000
+            case _:
+                self._broke(foreign(self.host))
+                return
+        if hello.get("trouble"):
+            self.failed()
+        elif hello.get("ready"):
+            for request in self._sent.values():
+                # A POST may have been lost, or given to another host than the ping.
+                limits = remote.function_s, remote.timeout_s
+                extra_s = sum(limits) if request.connection is None else min(limits[0], POST_S_MAX)
+                request.deadline = max(
+                    request.deadline, min(self._now, request.sent_at + extra_s) + remote.attempt_s
+                )
+        self.hello = hello
+        self._flush_soon()
+
+    def _broke(self, failure: Failed) -> None:
+        if self.hello is None or self._is_busy() or failure.timed_out:  # hosts close idle connections
+            self.failed()
+        self.close(failure)
+
+    def close(self, failure: Failed | None = None) -> None:
+        if failure is None:
+            failure = Failed(self.host, HostClosed("the connection to the database is closed"))
+            if self.frames is not None:
+                self.frames.close("")
+                self._websocket.write(self.frames.take())
+        self.closed, self.is_retired = failure, True
+        self._cancel_tick()
+        self._websocket.close()
+        while self.idle:
+            self.idle.pop().stream.close()
+        for lane in self._lanes:
+            self._fail_queued(lane, failure)
+        for request in [*self._sent.values()]:
+            self._finish(request, Failed(self.host, failure.error, is_unknown=_may_have_arrived(request)))
+
+    def _fail_queued(self, lane: _Lane, failure: Failed) -> None:
+        while lane.queue:
+            request = lane.queue.popitem(last=False)[0]
+            if not request.id:
+                self._finish(request, Failed(self.host, failure.error, timed_out=failure.timed_out))
+
+    # --- connections ------------------------------------------------------------------------------
+
+    def _connect(self) -> HttpConnection:
+        return HttpConnection(self._driver, self.host, self._remote.tls)
+
+    def _headers(self) -> dict[str, str]:
+        headers, token = {CLUSTER_HEADER: self._remote.failover.cluster}, self._remote.token
+        return headers if token is None else headers | {"Authorization": f"Bearer {token}"}
+
+    def _upgrade(self) -> None:
+        key, connection = generate_key(), self._connect()
+        self._websocket, self._upgrade_at = connection.stream, time.monotonic() + UPGRADE_S_MAX
+        headers = {
+            "Connection": "Upgrade",
+            "Upgrade": "websocket",
+            "Sec-WebSocket-Version": "13",
+            "Sec-WebSocket-Key": key,
+            "Sec-WebSocket-Protocol": SUBPROTOCOL,
+        }
+        connection.request(self._headers() | headers, None, partial(self._upgraded, accept_key(key)))
+
+    def _upgraded(self, expected: str, outcome: Outcome) -> None:
+        stream = self._websocket
+        match outcome:
+            case Response(101, {"sec-websocket-accept": key, "sec-websocket-protocol": name}, rest) if (
+                key == expected and name == SUBPROTOCOL
+            ):
+                self.frames = Frames(is_client=True, body_bytes_max=wire.REPLY_BYTES_MAX)
+                stream.on_data = partial(self._receive, self.frames)
+                stream.on_end = lambda error: self._broke(broken(self.host, error))
+                self._send_ping()
+                stream.on_data(bytes(rest))
+            case _ if self.hello is None and not stream.was_open:
+                self._broke(broken(self.host, outcome))
+            case _:
+                stream.close()
+                self._upgrade_at = time.monotonic() + self._upgrade_pause_s
+                self._upgrade_pause_s = min(2 * self._upgrade_pause_s, UPGRADE_S_MAX)
+                if self.hello is None:
+                    self._send_ping()
+
+    def _receive(self, frames: Frames, data: bytes) -> None:
+        self._heard_at = self._now
+        for id_, body in frames.receive(data):
+            if (request := self._sent.get(id_)) is not None:
+                self._answer(request, body)
+        if self.closed is None:
+            if frames.ended is not None:
+                self._broke(broken(self.host, frames.ended))
+            elif frames.has_control:
+                self._flush_soon()
+
+    def _posted(self, request: Request, connection: HttpConnection, outcome: Outcome) -> None:
+        if isinstance(outcome, Exception):
+            self._finish(request, broken(self.host, outcome, is_unknown=connection.stream.was_open))
+            return
+        self._heard_at, request.connection = self._now, None
+        if request.pool is None:
+            self.keep(connection)
+        else:
+            request.pool.append(connection)
+        if outcome.status == 200 and outcome.headers.get("content-type") == wire.MEDIA_TYPE:
+            self._answer(request, bytes(outcome.body))
+        else:
+            self._finish(request, refused(self.host, outcome.status, bytes(outcome.body)))
+
+    def keep(self, connection: HttpConnection) -> None:
+        if self.closed is None and self.frames is None and len(self.idle) < IDLE_MAX:
+            self.idle.append(connection)
+        else:
+            connection.stream.close()
+
+
+def _may_have_arrived(request: Request) -> bool:
+    return request.connection is None or request.connection.stream.was_open

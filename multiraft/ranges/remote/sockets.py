@@ -1,0 +1,268 @@
+"""A client's TCP, TLS and HTTP/1.1 connections, on any driver. No method calls back before it returns."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import ssl
+import threading
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple
+from weakref import WeakSet
+
+import h11
+
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.driver import Driver
+
+READ_BYTES: Final = 1 << 16
+NEXT_ADDRESS_S: Final = 1.0
+"""How long one of a name's addresses has to accept the connection, unless it is the last."""
+
+_sockets: WeakSet[socket.socket] = WeakSet()
+
+
+def _close_inherited() -> None:
+    """A child that kept them open would keep the locks of its killed parent."""
+    for each in [*_sockets]:
+        each.close()
+
+
+os.register_at_fork(after_in_child=_close_inherited)
+
+
+class Stream:
+    """Connects in the background. What is written meanwhile is sent afterwards.
+
+    Attributes:
+        was_open: The peer may have received something.
+    """
+
+    def __init__(
+        self,
+        driver: Driver,
+        address: str,
+        tls: ssl.SSLContext | None,
+        on_data: Callable[[bytes], None],
+        on_end: Callable[[OSError | None], None],
+    ) -> None:
+        self.on_data, self.on_end = on_data, on_end
+        self.was_open = self.is_closed = self._is_blocked = False
+        host, _, port = address.rpartition(":")
+        self._driver, self._host, self._port = driver, host.strip("[]"), int(port)
+        self._socket: socket.socket | None = None
+        self._cancel_timer: Callable[[], object] = lambda: None
+        self._early, self._unsent = b"", bytearray()
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._context = tls
+        self._tls: ssl.SSLObject | None = None
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        try:
+            socket.inet_pton(family, self._host)
+        except OSError:
+            threading.Thread(target=self._resolve, name="multiraft-dns", daemon=True).start()
+        else:
+            driver.soon(partial(self._dial, [(family, (self._host, self._port))], None))
+
+    def write(self, data: bytes) -> None:
+        if not self.was_open:
+            self._early += data
+        elif self._tls is None:
+            self._send(data)
+        elif not self.is_closed:
+            self._tls.write(data)
+            self._send(self._outgoing.read())
+
+    def close(self) -> None:
+        self.is_closed = True
+        self._drop_socket()
+
+    def _drop_socket(self) -> None:
+        self._cancel_timer()
+        if (sock := self._socket) is not None:
+            self._socket = None
+            self._driver.watch(sock, False, None)
+            self._driver.watch(sock, True, None)
+            self._driver.close(sock)
+
+    def _end(self, error: OSError | None) -> None:
+        if not self.is_closed:
+            self.close()
+            self.on_end(error)
+
+    def _resolve(self) -> None:
+        try:
+            found = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+        except (OSError, UnicodeError) as error:
+            self._driver.from_thread(partial(self._end, OSError(str(error))))
+        else:
+            self._driver.from_thread(partial(self._dial, [(each[0], each[4]) for each in found], None))
+
+    def _dial(self, addresses: list[tuple[int, Any]], error: OSError | None) -> None:
+        self._drop_socket()
+        if self.is_closed or not addresses:
+            self._end(error)
+            return
+        (family, address), *rest = addresses
+        try:
+            sock = self._socket = socket.socket(family, socket.SOCK_STREAM)
+            _sockets.add(sock)
+            sock.setblocking(False)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with suppress(BlockingIOError):
+                sock.connect(address)
+        except OSError as refused:
+            self._dial(rest, refused)
+            return
+        self._driver.watch(sock, True, partial(self._connected, sock, rest))
+        if rest:
+            self._cancel_timer = self._driver.later(NEXT_ADDRESS_S, partial(self._dial, rest, None))
+
+    def _connected(self, sock: socket.socket, rest: list[tuple[int, Any]]) -> None:
+        if number := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            self._dial(rest, OSError(number, os.strerror(number)))
+            return
+        self._cancel_timer()
+        self._driver.watch(sock, True, None)
+        self._driver.watch(sock, False, partial(self._read, sock))
+        if self._context is None:
+            self._opened()
+        else:
+            self._tls = self._context.wrap_bio(self._incoming, self._outgoing, server_hostname=self._host)
+            self._decrypt(self._tls)
+
+    def _opened(self) -> None:
+        self.was_open, early, self._early = True, self._early, b""
+        self.write(early)
+
+    def _read(self, sock: socket.socket) -> None:
+        try:
+            data = sock.recv(READ_BYTES)
+        except OSError as error:
+            if error.errno is None:  # a signal handler's TimeoutError
+                raise
+            if error.errno != errno.EAGAIN:
+                self._end(error)
+            return
+        if self._tls is not None:
+            self._incoming.write(data)
+            self._decrypt(self._tls)
+        elif data:
+            self.on_data(data)
+        if not data:
+            self._end(None)
+
+    def _decrypt(self, tls: ssl.SSLObject) -> None:
+        try:
+            if not self.was_open:
+                tls.do_handshake()
+                self._opened()
+            while not self.is_closed and (data := tls.read(READ_BYTES)):
+                self.on_data(data)
+        except ssl.SSLWantReadError:
+            self._send(self._outgoing.read())
+        except ssl.SSLError as error:
+            self._end(error)
+        else:
+            self._end(None)
+
+    def _send(self, data: bytes = b"") -> None:
+        sock, unsent = self._socket, self._unsent
+        unsent += data
+        if sock is None or not unsent:
+            return
+        try:
+            del unsent[: sock.send(unsent)]
+        except OSError as error:
+            if error.errno is None:
+                raise
+            if error.errno != errno.EAGAIN:
+                unsent.clear()
+                with suppress(OSError):  # the reader reports it, after the peer's last words
+                    sock.shutdown(socket.SHUT_RDWR)
+        if self._is_blocked != bool(unsent):
+            self._is_blocked = bool(unsent)
+            self._driver.watch(sock, True, self._send if unsent else None)
+
+
+class Response(NamedTuple):
+    status: int
+    headers: dict[str, str]
+    body: bytearray
+
+
+Outcome = Response | Exception
+
+
+class HttpConnection:
+    """One request at a time. After status 101, the caller takes over `stream`."""
+
+    def __init__(self, driver: Driver, address: str, tls: ssl.SSLContext | None) -> None:
+        self.stream = Stream(driver, address, tls, self._receive, self._ended)
+        self._http, self._address = h11.Connection(h11.CLIENT), address
+        self._done: Callable[[Outcome], None] | None = None
+
+    def request(
+        self, headers: Mapping[str, str], body: bytes | None, done: Callable[[Outcome], None]
+    ) -> None:
+        """POST a body, or GET without one."""
+        http, self._done = self._http, done
+        fields = [("Host", self._address), *headers.items()]
+        if body is not None:
+            fields += ("Content-Type", wire.MEDIA_TYPE), ("Content-Length", str(len(body)))
+        encoded = [(name.encode(), value.encode()) for name, value in fields]
+        head = h11.Request(method="GET" if body is None else "POST", target=wire.PATH, headers=encoded)
+        self.stream.write(http.send(head) + http.send(h11.Data(body or b"")) + http.send(h11.EndOfMessage()))
+
+    def _ended(self, error: OSError | None) -> None:
+        if error is None and self._http.their_state is h11.SEND_BODY:
+            self._receive(b"")  # a body without a length ends here
+        self._finish(error or EOFError("the connection was closed"))
+
+    def _receive(self, data: bytes) -> None:
+        if self._done is None:
+            self.stream.close()
+            return
+        self._http.receive_data(data)
+        outcome: Outcome | None
+        try:
+            outcome = self._parse()
+        except h11.ProtocolError as error:
+            self.stream.close()
+            outcome = error
+        if outcome is not None:
+            self._finish(outcome)
+
+    def _parse(self) -> Response | None:
+        http = self._http
+        while True:
+            match http.next_event():
+                case h11.Response() | h11.InformationalResponse() as head:
+                    headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+                    self._response = Response(head.status_code, headers, bytearray())
+                    if head.status_code == 101:
+                        self._response.body.extend(http.trailing_data[0])
+                        break
+                case h11.Data(data=data):
+                    self._response.body.extend(data)
+                    if len(self._response.body) > wire.REPLY_BYTES_MAX:
+                        raise h11.RemoteProtocolError("the response is too long")
+                case h11.EndOfMessage():
+                    if http.our_state is http.their_state is h11.DONE and not http.trailing_data[0]:
+                        http.start_next_cycle()
+                    else:
+                        self.stream.close()
+                    break
+                case _:
+                    return None
+        response = self._response
+        del self._response
+        return response
+
+    def _finish(self, outcome: Outcome) -> None:
+        done, self._done = self._done, None
+        if done is not None:
+            done(outcome)
