@@ -3,13 +3,18 @@
 from itertools import permutations
 
 import pytest
+import trio
 
 from multiraft.groups.group import Group
+from multiraft.kv import types
+from multiraft.kv.redis.server import Server
+from multiraft.kv.redis.session import Session
 from multiraft.ranges import Abort, WatchConflict, function
 from multiraft.ranges.model.commands import Prepare
 from multiraft.ranges.requests.proposer import Proposer
-from tests.ranges.hosts import FUNCTIONS, add, push
+from tests.ranges.hosts import FUNCTIONS, add, push, until
 from tests.ranges.simulated_cluster import outcome_of, simulated
+from tests.ranges.test_programs import send
 
 pytestmark = pytest.mark.slow
 
@@ -71,3 +76,22 @@ async def test_a_batch_that_has_lost_its_first_write_runs_again(fleet, monkeypat
     filler = [(push, b"y%d" % at, bytes(900)) for at in range(8)]
     assert await db.batch([(add, b"a", 1), (add, b"z", 5), *filler, (add, b"z", -3)]) == [1, 5, *[1] * 8, 2]
     assert db.statistics().conflicts == 1
+
+
+@pytest.mark.parametrize("high", ["a", "y"])
+@simulated
+async def test_a_blocked_client_takes_from_its_first_key_that_has_elements(fleet, high):
+    async def pop():
+        replies.append(await send(Session(server, 2), "BLPOP", "h", high, "z", 0))
+
+    (host,) = await fleet.start(1, (b"g", b"p"), functions=types.FUNCTIONS)
+    server, replies = Server(host.server, fleet.nursery), []
+    other = Session(server, 1)
+    for _ in range(10):
+        await send(other, "DEL", "h", "z")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(pop)
+            await until(lambda: server.blocked.count)
+            for command in ("SET h string", "MULTI", "DEL z", f"RPUSH {high} 1", "RPUSH z 2", "EXEC"):
+                await send(other, *command.split())
+    assert replies == [[high.encode(), b"1"]] * 10

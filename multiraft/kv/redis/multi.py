@@ -113,7 +113,10 @@ async def _run_transaction(
         for at, step in steps.items():
             words = commands[at]
             try:
-                replies[at] = await (step.run(tx) if step else _IN_TRANSACTION[words[0]](session, words, tx))
+                if step is None:
+                    replies[at] = await _IN_TRANSACTION[words[0]](session, words, tx)
+                else:  # planned again, so that all commands and scripts count from this attempt's time
+                    replies[at] = await COMMANDS[words[0]].make_plan(words[1:], tx.now_ms).run(tx)
             except Wrong as wrong:
                 replies[at] = Refused(str(wrong))
             if (size := size + reply_bytes(replies[at])) > REPLY_BYTES_MAX:

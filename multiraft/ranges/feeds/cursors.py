@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NoReturn
 
 import cbor2
 
@@ -19,6 +19,15 @@ from multiraft.ranges.model.span_map import SpanMap
 
 FORMAT: Final = b"\1"
 DECODED_BYTES_MAX: Final = 8 << 20
+
+
+class _Tags(dict[int, Any]):
+    def __missing__(self, tag: int) -> NoReturn:
+        raise ValueError(f"CBOR tag {tag} is not accepted")
+
+
+_BIGNUM: Final = _Tags({2: lambda data, _: int.from_bytes(data)})
+"""A position can exceed 64 bits."""
 
 
 class Place(NamedTuple):
@@ -73,7 +82,7 @@ def decode(data: bytes, cluster: int | None, start: bytes, end: bytes | None) ->
 
 def _parse(data: bytes) -> tuple[object, list[Piece]]:
     inflater = zlib.decompressobj()
-    origin, decoded = cbor.loads(inflater.decompress(data[1:], DECODED_BYTES_MAX))
+    origin, decoded = cbor.loads(inflater.decompress(data[1:], DECODED_BYTES_MAX), tags=_BIGNUM)
     pieces = pieces_from(decoded)
     if data[:1] != FORMAT or not inflater.eof or inflater.unused_data or not pieces:
         raise ValueError
