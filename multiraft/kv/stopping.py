@@ -79,9 +79,9 @@ class Stopping:
     def _hear(self, number: int, _: FrameType | None) -> None:
         if self._once and self._heard:
             return
+        # Here and not in a task: the event loop may be busy with a start, or stuck in application code.
+        in_order = self.up and not self._heard and not self.asked.is_set()
         self._heard = True
-        # Here and not in a task: the event loop may be busy with a start for seconds.
-        in_order = self.up and not self.asked.is_set()
         self._limits.put(self._drain_s + CLOSING_S if in_order else AT_ONCE_S)
         self._token.run_sync_soon(self._obey, number)
 
