@@ -79,6 +79,8 @@ nav:
       - Upgrade: upgrading.md
       - Back up and restore: backup.md
       - Recover: recovery.md
+      - Check replicas: consistency-check.md
+      - Change a state machine: changing-a-state-machine.md
       - Load testing: load-testing.md
       - The key-value store over HTTP: key-value-store.md
       - The store for Redis clients: redis.md

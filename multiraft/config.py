@@ -345,6 +345,9 @@ class HostConfig:
     machine_threads: int = attrs.field(default=1, validator=_at_least(1, maximum=1024))
     """Threads for blocking state machines that share no store. With more than one, a slow group delays no
     other while a thread is free. Default: 1."""
+    check_interval_s: float = attrs.field(default=86_400.0, validator=_at_least(0, finite=True))
+    """How often a cluster host compares the replicas of the ranges that it leads. 0: never. Default: 86400,
+    one day."""
     max_pass_s: float = attrs.field(default=0.005, validator=_at_least(0.0001, finite=True))
     """Time after which a scheduler pass yields to other tasks. Default: 5 ms."""
     drain_s: float = attrs.field(default=10.0, validator=_at_least(0))

@@ -13,7 +13,7 @@ from typing import Final, Protocol, TypeVar, runtime_checkable
 import attrs
 
 from multiraft.messages import ConfState, Envelope, HardState, Hello, Lane, Run, Snapshot
-from multiraft.types import Entry, GroupId, Index, KeyRange, MemberId, Term
+from multiraft.types import Chunk, Entry, GroupId, Index, KeyRange, MemberId, Term
 
 UNKNOWN_GROUPS: Final = 1 << 63
 """Stands in a log, like a group, for those whose very names may have been lost. Never a group's id."""
@@ -128,6 +128,9 @@ class StateMachine:
     Splits then need not wait for other groups' snapshots.
     """
 
+    canonical_version: int = 0
+    """Change it with the encoding of `canonical_state`. Only replicas with equal versions are compared."""
+
     check_proposal: Callable[[bytes], None] | None = None
     """Optional validator that raises before a malformed proposal enters the log, where it would stop the
     group on every host.
@@ -159,6 +162,15 @@ class StateMachine:
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state by one that `snapshot` produced, from all chunks. In a worker thread."""
         raise NotImplementedError(f"{type(self).__name__} has no restore method")
+
+    def canonical_state(self) -> Iterable[Chunk]:
+        """Return the replicated state in a form that is equal on all healthy replicas. Optional.
+
+        The consistency check hashes it. Capture it as in `snapshot`, but sort whatever has no defined order,
+        and leave out local data. Chunks are bytes, or `(key, bytes)` pairs sorted by key; with pairs the
+        check names the keys that differ. An exception fails only the check.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no canonical_state method")
 
     def check_split(self, request: bytes) -> None:
         """Raise to refuse a split. The message goes to the caller of `Group.split`.

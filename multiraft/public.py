@@ -63,12 +63,14 @@ from multiraft.interfaces import StateMachine as StateMachine
 from multiraft.logs import log_to_stderr as log_to_stderr
 from multiraft.statistics import Durations as Durations
 from multiraft.statistics import Timings as Timings
+from multiraft.status import CheckResult as CheckResult
 from multiraft.status import GroupLoad as GroupLoad
 from multiraft.status import GroupStatus as GroupStatus
 from multiraft.status import GroupTrouble as GroupTrouble
 from multiraft.status import HostHealth as HostHealth
 from multiraft.status import HostShare as HostShare
 from multiraft.status import PeerStatus as PeerStatus
+from multiraft.status import ReplicaCheck as ReplicaCheck
 from multiraft.status import SnapshotInfo as SnapshotInfo
 from multiraft.status import StagingStatus as StagingStatus
 from multiraft.status import Trouble as Trouble

@@ -189,6 +189,8 @@ class HostHealth:
     """What an operator should fix, such as expiring certificates or ports without credentials."""
     directory: HostHealth | None = None
     """The directory group's share of the counts above, or None if this host has no such group."""
+    inconsistent: tuple[GroupId, ...] = ()
+    """Groups in which a consistency check found replicas that differ, until they are repaired."""
     incomplete_ranges: int = attrs.field(default=0, kw_only=True)
     """Ranges of the whole cluster that still wait for replicas on its hosts, as after a restore."""
 
@@ -203,7 +205,12 @@ class HostHealth:
         if self.without_leader or self.stopped or self.serves_nothing or self.stalled:
             return "failing"
         degraded = (
-            self.under_replicated or self.incomplete_ranges or self.behind or self.disk or self.clock_outliers
+            self.inconsistent
+            or self.under_replicated
+            or self.incomplete_ranges
+            or self.behind
+            or self.disk
+            or self.clock_outliers
         )
         expired = any(left <= 0 for name, left in self.certificates.items() if name.endswith(".cert"))
         return "degraded" if degraded or expired or self.stalled_peers else "healthy"
@@ -222,3 +229,34 @@ class GroupLoad:
     """Bytes appended to the local log per second."""
     lag: int
     """Entries that the slowest member lacks; 0 where this host does not lead."""
+
+
+@attrs.frozen
+class ReplicaCheck:
+    """One replica's part in a consistency check."""
+
+    member: Member
+    digest: str | None = None
+    """SHA-256 of its canonical state, or None if it was not checked."""
+    reason: str | None = None
+    """Why it was not checked."""
+    export: str | None = None
+    """The snapshot file on its host that has its state from before the repair."""
+
+
+@attrs.frozen
+class CheckResult:
+    """What `Host.check_group` found and did."""
+
+    group: GroupId
+    verdict: Literal["consistent", "mismatch", "incomplete"]
+    """`incomplete` if no difference was confirmed, but not every replica was compared."""
+    index: Index = 0
+    """The log index at which the replicas were compared."""
+    replicas: tuple[ReplicaCheck, ...] = ()
+    keys: tuple[bytes | str, ...] = ()
+    """The first 10 keys that differ, if `canonical_state` returns keys."""
+    removed: tuple[str, ...] = ()
+    """Addresses of the replicas that were removed from the group."""
+    reason: str | None = None
+    """Why the group was not checked, or not repaired."""

@@ -43,6 +43,18 @@ class Importer:
         except OSError as error:
             raise storage_error(error, f"writing a snapshot of group {group}") from error
 
+    def export(self, path: str) -> str:
+        """Durably copy a snapshot to where it outlives its group. Raises: SnapshotInvalid, OSError."""
+        file = open_snapshot_file(self._files, path)
+        return (
+            self._store.exports().write(file.group, file.generation, file.snapshot, self._chunks(path)).path
+        )
+
+    def export(self, path: str) -> str:
+        """Durably copy a snapshot to where it outlives its group. Raises: SnapshotInvalid, OSError."""
+        file = open_snapshot_file(self._files, path)
+        return self._store.exports().write(file.group, file.generation, file.snapshot, self._chunks(path)).path
+
     def _chunks(self, path: str) -> Iterator[bytes]:
         try:
             yield from read_chunks(self._files, path)

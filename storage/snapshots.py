@@ -146,6 +146,12 @@ class SnapshotFiles:
         self._files.sync_folder(folder)
         return _described(path, head)
 
+    def exports(self) -> SnapshotFiles:
+        """A second store, under `<data_dir>/diverged`, from which the host never deletes."""
+        store = SnapshotFiles(self._files, f"{self._data_dir}/diverged", self._spared_bytes)
+        self._files.sync_folder(self._data_dir)
+        return store
+
     def read(self, file: SnapshotFile) -> Iterator[bytes]:
         """The chunks as they were written, but for empty ones and splits at 64 MiB.
 

@@ -38,6 +38,15 @@ groups:
           summary: "{{ $value }} groups are stopped on {{ $labels.instance }}"
           description: "`multiraft group ID` shows the cause. Other replicas keep running."
 
+      - alert: MultiraftReplicasDiffer
+        expr: multiraft_groups_inconsistent > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The replicas of {{ $value }} groups on {{ $labels.instance }} differ"
+          description: "`multiraft check --no-repair` names the groups and keys."
+
       - alert: MultiraftHostDown
         expr: up{job="multiraft"} == 0
         for: 2m

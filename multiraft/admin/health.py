@@ -76,6 +76,7 @@ HEALTH: Final = Record(
             ),
             "All unhealthy groups.",
         ),
+        Field("inconsistent", Many(ID, 1 << 20), "Groups whose replicas differ, by the last check."),
         Field("certificates", Open(), "Seconds until each certificate file expires, by setting."),
         Field("warnings", Many(Text(1 << 16), 100), "What an operator should fix."),
         Field("lags", Open(), "Histogram of follower lag, in entries, for groups led here."),

@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 import attrs
 
-from multiraft.admin import calls
+from multiraft.admin import calls, check
 from multiraft.admin.calls import Call
 from multiraft.admin.events import EVENT
 from multiraft.admin.health import BUSIEST, HEALTH
@@ -252,6 +252,14 @@ HOST_ROUTES: Final = (
         ),
         answer=GROUP,
         run=calls.join_group,
+    ),
+    Route(
+        name="checkGroup",
+        path=f"{GROUP_PATH}/check",
+        summary="Compare the group's replicas, and remove those that differ.",
+        body=_body("CheckGroup", *check.ARGUMENTS),
+        answer=check.RESULT,
+        run=check.check_group,
     ),
     Route(
         name="splitGroup",

@@ -2,6 +2,7 @@
 
 `multiraft status` has two more: 3 where groups answer but lack members, 4 where some answer nothing.
 `multiraft backup` has 3 where the folder lacks groups that only other hosts have.
+`multiraft check` has 1 where replicas differed, and 3 where some were not checked.
 A process of `multiraft serve --hosts` tells its parent by 3 that it was removed from its cluster.
 """
 

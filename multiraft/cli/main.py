@@ -58,6 +58,7 @@ SECTIONS = {
         "backup": ("multiraft.cli.backup:backup", "Write a backup."),
         "restore": ("multiraft.cli.backup:restore", "Restore a backup."),
         "verify": ("multiraft.cli.backup:verify", "Verify a backup offline."),
+        "check": ("multiraft.cli.check:command", "Find and repair replicas that differ."),
         "snapshot": ("multiraft.cli.manage:snapshot", "Take a snapshot of one group."),
         "recover": ("multiraft.cli.recover:command", "Recover a group that has lost its quorum."),
         "wal": ("multiraft.cli.wal:command", "Inspect or repair a stopped host's log."),

@@ -232,6 +232,8 @@ def verdict_line(health: dict[str, Any]) -> str:
         text for text in (health.get("serves_nothing"), health.get("stalled"), health.get("disk")) if text
     ]
     told += [f"{name} has expired" for name, left in health.get("certificates", {}).items() if left <= 0]
+    if inconsistent := health.get("inconsistent"):
+        told.append(f"the replicas of {count(len(inconsistent), 'group')} differ (run `multiraft check`)")
     told += [f"the storage of {address} is stalled" for address in health.get("stalled_peers", ())]
     data = without_directory(health)
     told += [f"{number:,} of {count(data['groups'], 'group')} {what}" for number, what in _problems(data)]

@@ -22,6 +22,7 @@ import trio
 
 from multiraft import cbor
 from multiraft.cluster.addresses import is_unsure, moved, next_address, tell
+from multiraft.cluster.checks import Checker
 from multiraft.cluster.layout import HostView, crowding
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.moves import Step, next_step
@@ -49,6 +50,7 @@ from multiraft.cluster.table import GroupRow, HostRow, HostState, leaves_out
 from multiraft.cluster.voters import keep_voters
 from multiraft.errors import HostClosed, MemberRemoved, MembershipRejected, MultiraftError
 from multiraft.events import Event, GroupUnited
+from multiraft.groups.checks import mismatch_reason
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.calls import Later
@@ -132,6 +134,7 @@ class Reconciler:
         self.saved = 0
         """How many changes of the table there had been here when it was saved last."""
         self._host.answer(CALL, self._stands)
+        self.checker = Checker(router, self._ask)
 
     @property
     def own(self) -> HostRow | None:
@@ -347,6 +350,8 @@ class Reconciler:
 
     async def _lead(self, row: GroupRow, group: Group) -> str | None:
         """Bring the group to its target, in one change, once that costs nothing."""
+        if reason := mismatch_reason(group):
+            return reason
         config = self._host.config
         election_s = config.election_ticks * config.tick_interval_s
         before = self._marks.get(row.id)

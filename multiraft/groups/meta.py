@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 
 import attrs
@@ -11,13 +11,14 @@ import attrs
 from multiraft.errors import MemberForgotten
 from multiraft.groups.formats import SHARED_MAX, filled, pack, unpack
 from multiraft.groups.members import FORGETS_SINCE
-from multiraft.types import GroupId, Index, MemberId
+from multiraft.types import GroupId, Index, Member, MemberId, Role
 
 FORMER_MAX = 64
 """Earlier generations of a group that its hosts remember."""
 
 SPARED_SINCE = 6
 """The format that has `GroupMeta.spared`."""
+SUSPECTS_SINCE = 7
 
 
 class Origin(enum.IntEnum):
@@ -50,6 +51,10 @@ class GroupMeta:
     origin: Origin = Origin.LISTED
     spared: Index = 0
     """Where a freeze is in the log of which this host knows that no union follows; see witnesses.py."""
+    suspects: tuple[Member, ...] = ()
+    """The replicas that a consistency check found to differ."""
+    replacing: bool = False
+    """They are exported. Once they are removed, a cluster rebuilds them."""
 
     def counts(self, generation: int, index: Index) -> bool:
         """Whether a snapshot of `generation` at `index` is of this group's history."""
@@ -69,7 +74,10 @@ class GroupMeta:
         former = list(self.former.items())
         rest: tuple[object, ...] = former, dict(self.hosts), self.forgotten
         since = 1
-        if self.spared:
+        if self.suspects:
+            mismatch = encode_members(self.suspects), self.replacing
+            rest, since = (*rest, int(self.origin), self.spared, *mismatch), SUSPECTS_SINCE
+        elif self.spared:
             rest, since = (*rest, int(self.origin), self.spared), SPARED_SINCE
         elif self.origin:
             rest, since = (*rest, int(self.origin)), FORGETS_SINCE
@@ -82,6 +90,14 @@ class GroupMeta:
         Raises: ValueError when `data` is not what `encode` made; LaterVersion.
         """
         return _meta(data)
+
+
+def encode_members(members: Iterable[Member]) -> list[tuple[int, str, str]]:
+    return [(each.id, each.address, each.role.value) for each in members]
+
+
+def decode_members(rows: Iterable[tuple[int, str, str]]) -> tuple[Member, ...]:
+    return tuple(Member(int(id_), str(address), Role(role)) for id_, address, role in rows)
 
 
 def forgotten(group: GroupId, member: MemberId, proof: str) -> MemberForgotten:
@@ -98,7 +114,7 @@ def _meta(data: bytes) -> GroupMeta:
     try:
         fields = unpack(data, "a group's metadata")
         member_id, generation, limits, removed, former, hosts, forgotten, *more = fields
-        origin, spared = filled(more, 0, 0)
+        origin, spared, suspects, replacing = filled(more, 0, 0, (), False)
         return GroupMeta(
             int(member_id),
             int(generation),
@@ -109,6 +125,8 @@ def _meta(data: bytes) -> GroupMeta:
             str(forgotten),
             Origin(origin),
             int(spared),
+            decode_members(suspects),
+            bool(replacing),
         )
     except (AttributeError, TypeError, ValueError) as error:
         raise ValueError(f"not a group's metadata: {error}") from None

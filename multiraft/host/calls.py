@@ -198,6 +198,11 @@ class Calls:
         self.farewell = Farewell(questions, self._frames, lambda: bool(self._at_work))
         questions.hears.update({CALL: self._called, ANSWER: self._answered, LOOK: self._looked_for})
 
+    @property
+    def nursery(self) -> trio.Nursery:
+        """For work that a handler leaves behind. It is cancelled when the host closes."""
+        return self._nursery
+
     def answer(self, name: str, handler: Handler) -> None:
         if not callable(handler):
             raise ConfigError("handler", f"{handler!r} cannot be called")

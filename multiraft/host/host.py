@@ -13,12 +13,13 @@ from typing import Any
 
 import attrs
 
-from multiraft.config import HostConfig
+from multiraft.config import HostConfig, dialable
 from multiraft.counts import count
 from multiraft.events import EventReader
 from multiraft.groups.group import Group
 from multiraft.groups.tally import TallyReader
 from multiraft.host.calls import Calls, Handler, Later
+from multiraft.host.check.coordinator import Checks
 from multiraft.host.folder import Leftovers
 from multiraft.host.handover import leave
 from multiraft.host.health import KEPT_S, HealthCheck
@@ -33,7 +34,7 @@ from multiraft.liveness.stalls import StateStore
 from multiraft.logs import get_logger
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.statistics import SchedulerStatistics, Timings
-from multiraft.status import GroupLoad, HostHealth
+from multiraft.status import CheckResult, GroupLoad, HostHealth
 from multiraft.storage.importer import Importer
 from multiraft.storage.store import Store, StoreStatistics
 from multiraft.transport.http import HttpTransport
@@ -102,6 +103,7 @@ class Host(RecoveryCalls):
         self._database: Callable[[], Mapping[str, Any]] = dict
         """Further fields of the statistics, set by a database."""
         self._calls = calls
+        self.checks = Checks(scheduler, calls, importer)
         self._health = HealthCheck(scheduler, scheduler.questions, transport.address)
 
     @property
@@ -268,6 +270,25 @@ class Host(RecoveryCalls):
             stalled=self._scheduler.stalled,
             stalled_peers=tuple(sorted(self._scheduler.stalled_peers)),
         )
+
+    async def check_group(
+        self, group_id: int, *, repair: bool = True, keep: str | None = None
+    ) -> CheckResult:
+        """Compare a group's replicas at one log index, using `StateMachine.canonical_state`.
+
+        Works on any member, and in a cluster on any host. A mismatch shows in `health` until it is repaired.
+
+        Args:
+            repair: Export the replicas that differ from a majority of the voters, and remove them from the
+                group. A cluster then replaces them; otherwise call `remove_group` and `join_group` there.
+            keep: The address of the host whose state is right, in place of the majority's.
+
+        Raises:
+            GroupNotFound: No replica is known.
+            HostUnreachable, OutcomeUnknown: The group is on other hosts, which did not answer.
+            ConfigError: `keep` is not an address.
+        """
+        return await self.checks.run(group_id, repair, None if keep is None else dialable(keep, "keep"))
 
     async def heard(self) -> set[str]:
         """Return the addresses of reachable hosts that share a group with this one."""

@@ -22,6 +22,7 @@ import attrs
 
 from multiraft.environment import Departed
 from multiraft.errors import MultiraftError
+from multiraft.groups.checks import mismatch_reason
 from multiraft.groups.group import Group
 from multiraft.groups.halves import AWAITS_ITS_PART, NOT_AT_WORK, NOT_EVERYWHERE, Half, Split
 from multiraft.groups.host_state import HostState
@@ -143,6 +144,13 @@ class Splits:
             self._settling[group] = group.raft.last_index + 1
         if change.spent and (older := group.older_host(FORGETS_PROTOCOL)) is not None:
             return f"the host at {older} runs a version that does not forget removed members"
+        reshapes = change.split is not None or isinstance(change.merging, (Freeze, Unite))
+        grows = any(step.verb is Verb.ADD for step in change.steps)
+        if (reshapes or grows) and (reason := mismatch_reason(group)):
+            return reason
+        left = self._host.groups.get(change.merging.left) if isinstance(change.merging, Freeze) else None
+        if left is not None and (reason := mismatch_reason(left)):
+            return reason
         if change.keys is not None:
             return group.objection_to_keys()
         for step in change.steps:

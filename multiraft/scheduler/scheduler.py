@@ -544,6 +544,11 @@ class Scheduler(HostState):
         self._requests.forget(group)
         self._committed.forget(group)
 
+    def record_meta(self, group: Group, then: Callable[[], None]) -> None:
+        """Write the group's metadata with the next pass, and call `then` when it is durable."""
+        self._log.record_meta(group, then)
+        self.need_pass()
+
     def run_query(self, group: Group, request: object, waiter: Waiter) -> None:
         """Call the machine's `query`, in its worker thread if it is a blocking one."""
         self._requests.run_query(group, request, waiter)

@@ -178,6 +178,7 @@ function drawVerdict(health) {
   for (const [address, ahead] of Object.entries(health.clock_outliers ?? {})) {
     lines.unshift(`the clock of ${address} is ${Math.round(Math.abs(ahead))} s ${ahead > 0 ? "ahead" : "behind"}`);
   }
+  if (health.inconsistent?.length) lines.unshift(`the replicas of ${counted(health.inconsistent.length, "group")} differ: run multiraft check`);
   lines.unshift(...(health.stalled_peers ?? []).map((address) => `the storage of ${address} is stalled`));
   lines.unshift(...[health.serves_nothing, health.stalled, health.disk].filter(Boolean));
   const names = silent.map((host) => `${host.address} has been unreachable for ${span(host.silent_s)}`);

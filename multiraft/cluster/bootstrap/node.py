@@ -113,6 +113,7 @@ class Node:
             with as_keeper():
                 for part in (cluster.reconciler, cluster.overseer, cluster.splitter, cluster.uniter):
                     nursery.start_soon(part.run)
+                nursery.start_soon(cluster.reconciler.checker.run)
                 nursery.start_soon(meet_moved, cluster.router)
                 nursery.start_soon(register, cluster.router, cluster.reconciler, config.site, join)
                 # A peer that does not have the new directory group yet would look like another cluster.

@@ -18,7 +18,7 @@ import attrs
 
 from multiraft.cluster.machines import ASKED_KEYS, Divisible, Measure, Piece
 from multiraft.interfaces import StateMachine
-from multiraft.ranges.machine import deletions, legacy
+from multiraft.ranges.machine import canonical, deletions, legacy
 from multiraft.ranges.machine.apply import apply, frees_space
 from multiraft.ranges.machine.evaluator import Evaluator
 from multiraft.ranges.machine.history import History, receive_history
@@ -73,7 +73,7 @@ from multiraft.ranges.state.stream import (
     rows_of,
     write_stream,
 )
-from multiraft.types import Entry, GroupId, KeyRange
+from multiraft.types import Chunk, Entry, GroupId, KeyRange
 
 ALL_KEYS: Final = KeyRange()
 _ITEMS, _SIDE, _HISTORY, _PENDING = range(4)
@@ -135,6 +135,7 @@ class RangeMachine(Divisible):
     snapshot_on_demand = True
     syncs_any_time = True
     unites = True
+    canonical_version = canonical.VERSION
     _leader_hook: Evaluator
     aging: tuple[float, int] | None = None
     """For the housekeeping: a past time, and the mark at that time."""
@@ -269,6 +270,9 @@ class RangeMachine(Divisible):
             history = () if keys.history is None else keys.history.snapshot()
             sections.append(in_blocks(chain(keys.side.by_anchor(keys.state.iterate), history, pending)))
         return write_stream(standing, chain.from_iterable(sections), receipts=True, switched=keys.switched)
+
+    def canonical_state(self) -> Iterable[Chunk]:
+        return canonical.canonical_state(self.keys, self._ahead)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the state by a snapshot's, atomically: its rows go to new spaces, which then take over.
