@@ -64,15 +64,24 @@ async def propose(router: Router, *command: object) -> object:
 
 
 def choose_hosts(table: Table, copies: int, silent: Set[int], pending: Mapping[int, int]) -> list[int]:
-    """Place a new range: on reachable hosts, spread over zones and machines, and then on the emptiest."""
+    """Place a new range: on reachable hosts, spread over zones and machines, and then on the emptiest.
+
+    The first replica goes to one of the `leader_zones`.
+    """
     up = {
         n: HostView(host.zone, host.machine) for n, host in table.hosts.items() if host.state is HostState.UP
     }
     chosen: list[int] = []
+    zones = table.settings.leader_zones if table.settings else ()
 
-    def cost(number: int) -> tuple[bool, int, float]:
+    def cost(number: int) -> tuple[bool, bool, int, float]:
         load = (table.carried_by(number) + pending.get(number, 0)) / table.hosts[number].capacity
-        return number in silent, crowding(up, [*chosen, number]), load
+        return (
+            number in silent,
+            not chosen and up[number].zone not in zones,
+            crowding(up, [*chosen, number]),
+            load,
+        )
 
     while len(chosen) < min(copies, len(up)):
         chosen.append(min((number for number in up if number not in chosen), key=cost))

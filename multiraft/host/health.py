@@ -129,11 +129,14 @@ class HealthCheck:
                 await trio.lowlevel.checkpoint()
                 began = thread_time()
         health = look.health(len(groups))
+        incomplete = 0 if self._host.keeper is None else self._host.keeper.incomplete_ranges()
         spent_s += thread_time() - began
         now = trio.current_time()
         share = NEWS_SHARE if now < self._news_at + NEWS_S else SHARE
         self._until = now + max(0.0, spent_s - FREE_S) / share
-        return attrs.evolve(health, disk=self._host.disk_full, directory=directory)
+        return attrs.evolve(
+            health, disk=self._host.disk_full, directory=directory, incomplete_ranges=incomplete
+        )
 
     async def _ask(self) -> None:
         """Ask hosts that send no beats here whether they are alive."""

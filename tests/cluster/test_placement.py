@@ -3,13 +3,15 @@
 from collections import Counter
 
 import attrs
+import cbor2
 import pytest
 import trio
 
 from multiraft import ConfigError, StateMachine
 from multiraft.cluster.machines import guarded, machines_of
+from multiraft.cluster.provisioning import choose_hosts
 from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import HostState
+from multiraft.cluster.table import HostState, Table
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.node import NodeProcess
 from multiraft.types import DIRECTORY
@@ -23,6 +25,14 @@ BOUNDARIES = tuple(b"%02d" % number for number in range(1, 12))
 def test_wrong_zones_are_refused(zones):
     with pytest.raises(ConfigError, match="leader_zones"):
         Settings(leader_zones=zones)
+
+
+def test_only_a_table_with_zones_needs_the_new_format():
+    table = Table()
+    for zones, number in ((["a", "b"], 5), ([], 1)):
+        table.configure({"leader_zones": zones})
+        assert cbor2.loads(table.encode())[0] == number
+        assert Table.decode(table.encode()).settings.leader_zones == tuple(zones)
 
 
 @pytest.mark.parametrize(("zones", "copies"), [(3, 3), (5, 3), (3, 5), (3, 1)])
@@ -39,6 +49,15 @@ def test_leaders_settle_in_the_zones_and_a_drain_keeps_them_there(zones, copies,
     paper.change(1, state=HostState.DRAINING)
     paper.settle()
     assert {paper.leader[group] for group in near} == {2, 3, 4}
+
+
+def test_a_new_range_gets_one_replica_in_the_zones():
+    table = Table()
+    for number in range(1, 6):
+        table.register(number, f"h{number}:1", f"z{number}", f"m{number}")
+    table.configure({"leader_zones": ["z4", "z5"]})
+    assert choose_hosts(table, 3, set(), {4: 1}) == [5, 1, 2]
+    assert choose_hosts(table, 3, {4, 5}, {}) == [1, 2, 3]
 
 
 @pytest.mark.parametrize("trouble", [{"slow": True}, {"state": HostState.DRAINING}, {"parted": {3}}])
@@ -102,6 +121,17 @@ async def test_without_balance_leaders_they_stay_where_they_are_put(fleet):
     await first.node.mark(2, HostState.DRAINING)
     await trio.sleep(30)
     assert not led(second)
+
+
+@simulated
+async def test_every_host_is_degraded_until_the_ranges_have_their_replicas(fleet):
+    hosts = await fleet.start(3)
+    for changes, expected in (({"copies": 5}, (1, "degraded")), ({"paused": False}, (0, "healthy"))):
+        await hosts[0].node.configure(**changes)
+        await trio.sleep(60)
+        for host in hosts:
+            health = await host.node.host._health.look()
+            assert (health.incomplete_ranges, health.verdict) == expected
 
 
 class Tenant(StateMachine):
