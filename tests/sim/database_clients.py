@@ -1,4 +1,4 @@
-"""Clients of the simulated database. They use only its public API.
+"""Clients of the simulated database.
 
 A key's second byte names its workload: `L` is a list, `b` a bank account and `c` a counter.
 """
@@ -25,7 +25,7 @@ CLIENTS = 8
 ACCOUNTS = [prefix + b"b" for prefix in PREFIXES[::2]]
 COUNTERS = [prefix + b"c" for prefix in PREFIXES[1::2]]
 CREDIT = 2
-WORKLOADS = ("append", "batch", "transact", "read", "pipeline", "count", "transfer", "audit", "feed")
+WORKLOADS = ("append", "batch", "transact", "read", "pipeline", "count", "transfer", "audit", "feed", "crowd")
 
 
 @function("append")
@@ -181,6 +181,35 @@ class DatabaseClients:
         token = record.value if self._random.random() < 0.2 else None
         with self._recording(record) as found:
             found.update(await db.transact(body, idempotency_key=token))
+
+    async def crowd(self, db):
+        """Transactions of one host on one key, so that they share commits. Some only read, or fail."""
+        keys = self._lists(1, 2)
+
+        async def body(tx, record, how):
+            seen = {key: await tx.get(key) for key in keys}
+            for key in record.writes:
+                if how == "put":
+                    tx.put(key, (seen[key] or b"") + b" " + record.value)
+                else:
+                    seen[key] = await tx.preview(append, key, record.value)
+            if how == "fail":
+                tx.delete(keys[0])
+                raise Abort(seen)
+            return seen
+
+        async def run(how):
+            record = self._begin(keys * (how in ("put", "preview")))
+            with suppress(Conflict, OutcomeUnknown, *CERTAIN, *LEFT), self._recording(record) as found:
+                try:
+                    found.update(await db.transact(body, record, how))
+                except Abort as abort:
+                    found.update(abort.value)
+
+        db._local.coordinator.convoys.contention.heat(keys[0], trio.current_time())
+        async with trio.open_nursery() as nursery:
+            for how in self._random.choices(("put", "put", "preview", "read", "fail"), k=4):
+                nursery.start_soon(run, how)
 
     async def pipeline(self, db):
         pipeline, lists, earlier = db.pipeline(), self._lists(2, 3), defaultdict(list)

@@ -4,6 +4,7 @@ from dataclasses import replace
 from functools import partial
 
 import attrs
+import trio
 
 from multiraft.errors import OutcomeUnknown
 from multiraft.ranges.backup import cut, pins
@@ -21,6 +22,8 @@ from multiraft.ranges.requests import proposer, queue, replica
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.transactions.attempt import Attempt
+from multiraft.ranges.transactions.convoy import Round
+from multiraft.ranges.transactions.rider import Rider
 from tests.sim import database_scenes as scenes
 from tests.sim.database_scenes import merge, nothing, recovery, split
 
@@ -274,6 +277,24 @@ def requests_overtake_a_blocked_one_of_their_pipeline(patch):
         Write,
         lambda machine, pending, entry: apply.write(machine, pending, replace(entry, streams=None)),
     )
+
+
+@found_by("crowd")
+def a_rider_misses_the_writes_before_it(patch):
+    patch.setattr(
+        Round,
+        "value",
+        lambda round_, key: getattr(round_._replica(key) and round_._replica(key).load(key), "value", None),
+    )
+
+
+@found_by("crowd")
+def a_rider_returns_before_the_commit(patch):
+    async def arrive(real, rider):
+        with trio.move_on_after(0):
+            await real(rider)
+
+    wrap(patch, Rider, "_arrive", arrive)
 
 
 # --- backups --------------------------------------------------------------------------------------

@@ -5,14 +5,14 @@ import cbor2
 import pytest
 import trio
 
-from multiraft.cluster.routing.router import Router
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.host.calls import Later
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import (
     Expire,
 )
-from multiraft.ranges.requests.proposer import PROPOSE, QUEUE
+from multiraft.ranges.requests.eager import in_task
+from multiraft.ranges.requests.proposer import PROPOSE, QUEUE, Proposer
 from multiraft.testing.simulator.world import Violation
 from tests.sim.fleet import run_fleet
 from tests.sim.fleet_database import BUSY, DatabaseFleet
@@ -38,6 +38,7 @@ class Held:
             if not self.reached.is_set() and matches(*arguments):
                 self.arguments, self._options = arguments, options
                 self.reached.set()
+                await in_task()
                 await self._resume
             return await self._real(*arguments, **options)
 
@@ -110,7 +111,7 @@ class Stage(DatabaseFleet):
         def matches(_router, _key, verb, arguments):
             return verb in (PROPOSE, QUEUE) and cbor2.loads(arguments[1])[1] in kinds
 
-        return Held(self.patch, Router, "at_key", matches)
+        return Held(self.patch, Proposer, "send", matches)
 
     async def start_until(self, kind, function, *arguments, **options):
         """Run a client up to its first entry of this kind. Returns that entry and the client's result."""

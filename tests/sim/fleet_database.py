@@ -6,9 +6,9 @@ import attrs
 import pytest
 import trio
 
-from multiraft.cluster.routing.router import Router
 from multiraft.errors import OutcomeUnknown
 from multiraft.ranges.requests import housekeeping, proposer
+from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.state.rows import KEY_AT
 from multiraft.ranges.transactions import coordinator, transaction
 from multiraft.testing.simulator.database import DatabaseProcess
@@ -66,21 +66,24 @@ class DatabaseFleet(StoreFleet):
 
     def _disturb_proposals(self):
         """Delay some entries, and lose some replies. Crashes alone do that to only a few in each run."""
-        at_key, random = Router.at_key, self.world.random("proposals")
+        real, random = proposer.Proposer.send, self.world.random("proposals")
 
-        async def disturbed(router, key, verb, arguments, **options):
+        async def disturbed(sender, key, verb, arguments, **options):
             async def send(delay_s):
                 await trio.sleep(delay_s)
-                return await at_key(router, key, verb, arguments, **options)
+                return await real(sender, key, verb, arguments, **options)
 
-            host = next((each for each in self.hosts if each.ready and each.node.router is router), None)
+            host = next(
+                (each for each in self.hosts if each.ready and each.node.router is sender.router), None
+            )
             if (
                 self.calm
                 or host is None
                 or verb not in (proposer.PROPOSE, proposer.QUEUE)
                 or random.random() > 0.1
             ):
-                return await at_key(router, key, verb, arguments, **options)
+                return await real(sender, key, verb, arguments, **options)
+            await in_task()
             delay_s, fault = 0.6 * random.random() ** 2, random.choice(("slow", "late", "reply lost"))
             self.world.log(host.name, f"proposal for {key}: {fault}")
             if fault == "slow":
@@ -92,7 +95,7 @@ class DatabaseFleet(StoreFleet):
                 await trio.sleep(delay_s)
             raise OutcomeUnknown("the connection broke")
 
-        self.patch.setattr(Router, "at_key", disturbed)
+        self.patch.setattr(proposer.Proposer, "send", disturbed)
 
     async def _check_clients(self):
         await self._need("no lock or commit record is left", self._resolved)
@@ -102,7 +105,11 @@ class DatabaseFleet(StoreFleet):
             raise Violation("a request failed in a healthy cluster")
         for host in self.hosts:
             counts = host.server.statistics()
-            self.clients.outcomes.update(conflicts=counts.conflicts, recoveries=counts.recoveries)
+            self.clients.outcomes.update(
+                conflicts=counts.conflicts,
+                recoveries=counts.recoveries,
+                shared=host.server._local.coordinator.convoys.shared,
+            )
 
     def _replicas(self, group):
         return [host.scheduler.groups[group].machine.keys for host in self._members_of(group)]

@@ -33,6 +33,7 @@ def test_transactions_are_serializable_and_applied_once_under_faults():
         "moved",
         "batches lost",
         "conflicts",
+        "shared",
         "recoveries",
         "cancelled",
     }

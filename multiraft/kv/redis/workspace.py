@@ -118,7 +118,8 @@ async def transact(
         workspace.now_ms = server.db.now_ms()  # the read may have been the first contact with a peer
         return await body(workspace), workspace.messages
 
-    async with turn_for(server, names):
+    # Without locks in the database, as during an upgrade, scripts on one key would keep conflicting.
+    async with turn_for(server, [] if server.db.upgraded else names):
         result, messages = await server.db.transact(attempt)
     for words in messages:
         await server.broker.publish(words)

@@ -327,6 +327,8 @@ def resolve(machine: RangeMachine, pending: Pending, entry: Resolve) -> list[Any
         for effect in pending.intents_of(entry.id).values():
             machine.keys.store(effect)
     pending.release(entry.id)
+    if not entry.committed:
+        machine.keys.state.unlocked.notify(entry.id)  # also without a lock: a Prepare may still be queued
     return [machine.span.start, machine.span.end]
 
 

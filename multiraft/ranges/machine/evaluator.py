@@ -32,7 +32,7 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.effects import SPLICE_BYTES, splice, unpack
 from multiraft.ranges.model.item import Effect, Item
 from multiraft.ranges.model.limits import BYTES_MAX, FIELDS_MAX
-from multiraft.ranges.model.outcomes import AGAIN, ALONE, LATE, SLOW, TOO_LARGE, Rejected
+from multiraft.ranges.model.outcomes import AGAIN, ALONE, BLOCKED, LATE, SLOW, TOO_LARGE, Rejected
 from multiraft.ranges.model.timing import timing_in
 from multiraft.ranges.model.values import dumps
 
@@ -90,6 +90,9 @@ class Evaluator:
         machine, made, grown = self._machine, [*payloads], 0
         for at, data in enumerate(payloads):
             command = _decoded(data) if may_have_functions(data, machine.keys.switched) else None
+            if type(command) is Prepare and machine.machines.jumps_queue(command):
+                command.body = self._send_back(command.body, BLOCKED)
+                made[at] = encode(command, FORMAT_EFFECTS)
             if (
                 not isinstance(command, (Write, Prepare))
                 or not has_functions(command)

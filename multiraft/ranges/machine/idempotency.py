@@ -26,6 +26,10 @@ def _row(keys: Keyspace, anchor: bytes, key: bytes) -> bytes:
 
 def check_unused(keys: Keyspace, token: Token) -> None:
     """Raises: Rejected, with the stored result if this is a repeat."""
+    if not token.key:
+        for each in token.results:
+            check_unused(keys, Token(*each))
+        return
     if not token.digest:
         if keys.pending is not None and keys.pending.clients is not None:
             keys.pending.clients.check_unused(token.key, token.issued_ms)
@@ -42,6 +46,10 @@ def check_unused(keys: Keyspace, token: Token) -> None:
 
 
 def remember(keys: Keyspace, token: Token, results: bytes) -> None:
+    if not token.key:
+        for each in token.results:
+            remember(keys, Token(*each), dumps([]))
+        return
     if not token.digest:
         assert keys.pending is not None
         keys.pending.own_clients().remember(token.key, token.issued_ms, (dumps(token.results), results))

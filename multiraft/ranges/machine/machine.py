@@ -31,6 +31,7 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.commands import (
     Malformed,
     MalformedCheck,
+    Prepare,
     Recover,
     UnknownCommand,
     decode,
@@ -99,6 +100,8 @@ class RangeMachines:
         self._open_state = open_state
         self.functions = functions
         self.runner = Runner()
+        self.jumps_queue: Callable[[Prepare], bool] = lambda _: False
+        """Asked by a leader before it appends a Prepare (requests/queue.py)."""
         self.expiring: dict[GroupId, RangeMachine] = {}
         self.unresolved: dict[GroupId, RangeMachine] = {}
         self.retaining: dict[GroupId, RangeMachine] = {}

@@ -576,7 +576,21 @@ def _is_lock(lock: Any) -> bool:
     return _is_key(locked) or _is_span(locked)
 
 
-_is_token = _array(_is_key, _is_bytes, _is_bytes, _is_time, _is_time, _is_any)
+def _is_token(token: Any) -> bool:
+    if type(token) is not list or len(token) != 6:
+        return False
+    anchor, key, digest, issued, expires, results = token
+    if not (
+        _is_key(anchor)
+        and type(key) is bytes
+        and type(digest) is bytes
+        and _is_time(issued)
+        and _is_time(expires)
+    ):
+        return False
+    return bool(key) or (_are_all(results, _is_token) and {each[0] for each in results} == {anchor})
+
+
 _BODY: Final = (_list_of(is_call), _is_list, _optional(_is_token))
 _COMMITTED_BODY: Final = (*_BODY, _is_int)
 _PREPARE: Final = (

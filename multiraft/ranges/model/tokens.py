@@ -72,6 +72,11 @@ def make_token(
     return Token(anchor or _hash(raw), raw, _hash(dumps(arguments, canonical=True)), issued, expires)
 
 
+def bundle(tokens: Sequence[Token]) -> Token:
+    """One token without a key that stands for several with the same anchor: all are used, or none."""
+    return Token(tokens[0].anchor, b"", b"", 0, 0, [[*each] for each in tokens])
+
+
 def digest_of(body: Callable[..., object], arguments: Sequence[object]) -> bytes:
     """Hash a transaction's body and arguments, with the same result in every process."""
     digest = blake2b(digest_size=16)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-import trio
-
+from multiraft.host.calls import Later
 from multiraft.ranges.model.spans import EVERYTHING, Span, overlap, within
+from multiraft.ranges.requests import eager
 
 
 class Pause:
@@ -36,6 +36,6 @@ class Pause:
 
     async def wait(self, used: Iterable[bytes | Span] = (EVERYTHING,)) -> None:
         if self.held is not None and any(map(self.covers, used)):
-            ended = trio.Event()
-            self.held.append(ended.set)
-            await ended.wait()
+            ended = Later()
+            self.held.append(lambda: ended.resolve(None))
+            await eager.wait(ended)

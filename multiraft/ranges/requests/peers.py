@@ -53,8 +53,8 @@ class Peers:
     """
 
     def __init__(self, router: Router, machines: RangeMachines, *, may_be_older: bool = False) -> None:
-        self._router, self._host, self._machines = router, router.host, machines
-        self.functions = machines.functions
+        self._router, self._host = router, router.host
+        self.machines, self.functions = machines, machines.functions
         self.may_be_older, self.upgraded = may_be_older, False
         self.older: str | None = None
         self.current, self.format = False, commands.FORMAT
@@ -94,7 +94,7 @@ class Peers:
         return next(filter(None, (group.older_host(EFFECTS_PROTOCOL) for group in groups)), None)
 
     def _has_switched(self) -> bool:
-        return bool(self._host.groups) and self._machines.state.format >= FORMAT_EFFECTS
+        return bool(self._host.groups) and self.machines.state.format >= FORMAT_EFFECTS
 
     async def _objects(self, address: str) -> bool:
         """Whether a host is outdated, or knows of one that may have been down since this host started."""
@@ -107,7 +107,7 @@ class Peers:
         return False
 
     def _has_new_format(self) -> bool:
-        return self._machines.state.format >= FORMAT_RECEIPTS
+        return self.machines.state.format >= FORMAT_RECEIPTS
 
     def _heard(self, address: str, names: list[str]) -> None:
         self._missing[address] = sorted(self.functions.keys() - names)

@@ -6,7 +6,7 @@ so that a loop of previews need not send it each time. That is only a cache: the
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from math import inf
 from typing import Any, Final, NamedTuple
@@ -20,12 +20,14 @@ from multiraft.ranges.machine.runner import TURN_S, Runner
 from multiraft.ranges.model.commands import Call, is_call
 from multiraft.ranges.model.effects import Layer, Packed, check_effect_bytes, field_bytes, is_packed, unpack
 from multiraft.ranges.model.errors import TransactionTooLarge
-from multiraft.ranges.model.functions import STAGED
+from multiraft.ranges.model.functions import STAGED, AnyFunction
+from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.limits import check_key
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import AGAIN, SLOW, TOO_LARGE, Rejected
 from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.replica import INLINE_FIELDS, Replicas
 from multiraft.ranges.requests.retry import Retry
@@ -105,7 +107,7 @@ class Previews:
         layers: dict[bytes, Layer] = {}
         for base in preview.bases:
             # Taken out, so that a repeat of this request cannot use it in another thread.
-            layer = self._take((base[0], base[1])) if len(base) == 2 else _grown(None, base)
+            layer = self._take((base[0], base[1])) if len(base) == 2 else grown(None, base)
             if layer is None:
                 return dumps([[], [False, False], [AGAIN, None], [], []])
             layers[base[0]] = layer
@@ -122,7 +124,7 @@ class Previews:
         versions, reported, previewed = answer
         if preview.name is not None and previewed.failure is None:
             for effect in previewed.effects:
-                layers[effect[0]] = _grown(layers.get(effect[0]), effect)
+                layers[effect[0]] = grown(layers.get(effect[0]), effect)
             self._keep(layers, preview.name)
         return dumps([versions, reported, *previewed])
 
@@ -142,7 +144,7 @@ class Previews:
             self._take(next(iter(self._kept)))
 
 
-def _grown(layer: Layer | None, packed: Packed) -> Layer:
+def grown(layer: Layer | None, packed: Packed) -> Layer:
     effect = unpack(packed)
     if layer is None:
         layer = Layer(effect)
@@ -164,18 +166,33 @@ def _run(
 ) -> tuple[list[int], list[bool], Previewed]:
     """Raises: Rejected with `SLOW`. A failure is returned with the versions: it tells about the keys too."""
     items = {key: keys.load(key, now) for key in dict.fromkeys(call[1] for call in calls)}
-    versions, results = [item.version or -1 - keys.mark for item in items.values()], list[object]()
+    versions = [item.version or -1 - keys.mark for item in items.values()]
     for key in layers.keys() & items.keys():
         layers[key].cover(items[key], True)  # if the stored item changes, the transaction cannot commit
+    previewed = preview_items(machine.functions, calls, items, timing.time, keys, inline_fields, runner)
+    return versions, report(keys, items.values(), timing, Footprint()), previewed
+
+
+def preview_items(
+    functions: Mapping[str, AnyFunction],
+    calls: Sequence[Call],
+    items: dict[bytes, Item],
+    time: int,
+    keys: Keyspace,
+    inline_fields: float,
+    runner: Runner,
+) -> Previewed:
+    """Raises: Rejected with `SLOW`."""
+    results: list[object] = []
     try:
         run_calls(
             keys,
-            machine.functions,
+            functions,
             calls,
             items,
             inline_fields=inline_fields,
             runner=runner,
-            time=timing.time,
+            time=time,
             results=results,
         )
         effects = [packed_effect(key, item) for key, item in items.items() if item._writes]
@@ -190,13 +207,14 @@ def _run(
         previewed = Previewed(rejected.outcome, [None] * len(results), [])
     else:
         previewed = Previewed(None, results, effects)
-    return versions, report(keys, items.values(), timing, Footprint()), previewed
+    return previewed
 
 
 async def preview_ranges(
     proposer: Proposer, preview: Preview, age: bytes, window: Window
 ) -> tuple[Previewed, dict[bytes, int], int]:
     """Preview in all ranges in parallel. Also returns the keys' versions, and the number of reads."""
+    await in_task()
     router, retry, reads = proposer.router, Retry(), 0
     results: list[Any] = [None] * len(preview.calls)
     versions, effects, failures = dict[bytes, int](), list[Packed](), dict[int, Any]()

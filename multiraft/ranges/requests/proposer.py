@@ -12,9 +12,13 @@ from typing import Any, Final
 
 import trio
 
+from multiraft.cluster.machines import NOT_MINE
 from multiraft.cluster.routing.range_map import Range
 from multiraft.cluster.routing.router import Router
+from multiraft.cluster.routing.wire import Elsewhere, is_elsewhere
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
+from multiraft.host.calls import Later
+from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model.commands import (
     Body,
     Clear,
@@ -34,6 +38,8 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
 from multiraft.ranges.model.outcomes import AHEAD, BARRED, FORGOTTEN, MOVED, code_of
 from multiraft.ranges.model.spans import Span, outside
+from multiraft.ranges.model.values import Refused
+from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.tasks import gather
@@ -128,6 +134,39 @@ class Proposer:
                 return outcome
             self.check_retry(retry, entry.key, *outcome)
 
+    def local_machine(self, key: bytes) -> RangeMachine | None:
+        """This host's replica of a key, if it can be read now. It may lag."""
+        group = self.router.local(self.router.ranges.find(key), False)
+        machine = None if group is None or group.restoring or group.failed is not None else group.machine
+        return machine if isinstance(machine, RangeMachine) and key in machine.span else None
+
+    async def send(self, key: bytes, verb: str, arguments: list[Any], *, again: bool) -> Any:
+        """`Router.at_key`. It needs no task while the range is where the range map says, and has a leader."""
+        router, later = self.router, Later()
+        range_ = router.ranges.find(key)
+        group = router.local(range_, True)
+        if verb == PROPOSE and (group is None or group.no_leader_since is None):
+            try:
+                if group is None:
+                    router.start_at(range_.group, verb, arguments, later)
+                else:
+                    group.start_proposal(arguments[1], later)
+                outcome = await eager.wait(later)
+            except (Elsewhere, MultiraftError) as error:
+                if not (
+                    isinstance(error, Elsewhere)
+                    or is_elsewhere(error)
+                    or (again and isinstance(error, OutcomeUnknown) and group is None)
+                ):
+                    raise
+            else:
+                if type(outcome) is Refused:
+                    raise OutcomeUnknown(outcome.reason)
+                if outcome is not NOT_MINE:
+                    return outcome
+        await eager.in_task()
+        return await router.at_key(key, verb, arguments, again=again)
+
     async def propose(self, entry: Write | Prepare | Retain, age: bytes | None = None) -> list[Any]:
         """Propose an entry and return its outcomes. With an `age` it waits for locks.
 
@@ -138,7 +177,7 @@ class Proposer:
         while True:
             arguments = [key, encode(entry, self.peers.format), age]
             verb = PROPOSE if age is None else QUEUE
-            outcomes: list[Any] = await self.router.at_key(key, verb, arguments, again=False)
+            outcomes: list[Any] = await self.send(key, verb, arguments, again=False)
             if isinstance(entry, Retain) or not outcomes or code_of(outcomes[0]) != AHEAD:
                 return outcomes
             # Either the entry was slow, or a wrong clock has advanced the range.
@@ -156,6 +195,7 @@ class Proposer:
 
     async def find_out(self, entry: Write | Retain, unknown: OutcomeUnknown) -> list[Any]:
         """The outcomes of an entry that ended with `unknown`, which is raised if Settle cannot tell."""
+        await eager.in_task()
         for _ in range(2):
             was_stranded = self.router.is_stranded(entry.key)
             with trio.move_on_after(self._host.config.leader_wait_s):
@@ -198,8 +238,9 @@ class Proposer:
         deadline = trio.current_time() + self._host.config.leader_wait_s
         while True:
             try:
-                return await self.router.at_key(key, PROPOSE, arguments, again=True)
+                return await self.send(key, PROPOSE, arguments, again=True)
             except OutcomeUnknown:
                 if trio.current_time() >= deadline:
                     raise
+            await eager.in_task()
             await trio.sleep(RETRY_S)

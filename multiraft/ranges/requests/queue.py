@@ -16,6 +16,7 @@ import attrs
 import trio
 
 from multiraft.ranges.machine.machine import RangeMachines
+from multiraft.ranges.model.commands import Prepare, logged_footprint, with_locks
 from multiraft.ranges.model.locks import ConflictIndex, Footprint, Lock
 from multiraft.ranges.model.outcomes import TIMED_OUT, Rejected
 from multiraft.ranges.requests.recovery import Recovery
@@ -57,6 +58,15 @@ class LockQueue:
         self._timeout_s = timeout_s
         self._places = ConflictIndex[Place]()
         self._first_seen = WeakKeyDictionary[Lock, float]()
+        machines.jumps_queue = self._jumps
+
+    def _jumps(self, entry: Prepare) -> bool:
+        """Whether a Prepare that has not queued would lock what an older request is waiting for."""
+        if not self._places:
+            return False
+        others = self._places.conflicts(with_locks(logged_footprint(entry.body), entry.locks))
+        has_queued = any(each.admitted and each.age == entry.age for each in others)
+        return not has_queued and any(each.age < entry.age for each in others)
 
     def held_s(self, lock: Lock) -> float:
         """For how long this host has known of a lock."""

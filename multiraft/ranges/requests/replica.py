@@ -7,6 +7,8 @@ from functools import partial
 from math import inf
 from typing import Any, Final, TypeVar, cast
 
+import trio
+
 from multiraft.cluster.machines import NOT_MINE
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import is_stranded
@@ -38,7 +40,7 @@ from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.legacy import encode_operations
 from multiraft.ranges.model.locks import Footprint, Lock
-from multiraft.ranges.model.outcomes import AGAIN, BLOCKED, SLOW, UNKNOWN_FUNCTION, Rejected
+from multiraft.ranges.model.outcomes import AGAIN, BARRED, BLOCKED, SLOW, UNKNOWN_FUNCTION, Rejected
 from multiraft.ranges.model.timing import timing_in
 from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.model.values import dumps, loads
@@ -238,7 +240,11 @@ class Replicas:
         else:
             footprint = Footprint({key: True})
 
+        aborted = trio.Event()
+
         def blockers() -> list[Lock]:
+            if aborted.is_set():  # its lock would hold up the queue until somebody recovered it
+                raise Rejected(BARRED)
             keys = self.machine(group, key, leading=True).keys
             timing = timing_in(entry.body.checks) if type(entry) is Prepare else None
             locks = [] if keys.pending is None else keys.pending.blocking_write(footprint, entry.id)
@@ -248,7 +254,8 @@ class Replicas:
 
         machine.check_keys(footprint)
         with self._queue.enter(footprint, age, takes_locks=type(entry) is Prepare) as place:
-            await self._queue.wait_turn(place, blockers)
+            with machine.keys.state.unlocked.listening(entry.id, aborted.set):
+                await self._queue.wait_turn(place, blockers)
             return await reachable(group).propose(data)
 
     async def sweep(self, group: Group, now: int, keys: Sequence[bytes]) -> None:

@@ -127,6 +127,7 @@ class Sender:
                     await self._flusher.wait()
         finally:
             self.tasks.closed = True
+            self.tasks.jobs.close()
             self.schedule_flush()
             while self.flush():
                 pass
@@ -163,7 +164,7 @@ class Sender:
             first.span is not None
             and not (batch.range.covers(*first.span) and (first.size <= self.small_bytes or not batch.write))
         ):
-            self.in_task(batch, partial(self._coordinate, first))
+            self.in_task(batch, partial(self._coordinate, first), is_eager=batch.write)
         elif batch.write:
             _Writes(self, batch).start()
         else:
@@ -193,7 +194,7 @@ class Sender:
             raise SpansRanges
         self.batcher.finish(request, await self._coordinator(request))
 
-    def in_task(self, batch: Batch, job: Callable[[], Awaitable[None]]) -> None:
+    def in_task(self, batch: Batch, job: Callable[[], Awaitable[None]], *, is_eager: bool = False) -> None:
         """Run a job that either ends every request of the batch, or raises before it has ended any."""
 
         def closed() -> None:
@@ -205,12 +206,14 @@ class Sender:
                 await job()
             except (MultiraftError, MemoryError, RecursionError) as error:
                 self.fail(batch, error)
-            except trio.Cancelled:
+            except (trio.Cancelled, GeneratorExit):
                 closed()
                 raise
 
         if self.tasks.closed:
             closed()
+        elif is_eager:
+            self.tasks.jobs.start(task_entry(run))
         else:
             self.tasks.nursery.start_soon(task_entry, run)
 
@@ -253,6 +256,9 @@ class Sender:
     def rejected(self, request: Request, code: int, detail: Any) -> None:
         if code == REPLAYED:
             self.batcher.finish(request, replayed(detail))
+            return
+        if not getattr(request.waiter, "listening", True):
+            self.batcher.fail(request, ProposalDropped("its caller has given up"))
             return
         retry = request.retry = request.retry or Retry(batched=True)
         try:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from typing import Final, TypeVar, TypeVarTuple
 
 import trio
 
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
+from multiraft.host.calls import Later
+from multiraft.ranges.requests import eager
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -38,9 +39,21 @@ async def gather(run: Callable[[A], Awaitable[R]], arguments: Sequence[A]) -> li
             except Exception as error:
                 errors.append(error)
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(len(arguments), PARALLEL_MAX)):
-            nursery.start_soon(work)
+    async def work_and_count() -> None:
+        nonlocal workers
+        await work()
+        if not (workers := workers - 1):
+            finished.resolve(None)
+
+    workers, jobs, finished = min(len(arguments), PARALLEL_MAX), eager.current.jobs, Later()
+    if jobs is None:
+        async with trio.open_nursery() as nursery:
+            for _ in range(workers):
+                nursery.start_soon(work)
+    elif workers:
+        for _ in range(workers):
+            jobs.start(work_and_count())
+        await eager.wait(finished)
     if errors:
         raise next((each for each in errors if isinstance(each, OutcomeUnknown)), errors[0])
     return [results[at] for at in range(len(arguments))]
@@ -50,7 +63,7 @@ class Tasks:
     """The background tasks and reader threads of one database."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
-        self.nursery = nursery
+        self.nursery, self.jobs = nursery, eager.Jobs(nursery)
         self.closed = False
         self.running = 0
         self._readers = trio.CapacityLimiter(READERS_MAX)
@@ -62,17 +75,23 @@ class Tasks:
 
     def try_soon(self, job: Callable[[*Ts], Awaitable[object]], *arguments: *Ts) -> None:
         """Start cleanup work. If it fails, a range's leader or a later request does it again."""
-
-        async def run() -> None:
-            try:
-                with suppress(MultiraftError):
-                    await job(*arguments)
-            finally:
-                self.running -= 1
-
         if not self.closed:
             self.running += 1
-            self.nursery.start_soon(run)
+            self.nursery.start_soon(self._try, job, arguments)
+
+    def try_now(self, job: Callable[[], Awaitable[object]]) -> None:
+        """The same without a task, for a job that keeps the rules of eager.py."""
+        if not self.closed:
+            self.running += 1
+            self.jobs.start(self._try(job, ()))
+
+    async def _try(self, job: Callable[..., Awaitable[object]], arguments: Sequence[object]) -> None:
+        try:
+            await job(*arguments)
+        except MultiraftError:
+            pass
+        finally:
+            self.running -= 1
 
     async def in_function_thread(self, job: Callable[[], R]) -> R:
         return await trio.to_thread.run_sync(job, limiter=self._functions, abandon_on_cancel=True)

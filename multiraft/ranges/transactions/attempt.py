@@ -21,6 +21,7 @@ from multiraft.ranges.model.commands import (
     are_built_in,
     body_of,
     chunk_of,
+    logged_footprint,
     with_locks,
 )
 from multiraft.ranges.model.errors import (
@@ -163,7 +164,7 @@ class Attempt:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._tasks.try_soon(self._release)
+        self._tasks.try_now(self._release)
 
     async def _release(self) -> None:
         spans = [*self._spans.values()]
@@ -193,7 +194,8 @@ class Attempt:
 
     async def lock_first(self, locks: Sequence[bytes | Span]) -> None:
         """Lock before anything is read, and bring these items to one time. None can make it `Late` then."""
-        await self.lock(locks)
+        if locks:
+            await self.lock(locks)
         if self.window.start >= self.window.end:
             self.window.end, self._catches_up = TIME_MAX, True
             await self._lock(Work(locks=[*locks]))
@@ -280,7 +282,9 @@ class Attempt:
                 home.group, self.anchor, self.window.entry_time(), self.id, [request], spans=spans
             )
             self._committed = None
-            outcome, *rest = await self._proposer.write(entry, self.age if self._retry.queued else None)
+            outcome, *rest = await self._proposer.write(
+                entry, self.age if self._must_wait(self.anchor, request) else None
+            )
             self._committed = code_of(outcome) is None
             if self._committed:
                 (self._unresolved,) = rest
@@ -289,6 +293,14 @@ class Attempt:
             if outcome[0] == REPLAYED:
                 return replayed(outcome[1])
             self._check_retry(self.anchor, outcome)
+
+    def _must_wait(self, key: bytes, request: Body) -> bool:
+        """Whether to queue at the leader. A hint: the leader sends back a Prepare that jumps its queue."""
+        machine = self._proposer.local_machine(key)
+        pending = None if machine is None else machine.keys.pending
+        if self._retry.queued or pending is None or pending.locks is None:
+            return self._retry.queued
+        return bool(pending.blocking_write(logged_footprint(request), self.id))
 
     def _timing(self, work: Work) -> Timing | None:
         if not self._proposer.peers.current or not (used := work.used()):
@@ -411,7 +423,8 @@ class Attempt:
             span[0], self.window.entry_time(), self.id, self.anchor, host.address, self.age, request, locks
         )
         try:
-            outcome, *rest = await self._proposer.propose(entry, self.age)
+            waits = locks or not self._proposer.peers.current or self._must_wait(span[0], request)
+            outcome, *rest = await self._proposer.propose(entry, self.age if waits else None)
         except (OutcomeUnknown, trio.Cancelled) as error:
             # It could arrive after the Resolve, and a commit record would then apply it a second time.
             self.failed = True

@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from typing import Any, Final
+
+import trio
 
 from multiraft.errors import HostClosed, OutcomeUnknown
 from multiraft.ranges.model.commands import Call, are_built_in
@@ -15,11 +18,15 @@ from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.timing import Late, Timing
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
 from multiraft.ranges.model.values import copied
+from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, check_size
 from multiraft.ranges.requests.sender import Sender, SpansRanges
 from multiraft.ranges.transactions.attempt import Attempt, Restart, Slow, Work
+from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
+from multiraft.ranges.transactions.convoy import Convoys
 from multiraft.ranges.transactions.reads import read_ranges
+from multiraft.ranges.transactions.rider import Rider
 from multiraft.ranges.transactions.transaction import HostTransaction, Transaction
 
 ATTEMPTS_MAX: Final = 100
@@ -46,6 +53,8 @@ class Coordinator:
     def __init__(self, sender: Sender, recovery: Recovery) -> None:
         self._sender = sender
         self._new_attempt = partial(Attempt, sender.proposer, recovery, sender.tasks)
+        self._contention = Contention()
+        self.convoys = Convoys(sender, self._new_attempt, self._contention)
         self.commits = self.conflicts = 0
 
     async def run(self, request: Request) -> Any:
@@ -59,6 +68,8 @@ class Coordinator:
         seen, first = [each for each in request.reads if isinstance(each, Seen)], list[bytes | Span]()
 
         async def attempt(_: int) -> list[Any]:
+            if not getattr(request.waiter, "listening", True):
+                raise Conflict("its caller has given up")
             try:
                 return await self._commit(request.calls, seen, token, age, slow=slow, first=first)
             except Late:
@@ -79,7 +90,10 @@ class Coordinator:
         first: Sequence[bytes | Span] = (),
     ) -> list[Any]:
         await self._sender.replicas.pause.wait()
-        with self._new_attempt(age, b"" if token is None else token.anchor, time) as attempt, suppress(Slow):
+        anchor = b"" if token is None else token.anchor
+        if not anchor and 0 < len(calls) <= KEYS_NOTED:
+            anchor = self._contention.anchor_among([call[1] for call in calls])
+        with self._new_attempt(age, anchor, time) as attempt, suppress(Slow):
             attempt.slow = slow
             await attempt.lock_first(first)
             return await attempt.commit(calls, reads, token)
@@ -89,10 +103,10 @@ class Coordinator:
     async def transact(self, body: Body, token: Token | None) -> Any:
         age, has_written, slow = self._sender.proposer.new_id(), False, False
         late, first = 0, list[bytes | Span]()
+        contended, has_ridden = list[bytes](), False
 
-        async def run(locking: Attempt | None) -> list[Any]:
+        async def run(tx: HostTransaction) -> list[Any]:
             nonlocal has_written, slow, late, first
-            tx = HostTransaction(self._sender, age, locking)
             # A lock of the last attempt can still keep an item from expiring, so even one read is validated.
             tx._read_requests += has_written
             try:
@@ -108,14 +122,31 @@ class Coordinator:
                 has_written |= bool(tx._written)
 
         async def attempt(number: int) -> list[Any]:
-            if (number < OPTIMISTIC_ATTEMPTS and late < LATE_TO_LOCK) or not self._sender.peers.upgraded:
-                return await run(None)
+            nonlocal contended, has_ridden
+            if (
+                number < OPTIMISTIC_ATTEMPTS and late < LATE_TO_LOCK and not has_ridden
+            ) or not self._sender.peers.upgraded:
+                tx = Rider(
+                    self._sender, age, self.convoys, None if token is None else token.anchor, contended
+                )
+                tx._may_lag = not number and self._sender.peers.current
+                try:
+                    return await run(tx)
+                except (Restart, trio.Cancelled):
+                    has_ridden = tx._seat is not None
+                    contended = [
+                        *islice((each.key for each in tx._versions if each.key in tx._written), KEYS_NOTED)
+                    ]
+                    self._contention.conflicted(age, contended, trio.current_time())
+                    raise
+                finally:
+                    tx._leave()
             await self._sender.replicas.pause.wait()
             with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
                 # Readers with exclusive locks would run one at a time, and writers queue behind them all.
-                locking.shared, locking.slow = not has_written, slow
+                locking.shared, locking.slow = not (has_written or has_ridden), slow
                 await locking.lock_first(first)
-                return await run(locking)
+                return await run(HostTransaction(self._sender, age, locking))
 
         return (await self._repeat(attempt, token))[0]
 
@@ -144,6 +175,7 @@ class Coordinator:
 
     async def _earlier_result(self, token: Token | None) -> Replayed | None:
         """A repeat can fail just because the first request has succeeded, so look that up before failing."""
+        await in_task()
         found = None if token is None else await self._sender.request((), False, token=token)
         return found if isinstance(found, Replayed) else None
 
@@ -177,6 +209,10 @@ class Coordinator:
         calls, reads, sender = tx._calls, tx._reads(), self._sender
         if tx._too_large is not None:
             raise tx._too_large  # the body has caught it, and some of its writes are missing
+        if isinstance(tx, Rider) and tx._seat is not None:
+            await tx._board(token)
+            await tx._arrive()
+            return ()
         if tx._locking is not None and tx._locking.anchor:
             return await tx._locking.commit(calls, (), token)
         if not calls and token is None:
@@ -185,14 +221,22 @@ class Coordinator:
         tx._window.check()
         time = tx._window.time
         timings = [Timing(time)] if time and not are_built_in(calls) else []
-        try:
-            return await sender.request(calls, True, [*reads, *timings], token, age=tx._age, is_piece=True)
-        except SpansRanges:
-            return await self._commit(calls, reads, token, tx._age, time=time)
+        if (
+            not tx._keys
+            or sender.router.ranges.find(min(tx._keys)).covers(min(tx._keys), max(tx._keys) + b"\0")
+            or not sender.peers.current
+        ):
+            with suppress(SpansRanges):
+                return await sender.request(
+                    calls, True, [*reads, *timings], token, age=tx._age, is_piece=True
+                )
+        return await self._commit(calls, reads, token, tx._age, time=time)
 
     async def _check_consistent(self, tx: HostTransaction) -> None:
         """Raise `Restart` or `Late` unless the attempt's reads were all true at one moment."""
-        if tx._locking is not None:
+        if isinstance(tx, Rider) and tx._seat is not None:
+            await tx._arrive()
+        elif tx._locking is not None:
             if not await tx._locking.held_its_locks():
                 raise Restart("another request has aborted the transaction")
         elif tx._read_requests > (0 if tx._written or tx._window.time else 1):

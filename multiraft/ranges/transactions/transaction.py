@@ -300,6 +300,8 @@ class HostTransaction(Transaction):
         self._scanned: list[Span] = []
         """What its scans lock, or would."""
         self._read_requests = 0
+        self._may_lag = False
+        """Gets may skip the barrier. Their validation then finds out whether the local replica was behind."""
 
     async def _page(self, start: bytes, end: bytes | None, limit: int) -> Page:
         await self._sender.peers.require_upgrade("a scan in a transaction")
@@ -343,6 +345,9 @@ class HostTransaction(Transaction):
         return previewed
 
     async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
+        if (found := self._get_now(calls)) is not None:
+            await trio.lowlevel.checkpoint()
+            return found
         await self._lock(keys)
         try:
             return await self._read(keys, calls)
@@ -356,6 +361,23 @@ class HostTransaction(Transaction):
             await self._read(keys, ())
             self._read_requests += 1
             return await self._read(keys, calls)
+
+    def _get_now(self, calls: Sequence[Call]) -> list[Any] | None:
+        """A single get of an item that does not expire and is not locked, from the local replica."""
+        if not self._may_lag or len(calls) != 1 or calls[0][0] != GET:
+            return None
+        machine = self._sender.proposer.local_machine(key := calls[0][1])
+        if (
+            machine is None
+            or (head := machine.keys.head(key)) is None
+            or head.expires
+            or machine.keys.is_locked(key)
+        ):
+            return None
+        machine.read.append(key)
+        self._versions[Seen(key, head.version)] = None
+        self._read_requests += 2  # so that it is validated even as the only read
+        return [head.value]
 
     async def _read(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         work = Work(dict(enumerate([*((VERSION, key) for key in keys), *calls])))

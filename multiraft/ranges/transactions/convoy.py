@@ -1,0 +1,226 @@
+"""A host's transactions that contend for a key run in turn under one attempt's locks, and share its Commit.
+
+1. Each *rider* sees the writes of those before it, so the turns are the serial order.
+2. No result or exception of a rider leaves before that Commit: it may rest on writes that never commit.
+3. Riders share the version of what they write, and no item may expire between them. A rider that could
+   notice, or that is slow or large, *leaves*: its writes are dropped, and it repeats by itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import trio
+
+from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, outcome_unknown
+from multiraft.host.calls import Later
+from multiraft.ranges.machine.keyspace import Keyspace
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.effects import Layer, field_bytes, pack, put_effect, unpack
+from multiraft.ranges.model.errors import Conflict
+from multiraft.ranges.model.functions import EFFECT, GET, PUT, frees_space
+from multiraft.ranges.model.item import Item
+from multiraft.ranges.model.limits import TIME_MAX
+from multiraft.ranges.model.locks import Footprint
+from multiraft.ranges.model.tokens import Replayed, Token, bundle
+from multiraft.ranges.model.values import dumps
+from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.transactions.attempt import Attempt, Restart, Work
+from multiraft.ranges.transactions.contention import Contention
+from multiraft.ranges.transactions.reads import read_ranges
+
+RIDERS_MAX: Final = 128
+WAITING_MAX: Final = 4096
+TURN_S: Final = 0.25
+"""A rider whose body takes longer leaves. A round that has taken so long admits no further rider."""
+ROUND_BYTES: Final = 1 << 18
+
+
+class Seat:
+    """One rider's place.
+
+    Attributes:
+        turn: Gives the `Round`.
+        ended: Resolved when the round has committed. `Restart` if the rider has to repeat by itself.
+        reads: In progress. They can wait for locks.
+    """
+
+    def __init__(self, key: bytes, age: bytes) -> None:
+        self.key, self.age = key, age
+        self.turn, self.ended, self.ran = Later(), Later(), trio.Event()
+        self.reads = 0
+        self.is_aboard = self.writes = False
+
+
+class Round:
+    """One attempt, and what its riders have written so far."""
+
+    def __init__(self, sender: Sender, attempt: Attempt) -> None:
+        self._sender, self.attempt = sender, attempt
+        self.layers: dict[bytes, Layer] = {}
+        self._values: dict[bytes, bytes | None] = {}
+        self._tokens: dict[bytes, Token] = {}
+        self._expiry, self._frees_space, self._time = TIME_MAX, True, 0
+        self._most = self.room = min(ROUND_BYTES, sender.small_bytes)
+
+    def time(self) -> int | None:
+        """The time for a rider. None if an item has expired by then."""
+        window = self.attempt.window
+        self._time = max(self._time, window.start, self._sender.host.now_ms())
+        return self._time if self._time < min(window.end, self._expiry) else None
+
+    def _replica(self, key: bytes) -> Keyspace | None:
+        """One that has this attempt's lock on the key also has its last write, so it needs no barrier."""
+        machine = self._sender.proposer.local_machine(key)
+        if machine is None or (pending := machine.keys.pending) is None:
+            return None
+        holders = pending.blocking_write(Footprint({key: True}), b"")
+        return machine.keys if any(lock.id == self.attempt.id for lock in holders) else None
+
+    async def lock(self, keys: Sequence[bytes]) -> None:
+        if new := [key for key in keys if not self.attempt.window.holds(key)]:
+            await self.attempt.lock(new)
+            if far := [(GET, key) for key in new if self._replica(key) is None]:
+                work = Work(dict(enumerate(far)))  # its barrier also lets a local replica catch up
+                found, _ = await read_ranges(self._sender, work, self.attempt.age, self.attempt.window)
+                self._values |= {key: found[at] for at, (_, key) in enumerate(far)}
+                self.room -= sum(len(value or b"") for value in found.values())
+
+    def value(self, key: bytes) -> bytes | None:
+        if key in self.layers:
+            return self.layers[key].last.value
+        return self._values[key] if key in self._values else self.load(key)[1].value
+
+    def load(self, key: bytes) -> tuple[Keyspace, Item]:
+        if (keys := self._replica(key)) is None:
+            raise Restart("this host has no replica with the lock")
+        item = keys.load(key)
+        return keys, self.layers[key].cover(item) if key in self.layers else item
+
+    def add(self, calls: Sequence[Call], token: Token | None) -> None:
+        """Take a rider's puts and effects, all or none. Raises: Restart."""
+        effects = [
+            put_effect(*call[1:]) if call[0] == PUT else unpack([call[1], *call[3:]]) for call in calls
+        ]
+        size = sum([16 + len(each.key) + len(each.value or b"") + sum(field_bytes(each)) for each in effects])
+        size += 0 if token is None else len(dumps([*token]))
+        if size > self._most or (
+            token and (token.anchor != self.attempt.anchor or token.key in self._tokens)
+        ):
+            raise Restart("it cannot share a commit")
+        self.room -= size
+        if token is not None:
+            self._tokens[token.key] = token
+        for call, effect in zip(calls, effects, strict=True):
+            self._frees_space &= frees_space(call, {})
+            self._expiry = min(self._expiry, effect.expires_ms or TIME_MAX)
+            if effect.key in self.layers:
+                self.layers[effect.key].add(effect)
+            else:
+                self.layers[effect.key] = Layer(effect)
+
+    async def commit(self) -> None:
+        calls = [
+            [EFFECT, key, self._frees_space, *pack(each.total())[1:]] for key, each in self.layers.items()
+        ]
+        token = bundle([*self._tokens.values()]) if self._tokens else None
+        if isinstance(await self.attempt.commit(calls, (), token), Replayed):
+            raise Restart("one of the transactions is a repeat")
+
+
+class Convoys:
+    """`shared` counts the transactions that have committed together with another."""
+
+    def __init__(
+        self, sender: Sender, new_attempt: Callable[[bytes], Attempt], contention: Contention
+    ) -> None:
+        self._sender, self._new_attempt, self.contention = sender, new_attempt, contention
+        self._waiting: dict[bytes, dict[Seat, None]] = {}
+        self._rider_s: dict[bytes, float] = {}
+        """What a turn took in the key's last round."""
+        self.shared = 0
+
+    def join(self, key: bytes, age: bytes) -> Seat:
+        """Raises: Conflict if its turn would not come in time."""
+        self._sender.tasks.check_open()
+        if key not in self._waiting:
+            self._waiting[key], self._rider_s[key] = {}, 0.0
+            self._sender.tasks.try_soon(self._drive, key)
+        ahead = len(self._waiting[key])
+        if ahead >= WAITING_MAX or ahead * self._rider_s[key] > self._sender.host.config.leader_wait_s:
+            raise Conflict(f"{ahead} transactions are waiting for key {key!r}")
+        self._waiting[key][seat := Seat(key, age)] = None
+        return seat
+
+    def leave(self, seat: Seat) -> None:
+        self._waiting.get(seat.key, {}).pop(seat, None)
+        seat.ran.set()
+
+    async def _drive(self, key: bytes) -> None:
+        waiting, riders = self._waiting[key], list[Seat]()
+        try:
+            while waiting:
+                try:
+                    await self._round(key, waiting, riders)
+                except MultiraftError as error:
+                    if not riders:  # the lock was refused
+                        _turn_away(
+                            waiting, Restart(str(error)) if isinstance(error, OutcomeUnknown) else error
+                        )
+                    _end(riders, error)
+                else:
+                    if (writers := sum(seat.writes for seat in riders)) > 1:
+                        self.shared += writers
+                        self.contention.heat(key, trio.current_time())
+                    _end(riders, None)
+        finally:
+            del self._waiting[key], self._rider_s[key]
+            _turn_away(waiting, HostClosed("the database is closed"))
+            _end(riders, outcome_unknown(HostClosed(), "the transaction was interrupted"))
+
+    async def _round(self, key: bytes, waiting: dict[Seat, None], riders: list[Seat]) -> None:
+        age = min(seat.age for seat in waiting)
+        await self._sender.replicas.pause.wait([key])
+        with self._new_attempt(age) as attempt:
+            round_ = Round(self._sender, attempt)
+            await round_.lock([key])
+            began, turns = trio.current_time(), list[float]()
+            while waiting and len(riders) < RIDERS_MAX and not attempt.failed:
+                now = trio.current_time()
+                if riders and (now > began + TURN_S or round_.room <= 0 or round_.time() is None):
+                    break
+                riders.append(seat := next(iter(waiting)))
+                del waiting[seat]
+                seat.turn.resolve(round_)
+                await _wait_for_body(seat)
+                attempt.failed |= seat.reads > 0  # it could take a lock that the Commit does not name
+                turns.append(trio.current_time() - now)
+            self._rider_s[key] = min(turns[1:], default=0.0)
+            if any(seat.is_aboard for seat in riders):
+                await round_.commit()
+
+
+async def _wait_for_body(seat: Seat) -> None:
+    while not seat.ran.is_set():
+        with trio.move_on_after(TURN_S):
+            await seat.ran.wait()
+        if not seat.reads:
+            seat.ran.set()
+
+
+def _turn_away(waiting: dict[Seat, None], error: MultiraftError) -> None:
+    for seat in waiting:
+        seat.turn.fail(error)
+    waiting.clear()
+
+
+def _end(riders: list[Seat], error: MultiraftError | None) -> None:
+    for seat in riders:
+        if error is None:
+            seat.ended.resolve(None)
+        else:  # a definite error may be another rider's
+            seat.ended.fail(
+                error if seat.writes and isinstance(error, OutcomeUnknown) else Restart(str(error))
+            )
+    riders.clear()

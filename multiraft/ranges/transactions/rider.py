@@ -1,0 +1,170 @@
+"""An attempt that takes no locks of its own. If its first read is of a hot key, it joins a convoy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
+import trio
+
+from multiraft.errors import MultiraftError
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.effects import Layer
+from multiraft.ranges.model.functions import EFFECT, GET, PUT, VERSION
+from multiraft.ranges.model.outcomes import AGAIN, Rejected, error_of
+from multiraft.ranges.model.tokens import Token
+from multiraft.ranges.requests.previews import Preview, Previewed, grown, preview_items
+from multiraft.ranges.requests.replica import INLINE_FIELDS
+from multiraft.ranges.requests.scans import Page
+from multiraft.ranges.requests.sender import Sender
+from multiraft.ranges.transactions.attempt import Restart
+from multiraft.ranges.transactions.convoy import Convoys, Round, Seat
+from multiraft.ranges.transactions.transaction import HostTransaction
+
+T = TypeVar("T")
+
+
+class Rider(HostTransaction):
+    """Without a seat it is an optimistic attempt.
+
+    Args:
+        anchor: Of its idempotency key. It can share only a commit with the same anchor.
+        contended: Keys that its last attempt has read and written.
+    """
+
+    def __init__(
+        self, sender: Sender, age: bytes, convoys: Convoys, anchor: bytes | None, contended: Sequence[bytes]
+    ) -> None:
+        super().__init__(sender, age, None)
+        self._convoys, self._anchor, self._contended = convoys, anchor, contended
+        self._seat: Seat | None = None
+        self._may_join = True
+
+    def _rides(self, keys: Sequence[bytes]) -> bool:
+        if self._may_join:
+            self._may_join, contention = False, self._convoys.contention
+            if contention.hot and self._sender.peers.current:
+                allowed = [key for key in (*keys, *self._contended) if self._anchor in (None, key)]
+                if (key := contention.first_hot(allowed, trio.current_time())) is not None:
+                    self._seat = self._convoys.join(key, self._age)
+                    self._round: Round | None = None
+                    self._error: MultiraftError | None = None
+                    self._reading, self._time = trio.Lock(), 0
+                    self._own: dict[bytes, tuple[bytes | None, Layer]] = {}
+        return self._seat is not None
+
+    async def _in_turn(self, keys: Sequence[bytes], read: Callable[[Round], T]) -> T:
+        seat = self._seat
+        assert seat is not None
+        seat.reads += 1
+        try:
+            try:
+                self._reading.acquire_nowait()
+            except trio.WouldBlock:
+                await self._reading.acquire()
+            try:
+                if self._round is None and not seat.ran.is_set():
+                    self._round = await seat.turn
+                await self._checked_round().lock(keys)
+            finally:
+                self._reading.release()
+            return read(self._checked_round())
+        except MultiraftError as error:
+            self._error = self._error or error  # even if the body catches it
+            raise
+        finally:
+            seat.reads -= 1
+            if self._error is not None:
+                self._leave()
+
+    def _checked_round(self) -> Round:
+        round_ = self._round
+        if self._seat is None or self._seat.ran.is_set() or round_ is None:
+            raise self._error or Restart("it was too slow to share a commit")
+        if round_.time() is None or 0 < self._time < round_.attempt.window.start:
+            raise Restart("an item may have expired while the transaction ran")
+        return round_
+
+    def _leave(self) -> None:
+        if self._seat is not None:
+            self._convoys.leave(self._seat)
+
+    async def _page(self, *arguments: Any, **options: Any) -> Page:
+        self._may_join = False
+        if self._seat is not None:
+            self._leave()
+            raise Restart("a scan cannot share a commit")
+        return await super()._page(*arguments, **options)
+
+    def _get_now(self, calls: Sequence[Call]) -> list[Any] | None:
+        return None if not calls or self._rides([calls[0][1]]) else super()._get_now(calls)
+
+    async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
+        self._may_join &= not calls or calls[0][0] != VERSION
+        if not calls or not self._rides(keys):
+            return await super()._execute(keys, calls)
+        if all(call[0] == GET for call in calls):
+            return await self._in_turn(keys, lambda round_: [round_.value(call[1]) for call in calls])
+        failure, results, _ = await self._in_turn(keys, lambda round_: self._run_calls(round_, calls, {}))
+        if failure is not None:
+            raise error_of(*failure)
+        return results
+
+    async def _preview(self, preview: Preview, /) -> Previewed | None:
+        if not preview.calls or not self._rides(keys := preview.keys()):
+            return await super()._preview(preview)
+        named = [(each[0], each[1]) for each in preview.bases if len(each) == 2]
+        if any(self._own.get(key, (None,))[0] != name for key, name in named):
+            return Previewed([AGAIN, None], [], [])
+        own = {key: self._own.pop(key)[1] for key, _ in dict.fromkeys(named)}
+        own |= {each[0]: grown(None, each) for each in preview.bases if len(each) != 2}
+        previewed = await self._in_turn(keys, lambda round_: self._run_calls(round_, preview.calls, own))
+        own |= {each[0]: grown(own.get(each[0]), each) for each in previewed.effects}
+        self._own |= {key: (preview.name, layer) for key, layer in own.items()}
+        return previewed
+
+    def _run_calls(self, round_: Round, calls: Sequence[Call], own: dict[bytes, Layer]) -> Previewed:
+        items, time, machines = {}, self._time or round_.time(), self._sender.peers.machines
+        if any(call[0] == VERSION for call in calls):
+            raise Restart("a watch cannot share a commit")
+        for key in dict.fromkeys(call[1] for call in calls):
+            keys, item = round_.load(key)
+            items[key] = own[key].cover(item) if key in own else item
+        if time is None:
+            raise Restart("an item has expired")
+        try:
+            previewed = preview_items(
+                machines.functions, calls, items, time, keys, INLINE_FIELDS, machines.runner
+            )
+        except Rejected:
+            raise Restart("a slow function cannot share a commit") from None
+        if any(item._version_used and key in round_.layers for key, item in items.items()):
+            raise Restart("the item's version is not known before the commit")
+        if any(item._time_used for item in items.values()):
+            self._time = time
+        return previewed
+
+    async def _board(self, token: Token | None) -> None:
+        """Add its writes to the round. Raises: Restart, or what one of its buffered calls raises."""
+        calls = self._calls
+        if called := dict.fromkeys(call[1] for call in calls if call[0] not in (PUT, EFFECT)):
+            theirs = [call for call in calls if call[1] in called]
+            failure, _, effects = await self._in_turn(
+                [*called], lambda round_: self._run_calls(round_, theirs, {})
+            )
+            if failure is not None:
+                raise error_of(*failure)
+            calls = [call for call in calls if call[1] not in called]
+            calls += [[EFFECT, key, False, *rest] for key, *rest in effects]
+        self._checked_round().add(calls, token)
+        assert self._seat is not None
+        self._seat.writes, self._seat.is_aboard = bool(calls or token), True
+
+    async def _arrive(self) -> None:
+        """End its turn, and return once all that it has seen and added is committed. Raises: Restart."""
+        assert self._seat is not None
+        if not self._seat.is_aboard:
+            self._checked_round()
+            self._seat.is_aboard = True
+        self._leave()
+        await self._seat.ended

@@ -1,0 +1,206 @@
+"""Contended transactions: shared commits, the leader's queue, and callers that give up."""
+
+import pytest
+import trio
+
+from multiraft import OutcomeUnknown
+from multiraft.ranges import Abort, Conflict, function
+from multiraft.ranges.requests.proposer import Proposer
+from multiraft.ranges.transactions import convoy
+from tests.ranges.hosts import FUNCTIONS, add, lease, listed, pending, push
+from tests.ranges.simulated_cluster import outcome_of, simulated
+
+pytestmark = pytest.mark.slow
+
+
+@function("swap")
+def swap(item, version):
+    if item.version != version:
+        raise Abort
+    item.value = b"swapped"
+
+
+async def bump(tx, keys=(b"a",)):
+    for key in keys:
+        tx.put(key, b"%d" % (total := int(await tx.get(key) or 0) + 1))
+    return total
+
+
+async def together(*jobs):
+    async def run(at, job):
+        results[at] = await outcome_of(job)
+
+    results = [None] * len(jobs)
+    async with trio.open_nursery() as nursery:
+        for each in enumerate(jobs):
+            nursery.start_soon(run, *each)
+    return results
+
+
+async def hot_database(fleet, hosts=1):
+    """With two hosts it has no replica."""
+    db = (await fleet.start(hosts, [b"m"], functions=[*FUNCTIONS, swap]))[-1].server
+    await db.put(b"a", b"0")
+    db._local.coordinator.convoys.contention.heat(b"a", trio.current_time())
+    return db
+
+
+@pytest.mark.parametrize("hosts", [1, 2])
+@simulated
+async def test_contending_transactions_share_commits(fleet, hosts):
+    first, *_ = started = await fleet.start(hosts, [b"m"], functions=FUNCTIONS)
+    db = started[-1].server
+    assert sorted(await together(*(db.transact(bump, (b"a", b"z")) for _ in range(20)))) == [*range(1, 21)]
+    before = first.node.host.group(1).applied
+    assert sorted(await together(*(db.transact(bump, (b"a", b"z")) for _ in range(50)))) == [*range(21, 71)]
+    assert first.node.host.group(1).applied - before < 10
+
+
+@simulated
+async def test_each_kind_of_body_gets_its_own_outcome_in_a_convoy(fleet):
+    db = await hot_database(fleet)
+
+    async def body(tx, kind):
+        total = await bump(tx)
+        if kind == "raises":
+            raise Abort
+        if kind == "call fails":
+            tx.call(add, b"z", -1)
+        elif kind == "slow":
+            await trio.sleep(1)
+        elif kind == "scans":
+            await tx.scan(b"", None)
+        elif kind == "large":
+            tx.put(b"large", bytes(500_000))
+        elif kind == "previews":
+            for _ in range(20):
+                await tx.preview(push, b"loop", b"")
+        tx.call(push, b"order", b"%d" % total)
+        return total
+
+    kinds = ["plain", "raises", "previews", "call fails", "slow", "scans", "large"] * 3
+    results = await together(*(db.transact(body, kind) for kind in kinds))
+    assert [type(each) is Abort for each in results] == [kind in ("raises", "call fails") for kind in kinds]
+    assert sorted(each for each in results if type(each) is int) == [*range(1, 16)]
+    assert await db.query(listed, b"order") == [b"%d" % n for n in range(1, 16)]
+    assert len(await db.query(listed, b"loop")) == 60
+
+
+@simulated
+async def test_riders_do_not_mistake_a_version_or_outlive_an_expiry(fleet):
+    db = await hot_database(fleet)
+    version = (await db.watch(b"a")).version
+    results = await together(*(db.transact(lambda tx: tx.preview(swap, b"a", version)) for _ in range(5)))
+    assert results.count(None) == 1
+
+    async def take(tx):
+        if await tx.get(b"a") != b"taken":
+            await tx.preview(lease, b"a", b"taken", 20)
+        await trio.sleep(0.01)
+
+    async def read_later():
+        await trio.sleep(0.1)
+        return await db.transact(lambda tx: tx.get(b"a"))
+
+    async def linger(tx):
+        await tx.get(b"a")
+        await trio.sleep(0.15)
+
+    async def linger_next():
+        await trio.sleep(0.005)
+        await db.transact(linger)
+
+    assert (await together(db.transact(take), linger_next(), read_later()))[-1] is None
+
+
+@pytest.mark.parametrize("applied", [False, True])
+@simulated
+async def test_no_rider_reports_anything_before_the_commit_is_known(fleet, applied, monkeypatch):
+    db, real = await hot_database(fleet), Proposer.write
+
+    async def write(proposer, entry, age=None):
+        monkeypatch.undo()
+        if applied:
+            await real(proposer, entry, age)
+        raise OutcomeUnknown("the reply was lost")
+
+    async def complain(tx):
+        await trio.sleep(0.0001)
+        raise Abort(await tx.get(b"a"))
+
+    monkeypatch.setattr(Proposer, "write", write)
+    *writers, reader = await together(db.transact(bump), db.transact(bump), db.transact(complain))
+    assert all(isinstance(each, OutcomeUnknown) for each in writers)
+    assert reader.value == await db.get(b"a") == (b"2" if applied else b"0")
+
+
+@simulated
+async def test_idempotency_keys_in_a_shared_commit_apply_once(fleet):
+    db = await hot_database(fleet)
+
+    def send(name):
+        return db._local.coordinator.transact(bump, db._local.token(name, b"a", b""))
+
+    first = await together(*map(send, "xyzx"))
+    assert (sorted(first[:3]), first[3]) == ([1, 2, 3], first[0])
+    assert await together(*map(send, "wyz")) == [4, *first[1:3]]
+    assert await db.get(b"a") == b"4"
+
+
+@simulated
+async def test_a_full_convoy_refuses_at_once(fleet, monkeypatch):
+    monkeypatch.setattr(convoy, "WAITING_MAX", 5)
+    db = await hot_database(fleet)
+    results = await together(*(db.transact(bump) for _ in range(8)))
+    assert sum(isinstance(each, Conflict) for each in results) == 3
+    assert await db.get(b"a") == b"5"
+
+
+@simulated
+async def test_a_batch_over_several_ranges_starts_no_task_and_leaves_its_hot_key_unlocked(fleet, monkeypatch):
+    db = (await fleet.start(1, [b"g", b"p"], functions=FUNCTIONS))[0].server
+    await db.batch([(add, key, 1) for key in (b"a", b"h", b"z")])
+    await trio.sleep(3)
+    nursery = db._local.sender.tasks.nursery
+    monkeypatch.setattr(nursery, "start_soon", None)
+    results = await together(
+        *(db.batch([(add, b"a%d" % n, 1), (add, b"h%d" % n, 1), (add, b"z", 1)]) for n in range(20))
+    )
+    monkeypatch.undo()
+    assert sorted(each[2] for each in results) == [*range(2, 22)]
+
+
+@simulated
+async def test_a_prepare_cannot_overtake_an_older_one_that_waits(fleet):
+    """The old one waits for one key, and young ones that see no lock keep taking the other."""
+    db = (await fleet.start(1, [b"m"], functions=FUNCTIONS))[0].server
+    await db.put(b"a", b"0")
+    coordinator, new_id = db._local.coordinator, db._local.sender.proposer.new_id
+
+    async def hold():
+        with coordinator._new_attempt(new_id()) as attempt:
+            await attempt.lock([b"y"])
+            await trio.sleep(0.5)
+
+    async def after(seconds, *keys):
+        await trio.sleep(seconds)
+        return (await db.batch([(add, key, 1) for key in keys], idempotency_key=keys[0]))[-1]
+
+    assert await together(hold(), after(0.1, b"a", b"y", b"z"), after(0.2, b"b", b"z")) == [None, 1, 2]
+
+
+@simulated
+async def test_a_queued_lock_is_dropped_when_its_caller_has_gone(fleet):
+    leader, other = await fleet.start(2, functions=FUNCTIONS)
+    local = other.server._local
+    await other.server.put(b"a", b"0")
+    with local.coordinator._new_attempt(local.sender.proposer.new_id()) as holder:
+        await holder.lock([b"a"])
+        with (
+            trio.move_on_after(0.1),
+            local.coordinator._new_attempt(local.sender.proposer.new_id()) as waiter,
+        ):
+            await waiter.lock([b"a"])
+        await trio.sleep(0.1)
+    await trio.sleep(0.3)
+    assert not any(each.locks for each in pending(leader.server))
