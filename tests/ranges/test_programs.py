@@ -21,6 +21,7 @@ from multiraft.kv.redis import sandbox
 from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session
 from multiraft.ranges import Abort, FunctionFailed, Seen, WatchConflict, function
+from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions import coordinator
@@ -117,6 +118,7 @@ class Program:
 
     def add_delays(self, monkeypatch):
         async def slow_propose(*arguments):
+            await in_task()
             await trio.sleep(self.delay_s())
             return await propose(*arguments)
 

@@ -15,6 +15,7 @@ from multiraft.host.calls import Later
 from multiraft.ranges import Seen, UnknownFunction, WatchConflict, function
 from multiraft.ranges.feeds import pages
 from multiraft.ranges.requests import expiry, housekeeping, replica
+from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.long_polls import CHECK_S
 from multiraft.ranges.requests.proposer import Proposer
 from tests.ranges.hosts import FUNCTIONS, add, lease, listed, push, until
@@ -84,6 +85,7 @@ async def start(fleet, count):
 @simulated
 async def test_reads_wait_for_the_intents_of_an_acknowledged_write(fleet, monkeypatch):
     async def slowly(*arguments):
+        await in_task()
         await trio.sleep(0.5)
         await resolve(*arguments)
 
@@ -315,6 +317,7 @@ async def test_a_feed_that_ends_waits_for_intents_behind_a_boundary_that_it_does
     fleet, monkeypatch, change
 ):
     async def late(*arguments):
+        await in_task()
         await trio.sleep(1.5)
         await resolve(*arguments)
 
