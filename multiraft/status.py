@@ -199,8 +199,8 @@ class HostHealth:
         """The overall health.
 
         `failing` if a group is leaderless or stopped, or the host is stalled or not serving. `degraded` if a
-        replica is missing, the disk is full, a peer is stalled, a clock is wrong or a certificate has
-        expired.
+        replica is missing or differs, the disk is full, a peer is stalled, a clock is wrong or a certificate
+        has expired.
         """
         if self.without_leader or self.stopped or self.serves_nothing or self.stalled:
             return "failing"

@@ -19,6 +19,7 @@ import attrs
 import trio
 
 from multiraft.errors import MultiraftError
+from multiraft.groups.checks import is_inconsistent
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.waiters import TaskWaiter
@@ -177,11 +178,14 @@ class _Look:
         self._leading: Counter[Peer | None] = Counter()
         self._lags = dict.fromkeys(LAGS, 0)
         self._lag_entries = 0
+        self._inconsistent: list[int] = []
 
     def at(self, group: Group) -> None:
         if group.failed is not None:
             self._found(group, [Trouble.STOPPED], None, ())
             return
+        if group.meta.suspects and is_inconsistent(group):
+            self._inconsistent.append(group.id)
         found = []
         since_s = None
         if not group.raft.leader:
@@ -261,6 +265,7 @@ class _Look:
             ranges=tuple(islice(_ranges(self._troubles), RANGES_MAX)),
             lags=self._lags,
             lag_entries=self._lag_entries,
+            inconsistent=tuple(sorted(self._inconsistent)),
         )
 
 
