@@ -2,9 +2,8 @@
 
     python bench/figures.py [--quick] [--fresh] [--groups-max 1000] [--only throughput]
 
-Everything goes to results/, one line of JSON a row, with the machine and the date. Takes about two
-hours on an idle machine, most of it for `spread` and `moves`; more with ten thousand groups. `--quick`
-makes one short run of each row. Close everything else before.
+Everything goes to results/, one line of JSON a row, with the machine and the date. Takes about an
+hour on an idle machine. `--quick` makes one short run of each row. Close everything else before.
 """
 
 from __future__ import annotations
@@ -25,12 +24,10 @@ QUESTIONS = (
     "many",
     "restart",
     "fairness",
-    "spread",
-    "moves",
-    "uneven",
     "planner",
     "routes",
-    "ranges",
+    "postgres",
+    "writers",
     "ycsb",
     "peers",
     "scaling",
@@ -55,12 +52,9 @@ QUICK = {
     "many": ("--seconds", "5"),
     "scaling": ("--runs", "1", "--seconds", "3"),
     "peers": ("--runs", "1", "--seconds", "3"),
-    "spread": ("--groups", "100", "--still", "10"),
-    "moves": ("--runs", "1", "--groups", "100", "--seconds", "10"),
-    "uneven": ("--groups", "100", "--seconds", "15"),
     "planner": ("--runs", "1"),
     "routes": ("--writes", "100"),
-    "ranges": ("--hosts", "3", "--ranges", "32", "--seconds", "5"),
+    "postgres": ("--runs", "1"),
     "ycsb": ("--runs", "1", "--seconds", "3"),
 }
 

@@ -20,7 +20,7 @@ from typing import Any
 
 import attrs
 
-from multiraft.cli.lab.machine import jiffies, machine, processor_times
+from multiraft.cli.lab.machine import jiffies, machine
 
 ROOT = Path(__file__).resolve().parents[1]
 RESULTS = ROOT / "bench" / "results"
@@ -64,18 +64,6 @@ class Others:
         spent = (total - self._all) * self._tick
         others = (busy - self._busy) * self._tick - (_own_cpu_s() - self._own)
         return max(0.0, 100 * others / spent) if spent else 0.0
-
-
-class Stolen:
-    """For how long cores had work and the hypervisor did not run them. Known while hosts still run."""
-
-    def __init__(self) -> None:
-        self._before = processor_times()
-
-    def percent(self) -> float:
-        """Of all cores together, since this object was made."""
-        spent = [now - before for now, before in zip(processor_times(), self._before, strict=True)]
-        return 100 * spent[-1] / max(1, sum(spent))
 
 
 def _own_cpu_s() -> float:

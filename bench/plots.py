@@ -9,14 +9,13 @@ bytes, so a plot changes only when a figure did.
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from bench.measure import RESULTS, ROOT
+from bench.measure import ROOT
 from bench.tables import Line, newest, prune_results, write_tables
 
 try:
@@ -30,7 +29,7 @@ from matplotlib.ticker import FixedLocator, FuncFormatter, LogLocator, NullLocat
 
 PLOTS = ROOT / "bench" / "plots"
 OURS, BARE, THIRD, FOURTH = "#1f5fa8", "#9a9a9a", "#c2571a", "#3b8b4b"
-HOST_COLORS = (OURS, THIRD, FOURTH, "#8a5ab5", "#b58a1a", "#4a4a4a", "#c2569b")
+
 
 Axes = Any
 Point = tuple[float, dict[str, float]]
@@ -182,42 +181,6 @@ def rate() -> Any:
     return figure
 
 
-def spread() -> Any:
-    """What each host carried and led, second by second, and what clients noticed."""
-    samples = json.loads((RESULTS / "spread.json").read_text(encoding="utf-8"))
-    figure, (copies, leading, late) = plt.subplots(
-        3, 1, figsize=(8, 6.4), sharex=True, layout="constrained", height_ratios=(3, 3, 2)
-    )
-    hosts = sorted({number for each in samples for number in each["copies"]}, key=int)
-    for number, color in zip(hosts, HOST_COLORS, strict=False):
-        for axes, what in ((copies, "copies"), (leading, "leading")):
-            # Who has just begun to lead the directory knows of no leaders yet.
-            known = [each for each in samples if number in each[what] and any(each[what].values())]
-            found = [(each["at_s"], each[what][number]) for each in known]
-            axes.plot(*zip(*found, strict=True), color=color, linewidth=1.8, label=f"host {number}")
-    found = [(each["at_s"], each["p99_ms"]) for each in samples if each["p99_ms"] is not None]
-    late.plot(*zip(*found, strict=True), color=OURS, linewidth=1.2)
-    late.set(ylabel="p99 of writes, ms", yscale="log", xlabel="seconds")
-    round_ticks(late.yaxis, full)
-    copies.set(title="Rebalancing, repair and drain", ylabel="replicas")
-    leading.set(ylabel="groups led")
-    part = samples[0]["part"]
-    for each in samples:
-        if each["part"] != part:
-            part = each["part"]
-            for axes in (copies, leading, late):
-                axes.axvline(each["at_s"], color=BARE, linewidth=1, linestyle=":")
-            place = (each["at_s"], 1.0)
-            copies.annotate(
-                part, place, xycoords=("data", "axes fraction"), fontsize=8, va="top", rotation=90
-            )
-    figure.legend(
-        handles=copies.get_lines()[: len(hosts)], fontsize=8.5, loc="outside lower center", ncols=len(hosts)
-    )
-    copies.margins(y=0.15)
-    return figure
-
-
 NAMES = {"PySyncObj": "PySyncObj, nothing synced to disk"}
 
 
@@ -271,39 +234,12 @@ def peers() -> Any:
     return figure
 
 
-def ranges() -> Any:
-    """One range becomes many and one again: how many there are, and what clients get, second by second."""
-    rows = [line["row"] for line in newest("ranges")]
-    figure, columns = plt.subplots(
-        3, len(rows), figsize=(8.4, 6), sharex="col", sharey="row", squeeze=False, layout="constrained"
-    )
-    for row, (top, middle, bottom) in zip(rows, columns.T, strict=True):
-        path = RESULTS / f"ranges-{row['hosts']}.json"
-        seconds = json.loads(path.read_text(encoding="utf-8"))
-        counts, operations, p50, p99 = zip(*seconds, strict=True)
-        times = range(len(seconds))
-        top.step(times, counts, color=OURS, linewidth=1.8)
-        top.set(title=f"{row['hosts']} hosts: ranges", yscale="log")
-        measured_ticks(top.yaxis, (1, 4, 16, 64, 256))
-        middle.plot(times, operations, color=OURS, linewidth=1.4)
-        middle.set(title="Operations per second", ylim=(0, None))
-        middle.yaxis.set_major_formatter(FuncFormatter(short))
-        bottom.plot(times, p50, color=OURS, linewidth=1.4, label="p50")
-        bottom.plot(times, p99, color=THIRD, linewidth=1.4, label="p99")
-        bottom.set(title="Latency in milliseconds", yscale="log", xlabel="seconds")
-        round_ticks(bottom.yaxis, full)
-        bottom.legend(fontsize=8.5, loc="upper right")
-    return figure
-
-
 DRAWN: dict[str, tuple[str, Callable[[], Any]]] = {
     "latency": ("throughput", latency),
     "rate": ("rate", rate),
     "idle": ("idle", idle),
-    "spread": ("spread", spread),
     "peers": ("peers", peers),
     "scaling": ("scaling", scaling),
-    "ranges": ("ranges", ranges),
 }
 """File name: the question whose figures it shows, and who draws it."""
 

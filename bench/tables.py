@@ -239,79 +239,6 @@ def rate(lines: Sequence[Line]) -> str:
     return table(head, rows)
 
 
-def hosts_come_and_go(lines: Sequence[Line]) -> str:
-    rows = [
-        [
-            line["row"]["part"],
-            cell(line, "seconds", " s"),
-            cell(line, "copies_moved"),
-            cell(line, "copies_least"),
-            cell(line, "copies_uneven", " %"),
-            cell(line, "leaders_uneven", " %"),
-            cell(line, "p50_ms", " ms"),
-            cell(line, "p99_ms", " ms"),
-            cell(line, "stolen_percent", " %"),
-            cell(line, "calm_p99_ms", " ms"),
-            cell(line, "failed"),
-            cell(line, "led_for_s", " s"),
-        ]
-        for line in lines
-    ]
-    head = ["", "settled after", "replicas moved", "for an even spread", "replica skew", "leader skew"]
-    return table(
-        [*head, "p50 of writes", "p99", "steal", "p99 at low steal", "failed", "leaders moved in"], rows
-    )
-
-
-def moves(lines: Sequence[Line]) -> str:
-    names = ("seconds", "usual_p99_ms", "p99_ms", "p99_times", "usual_stolen_percent", "stolen_percent")
-    rows = [[line["row"]["part"], *(spread(line, each) for each in (*names, "failed"))] for line in lines]
-    head = ["", "settled after, s", "p99 before, ms", "p99 during", "ratio", "steal before, %"]
-    return table([*head, "steal during", "failed"], rows)
-
-
-def uneven(lines: Sequence[Line]) -> str:
-    rows = [
-        [
-            "sigma {sigma:g}: {part}".format_map(line["row"]),
-            *(cell(line, each) for each in ("per_second", "copies_moved")),
-            *(cell(line, f"{each}_uneven", " %") for each in ("copies", "leaders", "load")),
-            cell(line, "failed"),
-        ]
-        for line in lines
-    ]
-    head = ["", "writes/s", "replicas moved", "replica skew", "leader skew", "load skew"]
-    return table([*head, "failed"], rows)
-
-
-def ranges(lines: Sequence[Line]) -> str:
-    """A row for each part of a run."""
-    rows = []
-    for line in lines:
-        row = line["row"]
-        each = f", {row['percent']:g} % of a core each" if row["percent"] else ""
-        for name, part, took in (
-            ("one range", "before", ""),
-            ("splitting", "dividing", "divided_s"),
-            ("rebalancing", "spreading", "spread_s"),
-            (f"{row['ranges']:,} ranges", "many", ""),
-            ("merging", "uniting", "united_s"),
-            ("one range again", "after", ""),
-        ):
-            if f"{part}_per_s" not in line["figures"]:
-                continue
-            rows.append(
-                [
-                    f"{row['hosts']} hosts{each}: {name}",
-                    cell(line, took, " s") if took else "",
-                    spread(line, f"{part}_per_s"),
-                    cell(line, f"{part}_cpu_us"),
-                    cell(line, f"{part}_ms_max", " ms"),
-                ]
-            )
-    return table(["", "took", "operations/s", "CPU-µs, all hosts", "slowest"], rows)
-
-
 def routes(lines: Sequence[Line]) -> str:
     names = ("p5_ms", "p5_more_ms", "p50_ms", "p50_more_ms", "staying_p50_ms", "staying_p50_more_ms")
     rows = [[line["row"]["host"], *(spread(line, name) for name in names)] for line in lines]
@@ -403,6 +330,33 @@ def transactions(lines: Sequence[Line]) -> str:
     )
 
 
+def postgres(lines: Sequence[Line]) -> str:
+    return columns(
+        lines,
+        "workload, callers",
+        "{workload}, {callers}",
+        postgres_per_second="PostgreSQL, operations/s",
+        one_per_second="multiraft, one client",
+        one_ratio="ratio",
+        spread_per_second="spread",
+        spread_ratio="ratio",
+    )
+
+
+def writers(lines: Sequence[Line]) -> str:
+    return columns(
+        lines,
+        "load",
+        "{load}",
+        fixed_per_second="fixed leaders, writes/s",
+        follow_per_second="following",
+        ratio="ratio",
+        fixed_cpu_us="fixed leaders, CPU-µs",
+        follow_cpu_us="following",
+        follow_led="ranges led by the writer",
+    )
+
+
 def data_types(lines: Sequence[Line]) -> str:
     tables = []
     if rates := [line for line in lines if "pipeline" in line["row"]]:
@@ -458,12 +412,10 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "many": many,
     "restart": restart,
     "fairness": fairness,
-    "spread": hosts_come_and_go,
-    "moves": moves,
-    "uneven": uneven,
     "planner": planner,
     "routes": routes,
-    "ranges": ranges,
+    "postgres": postgres,
+    "writers": writers,
     "ycsb": ycsb,
     "transactions": transactions,
     "types": data_types,
@@ -479,15 +431,10 @@ PAGES: dict[Path, dict[str, Callable[[Sequence[Line]], str]]] = {README: TABLES}
 """Which tables each page has."""
 
 
-def shown(question: str) -> list[Line]:
-    """Return the results that the tables are built from."""
-    return last_run(question) if question == "spread" else newest(question)
-
-
 def prune_results() -> None:
     """Delete results that newer ones have superseded."""
     for question in TABLES:
-        if lines := shown(question):
+        if lines := newest(question):
             text = "".join(f"{json.dumps(line)}\n" for line in lines)
             (RESULTS / f"{question}.jsonl").write_text(text, encoding="utf-8")
 
@@ -501,7 +448,7 @@ def filled_in(page: Path) -> str:
         if place < 0:
             raise ValueError(f"{page} has no {begin}")
         until = text.index(end, place)
-        lines = shown(question)
+        lines = newest(question)
         body = f"{make(lines)}\n\n{taken(lines)}" if lines else "Nothing was recorded yet."
         text = f"{text[:place]}{begin}\n{body}\n{text[until:]}"
     return text

@@ -24,7 +24,13 @@ def request(key: bytes, payload: int, address: str = "localhost") -> bytes:
 
 @asynccontextmanager
 async def open_store(
-    folder: str, groups: int, keys: Sequence[str] = HTTP_KEYS, *, redis: bool = False
+    folder: str,
+    groups: int,
+    keys: Sequence[str] = HTTP_KEYS,
+    *,
+    redis: bool = False,
+    flags: Sequence[str] = (),
+    settings: Sequence[str] = (),
 ) -> AsyncIterator[Servers]:
     """Three hosts whose ranges are cut by `keys`; with `redis`, the addresses are those for Redis' clients.
 
@@ -38,9 +44,10 @@ async def open_store(
     commands = {
         f"{folder}/store{number}.log": (
             *(("env", f"MULTIRAFT_KV_BOUNDARIES={json.dumps(cuts)}") if cuts else ()),
+            *("env", *settings),
             *(sys.executable, "-m", "multiraft", "serve", "--listen", host, "--http", http),
             *("--data-dir", f"{folder}/store{number}", "--peers", ",".join(hosts)),
-            *("--cluster-id", "bench", "--redis", door),
+            *("--cluster-id", "bench", "--redis", door, *flags),
         )
         for number, (host, http, door) in enumerate(zip(hosts, https, doors, strict=True))
     }

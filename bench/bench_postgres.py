@@ -1,0 +1,170 @@
+"""What does a Python service get from multiraft, and from replicated PostgreSQL?
+
+    python bench/bench_postgres.py [--only put hot] [--callers 64] [--seconds 3] [--runs 3] [--record]
+
+One asyncio process works on 10,000 accounts, through `aio.connect` or asyncpg. Both clusters stay up and take
+turns. "spread" divides the callers among three clients, one for each host. The totals are checked at the end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import asyncpg
+import psutil
+import trio
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from bench.measure import ROOT, Bench, Figures, Missing, Row, RunFailed, arguments, percentile, summed_up
+from bench.peers.bank import add
+from bench.peers.postgres import open_postgres
+from bench.peers.processes import Servers
+from bench.peers.store import open_store
+from multiraft import aio
+from multiraft.cli.scratch import scratch_folder
+
+ACCOUNTS, RANGES = 10_000, 16
+WORKLOADS = ("get", "put", "call", "batch", "transact", "hot")
+NOTE = bytes(16)
+SCHEMA = f"""
+create table accounts (id int primary key, balance bigint default 0, note bytea);
+insert into accounts select generate_series(0, {ACCOUNTS - 1});
+create function transfer(a int, b int) returns void language plpgsql as $$ begin
+  update accounts set balance = balance - 1 where id = a;
+  update accounts set balance = balance + 1 where id = b;
+end $$;
+analyze accounts;
+"""
+
+
+def key(account: int) -> bytes:
+    return b"%05d" % account
+
+
+def changes(workload: str, a: int, b: int) -> list[tuple[int, int]]:
+    return [(0, 1)] if workload == "hot" else [(a, -1), (b, 1)]
+
+
+async def read_and_write(tx: Any, amounts: list[tuple[int, int]]) -> None:
+    for account, amount in amounts:
+        tx.put(key(account), b"%d" % (int(await tx.get(key(account))) + amount))
+
+
+async def on_multiraft(db: Any, workload: str, a: int, b: int) -> None:
+    if workload == "get":
+        int(await db.get(key(a)))
+    elif workload == "put":
+        await db.put(key(a) + b"/note", NOTE)
+    elif workload == "call":
+        await db.call(add, key(a), 1)
+    elif workload == "batch":
+        await db.batch([(add, key(a), -1), (add, key(b), 1)])
+    else:
+        await db.transact(read_and_write, changes(workload, a, b))
+
+
+async def on_postgres(link: Any, workload: str, a: int, b: int) -> None:
+    if workload == "get":
+        int(await link.fetchval("select balance from accounts where id = $1", a))
+    elif workload == "put":
+        await link.execute("update accounts set note = $2 where id = $1", a, NOTE)
+    elif workload == "call":
+        await link.fetchval("update accounts set balance = balance + 1 where id = $1 returning balance", a)
+    elif workload == "batch":
+        await link.execute("select transfer($1, $2)", a, b)
+    else:
+        async with link.transaction():
+            for account, amount in changes(workload, a, b):
+                old = await link.fetchval("select balance from accounts where id = $1 for update", account)
+                await link.execute("update accounts set balance = $2 where id = $1", account, old + amount)
+
+
+class System:
+    """`added`: the sum of all balances, by the operations that have returned."""
+
+    def __init__(self, operation: Any, pids: Sequence[int]) -> None:
+        self._operation, self._servers, self.added = operation, [*map(psutil.Process, pids)], 0
+
+    def _cpu_s(self) -> float:
+        return sum(sum(each.cpu_times()[:4]) for top in self._servers for each in [top, *top.children()])
+
+    async def measure(self, links: Sequence[Any], workload: str, callers: int, seconds: float) -> Figures:
+        async def call_in_turn(link: Any) -> None:
+            while (sent := time.perf_counter()) < began + seconds:
+                # In order, or PostgreSQL's transfers would deadlock.
+                await self._operation(link, workload, *sorted(random.sample(range(ACCOUNTS), 2)))
+                latencies.append(time.perf_counter() - sent)
+
+        latencies: list[float] = []
+        servers_s, client_s, began = self._cpu_s(), time.process_time(), time.perf_counter()
+        await asyncio.gather(*(call_in_turn(links[each % len(links)]) for each in range(callers)))
+        count = len(latencies)
+        self.added += count * (workload in ("call", "hot"))
+        return {
+            "per_second": count / (time.perf_counter() - began),
+            "client_cpu_us": (time.process_time() - client_s) / count * 1e6,
+            "server_cpu_us": (self._cpu_s() - servers_s) / count * 1e6,
+            "p50_ms": 1e3 * percentile(sorted(latencies), 0.5),
+        }
+
+
+async def compare(options: Any, store: Servers, url: str, pids: list[int]) -> list[tuple[Row, list[Figures]]]:
+    ours, theirs = System(on_multiraft, [each.pid for each in store.processes]), System(on_postgres, pids)
+    rows: list[tuple[Row, list[Figures]]] = []
+    async with AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(aio.connect([each])) for each in store.addresses]
+        links = [await asyncpg.connect(url) for _ in range(options.callers)]
+        for link in links:
+            stack.callback(link.terminate)
+        await links[0].execute(SCHEMA)
+        for first in range(0, ACCOUNTS, 500):
+            await clients[0].batch([(add, key(each), 0) for each in range(first, first + 500)])
+        turns = {
+            "postgres": partial(theirs.measure, links),
+            "one": partial(ours.measure, clients[:1]),
+            "spread": partial(ours.measure, clients),
+        }
+        for workload in options.only:
+            runs: list[Figures] = []
+            for _ in range(options.runs):
+                run: dict[str, float] = {}
+                for name, turn in turns.items():
+                    found = await turn(workload, options.callers, options.seconds)
+                    run |= {f"{name}_{figure}": value for figure, value in found.items()}
+                    run[f"{name}_ratio"] = found["per_second"] / run["postgres_per_second"]
+                runs.append(run)
+            rows.append(({"workload": workload, "callers": options.callers}, runs))
+        total = sum([int(value) async for name, value in clients[0].scan() if name.isdigit()])
+        totals = total, await links[0].fetchval("select sum(balance) from accounts")
+    if totals != (ours.added, theirs.added):
+        raise RunFailed(f"the totals are {totals}, and should be {ours.added, theirs.added}")
+    return rows
+
+
+async def main(options: Any) -> None:
+    bench, keys = Bench("postgres", options), [key(each).decode() for each in range(ACCOUNTS)]
+    with scratch_folder("bench") as folder, open_postgres() as postgres:
+        async with open_store(folder, RANGES, keys, flags=("--functions", "bench.peers.bank")) as store:
+            rows = await trio.to_thread.run_sync(asyncio.run, compare(options, store, *postgres))
+    for row, runs in rows:
+        bench.keep(row, summed_up(runs))
+
+
+if __name__ == "__main__":
+    parser = arguments(__doc__, seconds=3)
+    parser.add_argument("--only", choices=WORKLOADS, nargs="+", default=WORKLOADS)
+    parser.add_argument("--callers", type=int, choices=range(1, 91), metavar="1..90", default=64)
+    os.chdir(ROOT)  # the hosts import their function from there
+    try:
+        trio.run(main, parser.parse_args())
+    except (Missing, RunFailed) as error:
+        sys.exit(str(error))
