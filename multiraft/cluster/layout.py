@@ -36,6 +36,8 @@ class HostView(NamedTuple):
     """Such a host is not ready, and yet its copies may move: that is how it gets rid of some."""
     balances_leaders: bool = True
     """`HostConfig.balance_leaders`."""
+    writes: AbstractSet[int] = frozenset()
+    """Groups that it writes nearly alone, and has the CPU to lead (writers.py)."""
 
     @property
     def takes_part(self) -> bool:

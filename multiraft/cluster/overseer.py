@@ -13,7 +13,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from math import inf
+from math import ceil, inf
 from time import thread_time
 from typing import Any, Final
 
@@ -44,12 +44,13 @@ from multiraft.cluster.reconciler import Reconciler, propose
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.splitter import Splitter
-from multiraft.cluster.standing import leads, present, reclaim_leaders
+from multiraft.cluster.standing import hand_over, leads, placed_by_hand, present, reclaim_leaders
 from multiraft.cluster.status import ClusterStatus, Judged, status_of
 from multiraft.cluster.table import GroupRow, HostState, Table
 from multiraft.cluster.uniter import Uniter
 from multiraft.cluster.views import Views, host_views, small_neighbours
 from multiraft.cluster.voters import lacks_voters
+from multiraft.cluster.writers import NOTHING, Writing
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
@@ -61,10 +62,11 @@ REPORT: Final = "cluster-report"
 OVERVIEW: Final = "cluster-overview"
 COPIES: Final = "cluster-copies"
 LEAD: Final = "lead"
+FOLLOW: Final = "follow"
 CALLS_PROTOCOL: Final = 6
 """Hosts of this version of the protocol, and of later ones, take reports with `Report.calls` and more."""
 PLACEMENT_PROTOCOL: Final = 9
-"""The same for `Report.balances_leaders` and `Report.merges`."""
+"""The same for `Report.balances_leaders` and the fields after it."""
 PLAN_S: Final = 1.0
 """Between two rounds of the planner, while copies stay where they are."""
 PLANNING_SHARE: Final = 100
@@ -152,7 +154,10 @@ class Overseer:
         """As of the last report."""
         self._wakes, self._late_s = 0, 0.0
         """How often a task was woken since the last report, and by how much too late in all."""
+        self._measured = 0.0, 0.0
+        """The time and this thread's CPU time at the last report."""
         router.register(LEAD, _lead)
+        router.register(FOLLOW, _follow)
         self._host.answer(COPIES, self._copies)
         self._host.answer(REPORT, self._reported)
         self._host.answer(OVERVIEW, self._asked)
@@ -292,7 +297,15 @@ class Overseer:
             {} if is_old else self._splitter.hot,
             self._host.config.balance_leaders or not is_current,
             merges,
+            self._writing(directory) if is_current else NOTHING,
         )
+
+    def _writing(self, directory: Group) -> Writing:
+        (since, cpu_s), self._measured = self._measured, (trio.current_time(), thread_time())
+        span_s = max(self._measured[0] - since, AGAIN_S)
+        written, self._router.written = self._router.written, {}
+        rates = {group: ceil(count / span_s) for group, count in written.items()}
+        return Writing(rates, round((self._measured[1] - cpu_s) / span_s, 2), placed_by_hand(directory))
 
     def _number_at(self, address: str) -> int:
         """Of the host that answers there. 0: it is none of the table's, or has another data folder."""
@@ -451,7 +464,8 @@ class Overseer:
                 if (source := table.hosts.get(leaders[group][0])) is not None:
                     self._router.answered(group, source.address, source.address)
                 begins_at = pace.next_at if paced else trio.current_time() + MOVING_S * handed / leaders_max
-                nursery.start_soon(self._hand_over, group, member, begins_at)
+                verb = FOLLOW if group in made.followed else LEAD
+                nursery.start_soon(self._hand_over, group, member, begins_at, verb)
                 handed += 1
                 if paced:
                     pace.began(1)
@@ -484,15 +498,15 @@ class Overseer:
             return min(copies, PLANNED_MAX), self._copies_pace.room
         return PLANNED_MAX, ROOM_MAX
 
-    async def _hand_over(self, group: GroupId, member: MemberId, begins_at: float) -> None:
+    async def _hand_over(self, group: GroupId, member: MemberId, begins_at: float, verb: str) -> None:
         await trio.sleep_until(begins_at)
         async with self._places:
-            await self._hand(group, member)
+            await self._hand(group, member, verb)
 
-    async def _hand(self, group: GroupId, member: MemberId) -> None:
+    async def _hand(self, group: GroupId, member: MemberId, verb: str) -> None:
         with trio.move_on_after(CALL_S):
             try:
-                await self._router.at_group(group, LEAD, member, again=True)
+                await self._router.at_group(group, verb, member, again=True)
             except HostClosed:
                 return
             except MultiraftError as error:
@@ -624,7 +638,12 @@ async def _lead(group: Group, member: Any) -> None:
     """Have a member lead the group, if it does not."""
     leader = group.leader
     if leader is None or leader.id != member:
-        await group.transfer_leadership(member)
+        await hand_over(group, member)
+
+
+async def _follow(group: Group, member: Any) -> None:
+    """`_lead`, unless an operator has placed the leader since the reports that the plan went by."""
+    await hand_over(group, member, yields=True)
 
 
 def _no_room(folder: str) -> str | None:

@@ -3,7 +3,8 @@
 Every plan lowers one score, which is compared part by part:
 
     copies missing or too many; copies that cannot arrive; copies on draining hosts; copies too close
-    together; leaders outside the preferred zones; small neighbours on different hosts; imbalance
+    together; leaders outside the preferred zones; leaders away from their writers; small neighbours on
+    different hosts; imbalance
 
 No later part may cost an earlier one, and what is moved for balance has to be worth more than the move. So
 the score only falls, and no group comes back to where it was. What is on its way counts as arrived: else each
@@ -18,6 +19,7 @@ from __future__ import annotations
 import random
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from itertools import chain
 from math import inf
 from typing import Final, NamedTuple
@@ -66,6 +68,7 @@ WHY: Final = (
     "spread replicas over failure domains",
 )
 DROPPED: Final = "remove an unneeded replica"
+FOLLOW: Final = "move a leader to its writer"
 
 
 class Plan(NamedTuple):
@@ -79,6 +82,8 @@ class Plan(NamedTuple):
     copies_left: int = 0
     """Copies that are to move before all is well: these, and those of rounds to come."""
     leaders_left: int = 0
+    followed: AbstractSet[GroupId] = frozenset()
+    """Groups that their writers are to lead."""
 
     @property
     def mends(self) -> bool:
@@ -150,6 +155,7 @@ class _Planner:
         self.leaders_mean = max(1.0, len(groups) / room)
         self.load_mean = max(LOAD_LEAST / report_s(settings), sum(self.load.values()) / room)
         self.ids = list(groups)
+        self.followed: set[GroupId] = set()
 
     def run(self) -> Plan:
         if not self.up:
@@ -160,6 +166,7 @@ class _Planner:
         )
         self.lead_elsewhere()
         self.lead_in_zones()
+        self.follow_writers()
         self.adopt()
         copies = max(copies, self.mend())
         self.gather()
@@ -167,7 +174,9 @@ class _Planner:
         self.balance_copies()
         plan = self.plan
         return plan._replace(
-            copies_left=max(copies, len(plan.hosts)), leaders_left=max(leaders, len(plan.leaders))
+            copies_left=max(copies, len(plan.hosts)),
+            leaders_left=max(leaders, len(plan.leaders)),
+            followed=self.followed,
         )
 
     def lacking(self, counts: Mapping[int, int], mean: float) -> int:
@@ -255,6 +264,28 @@ class _Planner:
                 if fit:
                     self.hand_over(group, self.best_leader(fit), "move a leader to a preferred zone")
 
+    def follow_writers(self) -> None:
+        """Balance ignores these leaderships, or it would move other ranges and replicas to offset them."""
+        for number in self.up:
+            host = self.hosts[number]
+            if not (host.ready and host.balances_leaders) or (
+                self.preferred and number not in self.preferred
+            ):
+                continue
+            for group in sorted(host.writes):
+                row = self.groups.get(group)
+                if row is None or not row.settled or row.is_alone or row.leader not in self.hosts:
+                    continue
+                if group in self.plan.leaders or not self.reaches_all(number, row):
+                    continue
+                if row.leader != number:
+                    if number not in self.successors(row) or not self.hosts[row.leader].balances_leaders:
+                        continue
+                    self.hand_over(group, number, FOLLOW)
+                self.followed.add(group)
+                self.leaders[number] -= 1
+                self.load[number] -= row.load * (1 - FOLLOWS)
+
     def leaves_zones(self, before: Sequence[int], after: Sequence[int]) -> bool:
         return not self.preferred.isdisjoint(before) and self.preferred.isdisjoint(after)
 
@@ -302,7 +333,7 @@ class _Planner:
             takers = {h for h in balancing if hosts[h].ready and not self.leaves_zones([source], [h])}
             for group in self.some(len(self.up)):
                 row = self.groups[group]
-                if row.leader != source or not row.settled:
+                if row.leader != source or not row.settled or group in self.followed:
                     continue
                 if group in self.plan.leaders or group in self.plan.hosts:
                     continue

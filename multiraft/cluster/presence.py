@@ -18,6 +18,7 @@ import attrs
 
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import HostState, Table
+from multiraft.cluster.writers import NOTHING, Writers, Writing
 from multiraft.types import GroupId
 
 REPORT_S_MAX: Final = 5.0
@@ -111,14 +112,15 @@ class Report:
     """`HostConfig.balance_leaders`."""
     merges: Mapping[GroupId, bool] = attrs.field(factory=dict)
     """Whether `check_merge` lets each range merge into its left neighbour, where the host has both."""
+    writing: Writing = NOTHING
 
     def encoded(self) -> list[Any]:
         loads = [round(load, 1) for load in self.leads.values()]
         reads = {group: round(rate, 1) for group, rate in self.reads.items()}
         later = [[*self.misses], [*self.calls], reads, self.led_bytes, dict(self.hot)]
         said = [self.misses, self.calls[0], reads, self.led_bytes is not None, self.hot]
-        later += [self.balances_leaders, dict(self.merges)]
-        said += [not self.balances_leaders, self.merges]
+        later += [self.balances_leaders, dict(self.merges), [*self.writing]]
+        said += [not self.balances_leaders, self.merges, self.writing != NOTHING]
         while said and not said.pop():  # earlier versions refuse a row that has more
             later.pop()
         return [
@@ -149,7 +151,8 @@ class Report:
         calls, total_ms = later[1] if later[1:] else (0, 0.0)
         reads = later[2] if later[2:] else {}
         added = tuple(misses), (calls, total_ms), reads, later[3] if later[3:] else None
-        return cls(number, not_ready, tuple(hears), leads, *load, *added, *later[4:7])
+        last = [*later[4:7], *(Writing(*each[:3]) for each in later[7:8])]
+        return cls(number, not_ready, tuple(hears), leads, *load, *added, *last)
 
 
 class Presence:
@@ -157,6 +160,7 @@ class Presence:
 
     def __init__(self, now: float) -> None:
         self.since = now
+        self.writers = Writers()
         self.reports: dict[int, Report] = {}
         """The last of each host, the oldest first."""
         self._heard: dict[int, float] = {}
@@ -191,7 +195,9 @@ class Presence:
         before = self.reports.pop(report.number, None)
         if before is not None:
             self._were_small |= dict.fromkeys({*before.small} - report.leads.keys(), now)
+            self.writers.took_over(report.number, report.leads.keys() - before.leads.keys())
         self.reports[report.number] = report
+        self.writers.hear(report.number, report.writing, report.late_ms, now)
         for group, accepted in report.merges.items():
             if accepted:
                 self._refused_at.pop(group, None)

@@ -9,8 +9,10 @@ from typing import Final, NamedTuple
 from multiraft.cluster.table import GroupRow
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
+from multiraft.messages import FOLLOWED, PLACED, PLANNED
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
+PLANNED_PROTOCOL: Final = 9
 GROUPS_NAMED_MAX: Final = 64
 TAGS: Final = 1 << 32
 """An epoch names its generation by the remainder of a division by this."""
@@ -153,3 +155,16 @@ def key_range(group: Group) -> KeyRange | None:
 def reclaim_leaders(group: Group, *, wanted: bool) -> None:
     """Set whether the group's host asks for its share of leaderships, if `balance_leaders` is on."""
     group.host.reclaims_leaders = wanted
+
+
+def placed_by_hand(group: Group) -> list[GroupId]:
+    """The groups of this group's host that `transfer_leadership` gave to it, or `step_down` took from it."""
+    return group.host.placed_by_hand()
+
+
+async def hand_over(group: Group, to: MemberId, *, yields: bool = False) -> None:
+    """`transfer_leadership` for the planner. `yields`: a leader that an operator has placed refuses."""
+    if yields and leads(group) and group.id in placed_by_hand(group):
+        return  # its own requests do not pass `gives_way`
+    context = FOLLOWED if yields else PLANNED
+    await group._transfer(to, context if group.older_host(PLANNED_PROTOCOL) is None else PLACED)

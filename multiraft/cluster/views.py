@@ -19,6 +19,7 @@ def host_views(
 ) -> dict[int, HostView]:
     """`room`: how many groups may be on their way to a host."""
     parted = presence.parted(now)
+    written = presence.writers.by_host(hosts.keys() - presence.silent, now)
     return {
         number: HostView(
             host.zone,
@@ -31,6 +32,7 @@ def host_views(
             room=room,
             burden=presence.burden(number, now),
             balances_leaders=number not in presence.reports or presence.reports[number].balances_leaders,
+            writes=written.get(number, frozenset()),
         )
         for number, host in hosts.items()
     }

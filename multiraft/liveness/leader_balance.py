@@ -31,10 +31,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from multiraft.groups.group import Group
-from multiraft.messages import NO_MEMBER, PLACED, WELCOME, Message
+from multiraft.messages import FOLLOWED, NO_MEMBER, PLACED, PLANNED, WELCOME, Message
 from multiraft.raft.core import RaftRole
 from multiraft.raft.progress import REPLICATE
-from multiraft.types import MemberId, Role, Term
+from multiraft.types import GroupId, MemberId, Role, Term
 
 SETTLE_TIMEOUTS: Final = 4
 """Election timeouts for which a host has been up, or has lost nothing, before it asks."""
@@ -63,6 +63,8 @@ class LeaderBalance:
         """Groups that were not looked at yet in this round."""
         self._placed: dict[Group, Term] = {}
         """At which term a member here was given the leadership by name."""
+        self._by_hand: set[Group] = set()
+        """Those of `_placed` that no planner chose."""
         self._declined: set[Group] = set()
         self._ours: set[Group] = set()
         """Groups that were here when the host was opened, were split off here, or were led here since."""
@@ -79,6 +81,7 @@ class LeaderBalance:
             self._ours.add(group)
         if self._placed.get(group) != raft.term:
             self._placed.pop(group, None)
+            self._by_hand.discard(group)
         if leads or not raft.leader or group.failed is not None or group in self._declined:
             self._missed.pop(group, None)
         elif group in self._ours and first_voter(group) == group.member_id:
@@ -103,6 +106,7 @@ class LeaderBalance:
         """The group has stopped here."""
         self._declined.discard(group)
         self._ours.discard(group)
+        self._by_hand.discard(group)
         self._missed.pop(group, None)
         self._placed.pop(group, None)
 
@@ -134,8 +138,13 @@ class LeaderBalance:
 
     def ordered(self, group: Group, message: Message) -> None:
         """Its leader has told the member here to take over, and it stands."""
-        if message.context == PLACED and group.raft.role is RaftRole.CANDIDATE:
+        if message.context in (PLACED, PLANNED, FOLLOWED) and group.raft.role is RaftRole.CANDIDATE:
             self._placed[group] = group.raft.term
+            if message.context == PLACED:
+                self._by_hand.add(group)
+
+    def placed_by_hand(self) -> list[GroupId]:
+        return sorted(group.id for group in self._by_hand | self._declined)
 
     def gives_way(self, group: Group, message: Message) -> bool:
         """Whether a leader here hands over to the sender, whose host has to answer. Who asks by itself may be
@@ -143,6 +152,8 @@ class LeaderBalance:
         raft = group.raft
         if raft.role is not RaftRole.LEADER:
             return True
+        if message.context == FOLLOWED and group in self._by_hand:
+            return False
         progress = raft.progress.get(message.sender)
         if message.context != WELCOME or progress is None:
             return message.sender == group.member_id or message.sender in group.successors()

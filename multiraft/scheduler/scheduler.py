@@ -465,6 +465,9 @@ class Scheduler(HostState):
         """Stay in touch with the host at an address, whoever it is: members may have moved there."""
         self.call_soon(partial(self._sender.look_at, address))
 
+    def placed_by_hand(self) -> list[GroupId]:
+        return self._balance.placed_by_hand()
+
     def declined(self, group: Group) -> None:
         """The member here was told to step down."""
         self._balance.declined(group)

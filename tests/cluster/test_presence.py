@@ -13,6 +13,7 @@ from multiraft.cluster.presence import CLOSING, STARTING, Presence, Report, repo
 from multiraft.cluster.settings import Settings
 from multiraft.cluster.table import GroupRow, HostRow, HostState, Table
 from multiraft.cluster.views import host_views, small_neighbours
+from multiraft.cluster.writers import Writing
 from multiraft.types import KeyRange
 
 SETTINGS = Settings(gone_after_s=60, ready_after_s=10)
@@ -294,7 +295,7 @@ def test_a_report_is_the_same_at_the_other_end() -> None:
     assert Report.decoded(sized.encoded()) == sized
     hot = attrs.evolve(report, hot={7: b"counter"})
     assert Report.decoded(hot.encoded()) == hot
-    placed = attrs.evolve(hot, balances_leaders=False, merges={3: False})
+    placed = attrs.evolve(hot, balances_leaders=False, merges={3: False}, writing=Writing({7: 5}, 0.5, [8]))
     assert Report.decoded([*placed.encoded(), "of a later version"]) == placed
     heard = attrs.evolve(report, misses=())
     assert Report.decoded(report.encoded()[:-1]) == Report.decoded(heard.encoded()) == heard

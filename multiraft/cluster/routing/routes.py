@@ -74,6 +74,8 @@ class Routes:
         leaders: a member that is removed would not hear what became of it."""
         self.starting = False
         """Not all verbs are registered yet. A host that asks for a missing one is sent to another replica."""
+        self.written: dict[GroupId, int] = {}
+        """Entries that this host's own clients have caused since its last report to the planner."""
         self.ranges = RangeMap(self)
         self.key_ranges = key_ranges
         self._learned: dict[GroupId, GroupRow] = {}
@@ -138,6 +140,8 @@ class Routes:
 
     def local(self, range_: Range, may_write: bool) -> Group | None:
         """The replica on this host, if it serves the range now. Corrects `ranges` by what it knows."""
+        if may_write:
+            self.written[range_.group] = self.written.get(range_.group, 0) + 1
         group = self._groups.get(range_.group)
         if group is None or not self.serves(group, stale=False, may_write=may_write):
             return None
