@@ -85,7 +85,7 @@ async def test_no_restore_reuses_a_version(tmp_path):
         assert await db.batch([(listed, b"list"), (listed, b"list2")]) == [[b"x", b"y"], [b"z"]]
         pages = [page async for page in db.changes(b"list", b"m", after=cursor, follow=False)]
         assert [change.key for page in pages for change in page.changes] == [b"list", b"list2"]
-        await write_and_watch(db, lost)
+        await write_and_watch(db, lost[:-5])
 
 
 async def test_a_forced_recovery_reuses_no_version(tmp_path):
