@@ -46,14 +46,8 @@ class Importer:
     def export(self, path: str) -> str:
         """Durably copy a snapshot to where it outlives its group. Raises: SnapshotInvalid, OSError."""
         file = open_snapshot_file(self._files, path)
-        return (
-            self._store.exports().write(file.group, file.generation, file.snapshot, self._chunks(path)).path
-        )
-
-    def export(self, path: str) -> str:
-        """Durably copy a snapshot to where it outlives its group. Raises: SnapshotInvalid, OSError."""
-        file = open_snapshot_file(self._files, path)
-        return self._store.exports().write(file.group, file.generation, file.snapshot, self._chunks(path)).path
+        copy = self._store.exports().write(file.group, file.generation, file.snapshot, self._chunks(path))
+        return copy.path
 
     def _chunks(self, path: str) -> Iterator[bytes]:
         try:

@@ -89,7 +89,7 @@ def command(
 def _list_groups(api: Api) -> tuple[dict[int, Result], bool]:
     """The groups by id, and whether a cluster replaces removed replicas."""
     groups: dict[int, Result] = {}
-    start = ""
+    start: str | None = ""
     try:
         while start is not None:
             page = api.get(f"cluster/ranges?{urlencode({'start': start})}", "ranges", "next")

@@ -99,6 +99,6 @@ def differing_keys(listings: Sequence[tuple[Listing, bool]]) -> tuple[Key, ...]:
     """The first keys on which the listings disagree. Each comes with whether it was truncated."""
     sets = [{(key, digest) for key, digest in listing} for listing, _ in listings]
     ends = [_order(listing[-1][0]) for listing, truncated in listings if truncated]
-    keys = {key for key, _ in set.union(*sets) - set.intersection(*sets)}
+    keys = {key for key, _ in sets[0].union(*sets) - sets[0].intersection(*sets)}
     first = sorted(keys, key=_order)[:KEYS_REPORTED]
     return tuple(key for key in first if all(_order(key) <= end for end in ends))
