@@ -77,8 +77,8 @@ class Tenant(StateMachine):
                 copy.backup(self.db)  # atomic
 
     def discard(self) -> None:
-        self.db.close()  # removes its WAL
-        self.path.unlink()
+        self.close()  # removes its WAL
+        self.path.unlink(missing_ok=True)
         os.fsync(folder := os.open(self.path.parent, os.O_RDONLY))
         os.close(folder)
 

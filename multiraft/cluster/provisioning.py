@@ -48,6 +48,7 @@ DELETED: Final = "cluster-deleted"
 AT_ONCE: Final = 64
 """Calls of `create` and `drop` in progress on one host. Further calls wait."""
 POLL_S: Final = 0.01
+POLL_S_MAX: Final = 0.25
 
 
 async def propose(router: Router, *command: object) -> object:
@@ -126,7 +127,9 @@ class Provisioning:
                 self._pending.subtract(hosts)
             assert isinstance(group, int)
             if host.address in host.hosts_of(group):
-                with trio.move_on_after(1):  # faster than the router's retries
+                with trio.move_on_after(
+                    host.config.leader_wait_s
+                ):  # faster and cheaper than the router's retries
                     await host.wait_group(group)
             try:
                 await router.at_group(group, BARRIER, None, again=True)
@@ -147,6 +150,10 @@ class Provisioning:
                     row = GroupRow.decoded(await router.at_key(start, SEAL, start, again=True))
             except NoSuchRange:
                 pass
+            except NoLeader:
+                # The others may have deleted their replicas before the one that was asked heard of the seal.
+                if row is None or not router.table.is_dropped(row.id):
+                    raise
             except StateMachineFailed as error:
                 if not error.everywhere or row is None:  # else it cannot be sealed, and serves nobody
                     raise
@@ -176,8 +183,10 @@ class Provisioning:
     async def _wait_deleted(self, body: bytes) -> bytes:
         group = cbor2.loads(body)
         with trio.move_on_after(self._host.config.leader_wait_s):
-            while group in self._host.groups or group in self._deleting:  # noqa: ASYNC110 - a few disk writes
-                await trio.sleep(POLL_S)
+            pause = POLL_S
+            while group in self._host.groups or group in self._deleting:
+                await trio.sleep(pause)
+                pause = min(2 * pause, POLL_S_MAX)
         return b""
 
     # --- for the reconciler ---------------------------------------------------------------------------
@@ -225,7 +234,7 @@ class Provisioning:
     async def _delete(self, group: Group) -> None:
         self._deleting[group.id] = key_range(group)
         with suppress(GroupNotFound):  # a merge that this host replays has taken it
-            await self._host.remove_group(group.id)
+            await self._host.drop_replica(group)
         self._deleting.pop(group.id, None)  # not after a failure: the data stays until a restart
 
 

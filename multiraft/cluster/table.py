@@ -468,13 +468,17 @@ class Table:
         """Free a range's final keys. Returns its group, and those whose merge into it was not reported."""
         if id_ in self.allocation.dropped or id_ in self.united:
             return []
-        gone = sorted({id_, *(group for start, group in self._ordered() if start in keys)})
+        order = self._ordered()
+        first = bisect_right(order, (keys.start, 0))
+        last = len(order) if keys.end is None else bisect_right(order, (keys.end, 0))
+        gone = sorted({id_, *(group for _, group in order[first:last])})
         for group in gone:
             self.groups.pop(group, None)
         self.allocation.dropped.update(gone)
         self.allocation.created.difference_update(gone)
         self.allocation.vacate(keys)
-        self._order = self._arriving = self._carried = None
+        self._order = order[:first] + order[last:]
+        self._arriving = self._carried = None
         self.divisions += 1
         return gone
 

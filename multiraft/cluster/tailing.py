@@ -13,12 +13,12 @@ import attrs
 import cbor2
 import trio
 
-from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.machines import DIRECTORY, NOT_MINE
 from multiraft.cluster.receipts import Token
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import is_stranded
 from multiraft.cluster.standing import key_range, present
-from multiraft.errors import EntriesCompacted, HostClosed, NoLeader, RangeChanged
+from multiraft.errors import EntriesCompacted, HostClosed, MembershipRejected, NoLeader, RangeChanged
 from multiraft.groups.group import Group
 from multiraft.groups.halves import Split
 from multiraft.groups.tail import EntryReader, Tail
@@ -26,6 +26,7 @@ from multiraft.groups.unions import Unite
 from multiraft.types import Entry, GroupId, Index, KeyRange
 
 ENTRIES: Final = "entries"
+PROTOCOL: Final = 9
 POLL_S: Final = 5.0
 POLLS_MAX: Final = 1024
 """Long polls that a host sends, and that it answers, at once. They share a limit with all other calls between
@@ -70,6 +71,8 @@ class Tailing:
 
     async def poll(self, key: bytes, after: Index, group: GroupId | None) -> tuple[GroupId, Any, Index]:
         """Return the group, a page of rows, and the index that it reaches."""
+        if (older := self._host.group(DIRECTORY).older_host(PROTOCOL)) is not None:
+            raise MembershipRejected(f"the host at {older} runs a version without `entries`")
         firsts: dict[str, Index] = {}
         while True:
             try:
@@ -180,6 +183,7 @@ def _owned(entries: list[Entry], keys: KeyRange) -> Iterator[tuple[Entry, bytes,
 async def _page(group: Group, tail: Tail, after: Index) -> tuple[list[object], Index]:
     entries, reached = await tail.read(after)
     page = [*_owned(entries, _keys_after(group, tail, after))]
+    seen: dict[bytes, Index] = {}
     expiries: dict[bytes, int] = {}
 
     def is_repeat(token: Token | None, index: Index) -> bool:
@@ -190,7 +194,6 @@ async def _page(group: Group, tail: Tail, after: Index) -> tuple[list[object], I
         seen[token.id], expiries[token.id] = index, token.expires_ms
         return False
 
-    seen: dict[bytes, Index] = {}
     # The original of a repeat comes after the index that its proposer checked, perhaps before this page.
     at = min((token.checked for _, _, token in page if token), default=after)
     while at < after:

@@ -204,6 +204,16 @@ class GroupCalls:
         membership = Membership({each.id: each for each in members}, key_range=keys)
         await self._create({group_id: (membership, GroupMeta(member, group_id, origin=Origin.SPLIT))})
 
+    async def drop_replica(self, group: Group) -> None:
+        """For the cluster: delete a replica of a dropped range.
+
+        One from `create_replica` needs no tombstone, which costs a sync: the directory never names it again.
+        """
+        if group.generation == group.id and group.membership.frozen is None:
+            await self._delete(group)
+        else:
+            await self.remove_group(group.id)
+
     def _check_new(self, group_id: GroupId) -> None:
         if check_group_id(group_id) not in self._scheduler.groups:  # else it exists
             self._scheduler.check_kept(group_id)

@@ -201,7 +201,9 @@ class Snapshots:
         self._writing = {group for group in self._writing if group.failed is None}
         self._files_wanted = {group for group in self._files_wanted if group.failed is None}
         self._make_way()
-        while self._queue and len(self._writing) < WRITES_MAX:
+        # A group that waits behind its own slow call must not keep others from their snapshots.
+        slow = sum("slow" in each.warnings and self._host.pool.takes(each.machine) for each in self._writing)
+        while self._queue and len(self._writing) < WRITES_MAX + slow:
             group = next((each for each in self._queue if not self._splits.holds(each)), None)
             if group is None:
                 break  # the next tick looks again

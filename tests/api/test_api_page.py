@@ -44,7 +44,14 @@ NOT_FOR_PROGRAMS = {
         "warn",
         "watch_leader",
     },  # the scheduler's: see its docstring
-    Host: {"keep", "hosts_of", "never_had", "create_replica", "slow_groups"},  # for `multiraft.cluster`
+    Host: {
+        "keep",
+        "hosts_of",
+        "never_had",
+        "create_replica",
+        "drop_replica",
+        "slow_groups",
+    },  # for `multiraft.cluster`
     EventReader: {"put", "wake"},
     errors: {"LogCompacted", "LogUnavailable"},  # between the core and its log
 }

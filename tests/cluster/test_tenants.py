@@ -25,6 +25,7 @@ from multiraft.cluster import provisioning, tailing
 from multiraft.cluster.machines import pack
 from multiraft.cluster.routing.routes import CALL
 from multiraft.groups.group import Group
+from multiraft.membership.merges import Merges
 from multiraft.storage.memory import MemoryFiles
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start, take
 from tests.ranges.hosts import reshape, until
@@ -323,6 +324,29 @@ async def test_splits_and_merges_end_the_stream(fleet):
         await anext(raw)
 
 
+@simulated
+async def test_proposals_that_an_aborted_merge_put_back_appear_once(fleet, monkeypatch):
+    monkeypatch.setattr(Merges, "_hold", lambda *_: None)  # so proposals follow the freeze
+    monkeypatch.setattr(Merges, "_is_everywhere", lambda *_: False)
+    a, *_ = await start(fleet, 3)
+    await a.node.create_range(b"a", b"m")
+    right = a.node.host.group(await a.node.create_range(b"m", b"z"))
+    await trio.sleep(2)
+
+    async def merge():
+        with pytest.raises(MembershipRejected):
+            await a.node.merge(b"m")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(merge)
+        for number in range(20):
+            nursery.start_soon(a.node.propose, b"m", b"m:%d" % number)
+            await trio.sleep(0.001)
+    assert await take(a.node.entries(b"m"), 20) == await a.node.query(b"m", b"m")
+    freeze, thaw = right.tail.marks
+    assert thaw > freeze + 1
+
+
 # --- all of it, under faults -------------------------------------------------------------------------------
 
 
@@ -357,8 +381,13 @@ async def test_tenants_come_and_go_under_faults(fleet, seed):
             for count in range(1, 9):
                 assert await insist(partial(once, key=key, item=b"%d" % count)) == count
                 while len(seen) < count:
-                    with suppress(NoLeader):
-                        seen += await take(entries, 1)
+                    try:
+                        with suppress(NoLeader):
+                            seen += await take(entries, 1)
+                    except EntriesCompacted as error:  # all reachable replicas began with a later snapshot
+                        state = await insist(lambda host: host.node.query(key, key))
+                        seen += [each for each in state[len(seen) :] if each[0] <= error.index]
+                        entries = client.node.entries(key, error.index)
                 if count % 4 == 0:
                     with suppress(NoLeader, OutcomeUnknown):
                         await client.node.move(group, [each.address for each in source.sample(hosts, 3)])

@@ -61,7 +61,7 @@ async def until(condition):
             await trio.sleep(0.02)
 
 
-@pytest.mark.parametrize(("threads", "busy"), [(1, 1), (2, 1), (2, 2)])
+@pytest.mark.parametrize(("threads", "busy"), [(1, 1), (3, 2), (2, 2)])
 async def test_slow_groups_are_named_and_stall_the_host_only_if_no_thread_is_free(tmp_path, threads, busy):
     gate = threading.Event()
     async with open_host(config(tmp_path, threads, stall_timeout_s=0.5), lambda _: Watched()) as host:
@@ -73,7 +73,10 @@ async def test_slow_groups_are_named_and_stall_the_host_only_if_no_thread_is_fre
             assert "group 1 is slow" in (await host.health()).warnings[0]
             assert "is slow" in groups[0].status().warnings[-1]
             if busy < threads:
+                for group in groups:
+                    nursery.start_soon(group.snapshot)
                 await (await host.create_group(9)).propose(b"x")
+                await host.group(9).snapshot()
                 assert "state machine" not in str((await host.health()).stalled)
             else:
                 await until(lambda: host._scheduler.stalled)
