@@ -15,8 +15,8 @@ import json
 import os
 import time
 from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from contextlib import aclosing, contextmanager, suppress
 from types import TracebackType
 from typing import Any, Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
@@ -33,6 +33,7 @@ from multiraft.errors import ConfigError, MultiraftError, NoLeader, OutcomeUnkno
 from multiraft.failover import CLUSTER_HEADER, MISDIRECTED, PAUSE_S_MIN, Failover
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.model.errors import Compacted
+from multiraft.stamps import TIME_HEADER, Stamps, as_key
 from multiraft.transport.tls import load_tls
 
 CBOR: Final = "application/cbor"
@@ -74,8 +75,8 @@ class Client:
         http_token_file: A file that contains the token, instead of `http_token`. Default: none.
         patience_s: How long a call keeps retrying. Default: 10 s.
         attempt_s: How long one host may take for one request. Default: 5 s.
-        retry_writes: Give each `put`, `delete` and `batch` a random idempotency key, and retry it after an
-            unknown outcome. The store keeps each key for `idempotency_s`. Default: yes.
+        retry_writes: Give each `put`, `delete` and `batch` an idempotency key, and retry it after an
+            unknown outcome. Default: yes.
 
     Raises:
         ConfigError: An address is none, or a file cannot be used.
@@ -110,6 +111,9 @@ class Client:
         self._retry_writes = retry_writes
         self._deduplicates = False
         """The cluster has accepted an idempotency key, so none of its hosts ignores one."""
+        self._stamps = Stamps()
+        self._clock_offset_us: int | None = None
+        """Known once a host has said that the cluster takes stamps."""
         self._http = httpx.AsyncClient(
             headers=None if http_token is None else {"Authorization": f"Bearer {http_token}"},
             timeout=attempt_s,
@@ -163,7 +167,8 @@ class Client:
             # httpx also sends text and streams, which a batch cannot carry.
             if given is not None or (self._retry_writes and type(value) in (bytes, type(None))):
                 if self._deduplicates:
-                    await self._ask(method, path, once=self._key(given), repeatable=True, content=value)
+                    with self._named(given) as once:
+                        await self._ask(method, path, once=once, repeatable=True, content=value)
                 else:  # an older host would ignore the key of a PUT, but it refuses a batch
                     await self.batch([(key, value)], idempotency_key=given)
                 return
@@ -189,14 +194,27 @@ class Client:
             OutcomeUnknown, NoLeader, StoreRefused: As for `put`.
         """
         conditions = [{"key": key, "value": value} for key, value in (expect or {}).items()]
-        body, once = {"if": conditions, "writes": _operations(writes)}, self._key(idempotency_key)
-        await self._ask("POST", BATCH, once=once, repeatable=once is not None, content=cbor2.dumps(body))
+        body = {"if": conditions, "writes": _operations(writes)}
+        with self._named(idempotency_key) as once:
+            await self._ask("POST", BATCH, once=once, repeatable=once is not None, content=cbor2.dumps(body))
         self._deduplicates |= bool(once and body["writes"])
 
     async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
         """Return the values that up to 10,000 keys of any ranges had at one moment. Raises: as `get`."""
         answer = await self._ask("POST", BATCH, repeatable=True, content=cbor2.dumps({"reads": [*keys]}))
         return [*cbor2.loads(answer.content)["values"]]
+
+    @contextmanager
+    def _named(self, given: str | UUID | None) -> Iterator[str | None]:
+        """A write's idempotency key. A stamp's record is replaced by the next one; others stay for a day."""
+        if given is not None or not self._retry_writes or self._clock_offset_us is None:
+            yield self._key(given)
+            return
+        stamp = self._stamps.take(self._clock_offset_us)
+        try:
+            yield as_key(*stamp)
+        finally:
+            self._stamps.release(stamp)
 
     def _key(self, given: str | UUID | None) -> str | None:
         if given is None:
@@ -334,6 +352,8 @@ class Client:
             reason = f"lost the connection to {host}: {error or type(error).__name__}"
             raise OutcomeUnknown(reason) from None
         answer.extensions["host"] = host
+        if (now_ms := answer.headers.get(TIME_HEADER, "")).isdecimal():
+            self._clock_offset_us = 1000 * int(now_ms) - time.time_ns() // 1000
         is_done = (
             answer.status_code == 204 or (answer.status_code, answer.headers.get("content-type")) in DONE
         )

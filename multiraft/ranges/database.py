@@ -11,20 +11,22 @@ import attrs
 
 from multiraft.cluster import Cluster, Node
 from multiraft.cluster.routing.batching import Order, Waiter
+from multiraft.failover import CLUSTER_HEADER
 from multiraft.ranges.backend import Backend
 from multiraft.ranges.backup.copy import write_backup
 from multiraft.ranges.feeds.change import ChangePage
-from multiraft.ranges.local import LocalBackend
+from multiraft.ranges.local import LocalBackend, token_for
 from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.item import Item, Pair
 from multiraft.ranges.model.limits import check_bytes, check_key
-from multiraft.ranges.model.tokens import IdempotencyKey, digest_of, make_token
+from multiraft.ranges.model.tokens import IdempotencyKey, digest_of
 from multiraft.ranges.requests.request import Invocation, Request, Seen, check_seen
 from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.state.rows import SUMS
 from multiraft.ranges.transactions.transaction import Transaction
+from multiraft.stamps import TIME_HEADER
 
 R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
@@ -309,6 +311,11 @@ class Database:
         """Answer a client that writes a backup on another machine. This gives it access to all data."""
         return await self._local.backups.serve(request)
 
+    def client_headers(self) -> dict[str, str]:
+        """HTTP headers that tell a client the cluster's identity, and its time once it takes stamps."""
+        told = {CLUSTER_HEADER: self.node.identity()}
+        return told | {TIME_HEADER: str(self.now_ms())} if self._local.peers.current else told
+
     def peers(self) -> list[str]:
         """The addresses of the other hosts, for `Host.call`."""
         return self._local.peers.addresses()
@@ -370,8 +377,7 @@ class Pipeline:
                 check_bytes(value, "a value")
         sender, calls, token = self._sender, [(PUT, *each) for each in writes], None
         if idempotency_key is not None:
-            keep_s = sender.router.settings.idempotency_s
-            token = make_token(idempotency_key, writes[0][0], calls, sender.host.now_ms(), keep_s)
+            token = token_for(sender, idempotency_key, writes[0][0], calls)
         sender.submit(Request(calls, True, waiter, (), token), self._order)
 
     def batch(self, calls: Iterable[Invocation], waiter: Waiter, *, watch: Sequence[Seen] = ()) -> None:

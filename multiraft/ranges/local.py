@@ -9,13 +9,14 @@ import trio
 
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
+from multiraft.errors import ProposalDropped
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.backup.pins import Pins
 from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.feeds.service import Feeds
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.outcomes import code_of, error_of
-from multiraft.ranges.model.tokens import IdempotencyKey, Token, make_token
+from multiraft.ranges.model.tokens import IdempotencyKey, Token, make_token, stamp_token
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.housekeeping import Housekeeping
 from multiraft.ranges.requests.listing import Listing
@@ -27,6 +28,19 @@ from multiraft.ranges.requests.scans import Page, read_page
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.waiting import Waiting
 from multiraft.ranges.transactions.coordinator import Body, Coordinator
+from multiraft.stamps import stamp_in
+
+
+def stamped(sender: Sender, anchor: bytes, slot: bytes, time_us: int) -> Token:
+    if not sender.peers.current:
+        raise ProposalDropped("this host does not know yet that all hosts are upgraded")
+    return stamp_token(anchor, slot, time_us)
+
+
+def token_for(sender: Sender, key: IdempotencyKey, anchor: bytes | None, arguments: object) -> Token:
+    if anchor and isinstance(key, bytes) and (stamp := stamp_in(key)):
+        return Token(*stamped(sender, anchor, *stamp))  # no `ClientToken`: the HTTP API keeps its limits
+    return make_token(key, anchor, arguments, sender.host.now_ms(), sender.router.settings.idempotency_s)
 
 
 class LocalBackend:
@@ -61,7 +75,7 @@ class LocalBackend:
         self.sender.submit(Request(calls, write, waiter, seen, token))
 
     def token(self, key: IdempotencyKey, anchor: bytes | None, arguments: object) -> Token:
-        return make_token(key, anchor, arguments, self.now_ms(), self.sender.router.settings.idempotency_s)
+        return token_for(self.sender, key, anchor, arguments)
 
     async def checkpoint(self) -> None:
         await trio.lowlevel.checkpoint()

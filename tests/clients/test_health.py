@@ -15,7 +15,7 @@ from multiraft.kv.serve import open_kv
 from multiraft.ranges import Abort, connect, function
 from tests.clients.test_lost_replies import Proxy, read_message, told
 from tests.kv.hosts import RANGES, config
-from tests.ranges.hosts import add, until
+from tests.ranges.hosts import add, pending, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -111,6 +111,16 @@ async def test_a_client_stays_with_its_cluster_although_another_has_the_same_nam
         with pytest.raises(error, match="another cluster"):
             await stranded.get(b"a")
         assert (await own.db.count(), await other.db.count()) == (1, 0)
+
+
+async def test_the_store_client_reuses_its_record(tmp_path):
+    async with store(tmp_path) as served, Client([served.http]) as client:
+        for number in range(5):
+            await client.put(b"a", b"%d" % number)
+            await client.batch([(b"a", None)], expect={b"a": b"%d" % number})
+        assert [len(each.clients.records) for each in pending(served.db) if each.clients] == [1]
+        keys = served.host.group(served.db.range_of(b"a")).machine.keys
+        assert len([*keys.side.by_anchor(keys.rows.iterate)]) == 1, "only the first write has a lasting key"
 
 
 def test_a_cluster_keeps_its_identity_while_its_groups_change():

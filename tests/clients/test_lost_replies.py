@@ -17,11 +17,11 @@ import cbor2
 import pytest
 import trio
 
-from multiraft import OutcomeUnknown, errors
+from multiraft import OutcomeUnknown, errors, stamps
 from multiraft.client import Client
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import Abort, connect
-from multiraft.ranges.remote import keys, link, wire
+from multiraft.ranges.remote import link, wire
 from tests.kv.hosts import RANGES, config
 from tests.ranges.hosts import add, until
 from tests.ranges.simulated_cluster import DEFINITE, UNKNOWN, outcome_of
@@ -272,7 +272,7 @@ async def test_a_host_that_has_lost_a_transaction_does_not_commit_it_without_its
 
 
 async def test_a_client_with_a_wrong_clock_dates_its_writes_by_the_cluster(served, monkeypatch):
-    for module in (keys, link):
+    for module in (stamps, link):
         monkeypatch.setattr(
             module, "time", SimpleNamespace(time_ns=time.monotonic_ns, monotonic=time.monotonic)
         )

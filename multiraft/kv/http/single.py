@@ -307,10 +307,10 @@ class _Client:
             return False
         self._cluster = b""
         if CLUSTER in self._headers:
-            identity = singles.db.node.identity()
-            if not is_same_cluster(self._headers[CLUSTER].decode("latin-1"), identity):
+            told = singles.db.client_headers()
+            if not is_same_cluster(self._headers[CLUSTER].decode("latin-1"), told[CLUSTER_HEADER]):
                 return False
-            self._cluster = b"%b: %b\r\n" % (CLUSTER, identity.encode())
+            self._cluster = "".join(f"{name.lower()}: {value}\r\n" for name, value in told.items()).encode()
         try:
             key = read_key(self._url)
             once = read_idempotency_key(self._headers.items()) if IDEMPOTENCY_KEY in self._headers else None

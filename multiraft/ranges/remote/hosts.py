@@ -19,8 +19,8 @@ from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.driver import Driver, Semaphore, sleep
 from multiraft.ranges.remote.failures import Failed, broken, uncertain
-from multiraft.ranges.remote.keys import Stamps
 from multiraft.ranges.remote.link import CALLS, POLLS, Link, Remote, Request
+from multiraft.stamps import Stamps
 
 WRITES_MAX: Final = 1024
 """Each takes a slot, for which ranges keep a record."""

@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from multiraft.errors import MultiraftError, OutcomeUnknown, ProposalDropped
-from multiraft.ranges.local import LocalBackend
+from multiraft.errors import MultiraftError, OutcomeUnknown
+from multiraft.ranges.local import LocalBackend, stamped
 from multiraft.ranges.model.errors import (
     Abort,
     Conflict,
@@ -20,9 +20,10 @@ from multiraft.ranges.model.errors import (
     TransactionTooLarge,
 )
 from multiraft.ranges.model.limits import TIME_MAX, check_key
-from multiraft.ranges.model.tokens import Replayed, Token, stamp_token
+from multiraft.ranges.model.tokens import Replayed, Token
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
+from multiraft.stamps import SLOT_BYTES
 
 DEPENDS_ON_DATA: Final = (Abort, Conflict, FunctionFailed, TransactionTooLarge)
 ERROR_BYTES_MAX: Final = 4096
@@ -38,14 +39,12 @@ class Once:
         slot, time_us = stamp
         if not (
             type(slot) is bytes
-            and len(slot) == wire.SLOT_BYTES
+            and len(slot) == SLOT_BYTES
             and type(time_us) is int
             and 0 < time_us <= TIME_MAX
         ):
-            raise TypeError(f"a stamp must be [slot of {wire.SLOT_BYTES} bytes, time in microseconds]")
-        if not self._backend.peers.current:
-            raise ProposalDropped("this host does not know yet that all hosts are upgraded")
-        return stamp_token(anchor, slot, time_us)
+            raise TypeError(f"a stamp must be [slot of {SLOT_BYTES} bytes, time in microseconds]")
+        return stamped(self._backend.sender, anchor, slot, time_us)
 
     async def store(self, token: Token, results: list[Any]) -> Sequence[Any]:
         """Store results unless the token has some, which are then returned as `Replayed`."""

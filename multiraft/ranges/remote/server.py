@@ -99,7 +99,7 @@ def _check_cluster(app: HttpApp, db: Database) -> None:
 
     async def after(response: Response) -> Response:
         if CLUSTER_HEADER in request.headers and response.status_code not in (401, 403, MISDIRECTED):
-            response.headers[CLUSTER_HEADER] = db.node.identity()
+            response.headers.update(db.client_headers())
         return response
 
     app.before_request(before)

@@ -21,7 +21,7 @@ from multiraft.ranges.remote.sockets import HttpConnection
 from multiraft.ranges.requests.previews import Preview
 from multiraft.ranges.requests.scans import Page
 from multiraft.ranges.transactions.attempt import Restart
-from multiraft.ranges.transactions.coordinator import OPTIMISTIC_ATTEMPTS, Body
+from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.transaction import Catalog, Transaction
 
 
@@ -74,11 +74,11 @@ class _Session:
         self._hold: Request | None = None
 
     async def run(self, catalog: Catalog, body: Body) -> Any:
-        state, value, attempts = "again", None, 0
+        state, value = "again", None
         self._link.transactions += 1
         try:
             while state == "again":  # the host limits the attempts
-                if (attempts := attempts + 1) > OPTIMISTIC_ATTEMPTS:
+                if self._has_sent:
                     self._tie_to_client()
                 state, value, error = await self._attempt(_ClientTransaction(catalog, self, value), body)
         finally:
@@ -149,7 +149,7 @@ class _Session:
         return ["settle", self._token[1], self.stamp]
 
     def _tie_to_client(self) -> None:
-        """An attempt that locks must end with this process. Without a WebSocket, a long poll shows that."""
+        """A repeated attempt may lock, so it must end with this process. Over POST, a poll shows that."""
         if self._link.frames is None and (self._hold is None or self._hold.result or self._hold.error):
             request = ["tx-hold", self._owner, self._name]
             self._hold = Request(request, POLLS, wire.HOLD_S + self._retry.attempt_s)

@@ -16,7 +16,6 @@ MEDIA_TYPE: Final = "application/vnd.multiraft.db+cbor"
 """A web page cannot send this type to another origin without a preflight, which hosts do not grant."""
 BODY_BYTES_MAX: Final = BYTES_MAX + (2 << 20)
 REPLY_BYTES_MAX: Final = 512 << 20
-SLOT_BYTES: Final = 12
 INLINE_BYTES_MAX: Final = 16 << 10
 """A longer request is decoded in a thread, so that heartbeats continue."""
 ITEMS_MAX: Final = 1 << 18
