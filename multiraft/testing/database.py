@@ -242,7 +242,7 @@ class _Run:
 
     async def _reshape(self, host: DatabaseProcess) -> None:
         """Split at one of the application's keys, or undo a split."""
-        cluster, rows = host.server.cluster, host.drive.rows.iterate(b"", b"\xff")
+        cluster, rows = host.server.cluster, host._machines.state.iterate(b"", b"\xff")
         starts = [row.key_range.start for row in cluster.router.table.in_order()][1:]
         keys = {row[KEY_AT:] for row, _ in rows if row[NUMBER.size : KEY_AT] == b"k"} - {b"", *starts}
         with suppress(errors.MultiraftError):

@@ -114,6 +114,7 @@ def test_a_batch_is_committed_as_a_whole(machines: RangeMachines) -> None:
         assert (one.applied_index, one.seen) == (0, 1)
         assert machines.state.database.get(one.keys.parts.spaces[0].keys + b"a") is None
         assert ask(two, "get", b"a") == b"2", "machines see what they applied"
+    machines.write_back()
     assert one.applied_index == two.applied_index == 1
     assert ask(one, "get", b"a") == b"1"
 
@@ -130,7 +131,8 @@ def test_a_lost_batch_changes_nothing_and_stops_the_machines(machines: RangeMach
 
     with pytest.raises(ZeroDivisionError):
         broken_batch()
-    assert rows(machine) == {b"a": b"1"}
+    machines.write_back()
+    assert machines.state.database.get(machine.keys.space.keys + b"a").endswith(b"1")
     assert machine.applied_index == 1
     with pytest.raises(StorageFailed, match="earlier batch was lost"):
         machine.apply(entries([encode_put(b"a", b"3")], 3))

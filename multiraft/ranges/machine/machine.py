@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import cached_property
 from itertools import chain, groupby
 from typing import Final
@@ -17,6 +17,7 @@ from typing import Final
 import attrs
 
 from multiraft.cluster.machines import ASKED_KEYS, Divisible, Measure, Piece
+from multiraft.errors import StorageFailed
 from multiraft.interfaces import StateMachine
 from multiraft.ranges.machine import canonical, deletions, legacy
 from multiraft.ranges.machine.apply import apply, frees_space
@@ -117,7 +118,13 @@ class RangeMachines:
         return RangeMachine(self, group_id)
 
     def batch(self) -> AbstractContextManager[None]:
-        return self.state.batch()
+        return self.state
+
+    def write_back(self) -> None:
+        """Call it periodically. After a failure the host stops at its next tick."""
+        if "state" in vars(self):
+            with suppress(StorageFailed):
+                self.state.write_back()
 
     def close(self) -> None:
         """Call it after the host has closed."""
@@ -155,6 +162,7 @@ class RangeMachine(Divisible):
 
     def _load(self) -> None:
         state, group = self.machines.state, self.group
+        state.flush()
         database, prefix = state.database, pending_rows(group)
         self.last_write = database.written
         parts, row = database.get(part_row(group)), database.get(self._standing_row)
@@ -262,10 +270,10 @@ class RangeMachine(Divisible):
     def snapshot(self) -> Iterable[bytes]:
         """The state as of this call. RocksDB's iterators keep it while a worker reads them."""
         keys, prefix = self.keys, pending_rows(self.group)
+        keys.state.flush()
         standing = Standing(self.seen, keys.time, keys.mixed, self._ahead)
         if keys.pending is None and keys.state.format < FORMAT_RECEIPTS:  # a peer may be older
             return write_stream(standing, in_blocks(keys.parts.all(keys.state.iterate)), receipts=False)
-        keys.state.flush()
         sections = [keys.state.database.blocks(*each) for each in keys.parts.tables()]
         if keys.pending is not None:
             slots = keys.state.iterate(prefix, after(prefix))
@@ -327,6 +335,7 @@ class RangeMachine(Divisible):
     def _replace(self, changes: Changes, *, sync: bool = False) -> None:
         """Give up all rows of the range, and write `changes` in the same batch."""
         keys, state = self.keys, self.keys.state
+        state.flush()  # first, or staged rows of the old state would later overwrite the new one
         self.machines.expiring.pop(self.group, None)
         self.machines.unresolved.pop(self.group, None)
         self.machines.retaining.pop(self.group, None)
@@ -350,6 +359,7 @@ class RangeMachine(Divisible):
 
     def sync(self) -> None:
         """Return when all that this range has applied is on disk. Any thread may call it."""
+        self.keys.state.flush()
         self.keys.state.database.flush(self.last_write)
 
     def discard(self) -> None:
@@ -362,9 +372,11 @@ class RangeMachine(Divisible):
 
     def measure(self) -> Measure:
         keys = self.keys
+        self.machines.write_back()
         return Size(keys.parts, keys.state.database, keys.count if keys.counted else None).read
 
     def weigh(self, apart_bytes: int) -> Iterator[Piece]:
+        self.machines.write_back()
         return pieces(self.keys.parts, self.keys.state.database.iterate, apart_bytes)
 
     def check_split(self, request: bytes) -> None:  # noqa: ARG002 - the engine checks the key
@@ -422,6 +434,7 @@ class RangeMachine(Divisible):
     def _reshape(self, entry: Entry, parts: Parts, side: Parts) -> None:
         keys, state = self.keys, self.keys.state
         state.require_format(FORMAT_SHARED)
+        state.write_through = True  # the engine reads `applied_index` right after a split
         keys.lie_in(parts.having(self._key_range))
         state.writes[part_row(self.group)] = keys.parts.encode()
         if side is not NO_PARTS:

@@ -2,10 +2,11 @@ import cython
 
 @cython.final
 cdef class SharedState:
-    cdef public bint _in_batch
+    cdef public bint _in_batch, write_through
+    cdef public Py_ssize_t _staged_bytes
     cdef public dict writes, field_writes, _staged, _machines
     cdef public list abandoned, _after_write
     cdef public object format, database, cleaner, spaces, ordered, freed, orphans, _failure, _format_lock
-    cdef public object written, unlocked
+    cdef public object written, unlocked, _staged_lock
 
     cpdef find(self, row)

@@ -1,8 +1,11 @@
-"""What the ranges of one host share: a RocksDB directory, and one write batch per scheduler pass.
+"""What the ranges of one host share: a RocksDB directory, and a write-behind buffer in front of it.
 
 Rows pass through two buffers. `writes` has those of the `apply` call in progress, and is dropped if that
-raises. `stage` moves them, with the range's applied index, into the batch that RocksDB gets at the end of
-the pass.
+raises. `stage` moves them, with the range's applied index, into the next write batch. That stays in memory
+across passes, so a row that every entry rewrites reaches RocksDB once. The Raft log covers it, as it does the
+memtables.
+
+`find` and `iterate` see staged rows. Code that uses `database` directly must call `flush` first.
 """
 
 from __future__ import annotations
@@ -34,8 +37,11 @@ from multiraft.ranges.state.rows import (
 )
 from multiraft.ranges.state.spaces import Spaces
 
+BEHIND_ROWS: Final = 4096
+BEHIND_BYTES: Final = 1 << 20
+"""What may stay staged at the end of a pass. Overwritten rows count towards the bytes."""
 STAGED_ROWS_MAX: Final = 20_000
-"""A larger batch is written early. Each range's rows and applied index are still written together."""
+"""A larger batch is written within the pass. Each range's rows and applied index still go together."""
 ORDERED_MAX: Final = 1 << 17
 """Size of the `ordered` cache: about 15 MB."""
 SAMPLE_ROWS: Final = 8
@@ -120,7 +126,10 @@ class SharedState:
         self._staged: Changes = {}
         self._machines: dict[Staged, int] = {}
         self._after_write: list[Callable[[], None]] = []
-        self._in_batch = False
+        self._staged_bytes = 0
+        self._staged_lock = threading.Lock()
+        self._in_batch = self.write_through = False
+        """`write_through`: nothing may stay staged at the end of this batch."""
         self._failure: StorageFailed | None = None
         self._format_lock = threading.Lock()
         cleaner.resume()
@@ -152,23 +161,22 @@ class SharedState:
 
     # --- writing ----------------------------------------------------------------------------------
 
-    @contextlib.contextmanager
-    def batch(self) -> Iterator[None]:
-        """Write everything that is staged in the block at its end.
-
-        Raises:
-            StorageFailed: Memory and disk disagree from then on, so nothing more can be staged.
-        """
+    def __enter__(self) -> None:
+        """Begin a batch. Outside one, `stage` writes at once."""
         assert not self._in_batch, "batches do not nest"
         self._in_batch = True
-        try:
-            yield
-            self.flush()
-        except BaseException as error:
-            self._drop_staged(error)
-            raise
-        finally:
-            self._in_batch = False
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        self._in_batch = False
+        if error is not None:
+            self._fail(error)
+        elif (
+            self.write_through
+            or self._failure is not None
+            or len(self._staged) >= BEHIND_ROWS
+            or self._staged_bytes >= BEHIND_BYTES
+        ):
+            self.write_back()
 
     def stage(self, *machines: Staged) -> None:
         """Add `writes`, which has the applied indexes of these machines, to the batch."""
@@ -178,13 +186,19 @@ class SharedState:
             rows, delete = self.spaces.leave(self.abandoned.pop())
             self.writes |= rows
             self._after_write.append(delete)
-        self._staged |= self.writes
+            self.write_through = True
+        size = 0
+        for row, value in self.writes.items():
+            size += len(row) if value is None else len(row) + len(value)
+        with self._staged_lock:
+            self._staged.update(self.writes)
+            self._staged_bytes += size
+            for machine in machines:
+                self._machines[machine] = machine.seen
         self.writes = {}
         self.field_writes.clear()
-        for machine in machines:
-            self._machines[machine] = machine.seen
         if not self._in_batch or len(self._staged) > STAGED_ROWS_MAX:
-            self.flush()
+            self.write_back()
 
     def roll_back(self) -> None:
         """Forget the call in progress."""
@@ -194,22 +208,34 @@ class SharedState:
         self.ordered.clear()
 
     def flush(self) -> None:
-        """Hand the staged rows to RocksDB, atomically."""
+        """Hand the staged rows to RocksDB, atomically. Any thread may call it.
+
+        Raises:
+            StorageFailed: Also from every later call and from `stage`. The rows stay staged, so that `find`
+                never goes back behind an acknowledged write.
+        """
         if not self._machines:
             return
-        try:
-            self._count_deleted()
-            self.database.write(self._staged)
-        except StorageFailed as error:
-            self._drop_staged(error)
-            raise
-        written = self.database.written
-        for machine, index in self._machines.items():
-            machine.applied_index, machine.last_write = index, written
-        self._machines.clear()
-        self._staged.clear()
-        if self.writes:
-            return  # in the middle of a call, whose deletions the cleaner would not find yet
+        with self._staged_lock:
+            if self._failure is not None:
+                raise self._failure
+            staged = self._staged
+            try:
+                self._count_deleted()
+                self.database.write({row: staged[row] for row in sorted(staged)})  # faster for the memtable
+            except StorageFailed as error:
+                self._fail(error)
+                raise
+            written = self.database.written
+            for machine, index in self._machines.items():
+                machine.applied_index, machine.last_write = index, written
+            # Last, because `find` and the test above take no lock.
+            self._staged, self._staged_bytes, self._machines = {}, 0, {}
+
+    def write_back(self) -> None:
+        """`flush`, and start the cleanup that waited for it. On the host's thread, between `apply` calls."""
+        self.write_through = False
+        self.flush()
         if len(self.ordered) > ORDERED_MAX:
             self.ordered.clear()
         while self.freed:
@@ -228,13 +254,14 @@ class SharedState:
             if (value := self.database.get(row)) is not None:
                 self.freed[NUMBER.unpack_from(row)[0]] += stride * (len(row) + len(value))
 
-    def _drop_staged(self, cause: BaseException) -> None:
+    def _fail(self, cause: BaseException) -> None:
         if self._machines and self._failure is None:
-            self._failure = StorageFailed(f"{self.database.path}: an earlier batch was lost: {cause!r}")
-        self._machines.clear()
-        self._staged.clear()
-        self._after_write.clear()
+            reason = f"{self.database.path}: an earlier batch was lost: {cause!r}"
+            # `damage` stops the host, even if the error went only to a reader.
+            self._failure, self.database.damage = StorageFailed(reason), StorageFailed(reason)
 
     def close(self) -> None:
+        with contextlib.suppress(StorageFailed):  # the log has the rows
+            self.flush()
         self.cleaner.close()
         self.database.close()
