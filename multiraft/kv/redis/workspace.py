@@ -68,6 +68,10 @@ class Workspace:
             self._copied_bytes += len(value) + sum([len(name) + len(data) for name, data in rows])
         self._copies[key] = self._tx._copy(item)
 
+    def _copy(self, item: Item) -> Any:
+        copy = self._copies[item.key] = self._tx._copy(item)
+        return copy
+
     def call(self, function: AnyFunction, key: bytes, /, *args: Any) -> Any:
         """Buffer a call. Returns its result if the item has a copy."""
         if not function.read_only:

@@ -8,6 +8,7 @@ from multiraft.kv.types.tags import HASH, NAMES, STRING, WRONG_TYPE
 from multiraft.ranges import Item, Refused, function
 
 _CONTENTS_FIELDS_MAX: Final = 1000
+_PAGE_BYTES: Final = 256 << 10
 _DUMP_BYTES_MAX: Final = 8 << 20
 
 
@@ -115,6 +116,18 @@ def dump_if_small(item: Item, fields_max: int, bytes_max: int) -> object:
     if len(item.fields) > fields_max or isinstance(found := dump(item), Refused) or found is None:
         return False
     return len(item.value) + sum([len(name) + len(value) for name, value in found[3]]) <= bytes_max and found
+
+
+@function("key.dump_page", read_only=True, frees_space=True, max_fields=None)
+def dump_page(item: Item, start: bytes) -> tuple[int, int, bytes, list[tuple[bytes, bytes]]]:
+    """Like `dump`, with some of the fields from `start` on; with none after the last."""
+    rows: list[tuple[bytes, bytes]] = []
+    size = 0
+    while size < _PAGE_BYTES and (page := item.fields.scan(start, limit=min(len(rows) + 1, 128))):
+        rows += page
+        size += sum([len(name) + len(value) for name, value in page])
+        start = page[-1][0] + b"\0"
+    return item.tag, item.expires_ms, item.value or b"", rows
 
 
 @function("key.load", max_fields=None, timeout_s=None)

@@ -21,6 +21,9 @@ Packed = Sequence[Any]
 
 SPLICE_BYTES: Final = 1024
 """Smaller values are always logged whole."""
+FIELD_ALLOWANCE: Final = 16
+FIELD_BYTES_MIN: Final = 8
+"""A field's position, score or checksum does not count towards `BYTES_MAX`, down to this size."""
 
 _make: Final = tuple.__new__
 
@@ -85,13 +88,14 @@ def redo(item: Item, _frees_space: bool, *rest: Any) -> None:
 
 
 def field_bytes(effect: Effect) -> tuple[int, int]:
-    """The size of the fields that it writes, and of the names that it deletes."""
+    """What the fields that it writes count towards the limit, and the size of the names that it deletes."""
     written = deleted = 0
     for name, value in effect.fields.items():
         if value is None:
             deleted += len(name)
         else:
-            written += len(name) + len(value)
+            size = len(name) + len(value)
+            written += size if size <= FIELD_BYTES_MIN else max(size - FIELD_ALLOWANCE, FIELD_BYTES_MIN)
     return written, deleted
 
 

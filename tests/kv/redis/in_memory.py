@@ -1,5 +1,7 @@
 """Runs commands on items in memory, without a database."""
 
+from types import SimpleNamespace
+
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.words import Wrong
 from multiraft.ranges import Item, Refused
@@ -28,6 +30,9 @@ class InMemory:
         if 0 < item.expires_ms <= self.now_ms:
             item.delete()
         return copied(result)
+
+    def _copy(self, item):
+        return SimpleNamespace(preview=lambda function, _, *args: self.call(function, item.key, *args))
 
     async def preview(self, *call):
         return self.call(*call)

@@ -100,7 +100,7 @@ class _Query:
             room -= sum(map(len, islice(reversed(total), max(len(total) - known, 0))))
             if room < 0:
                 return reading.TOO_LARGE
-        return self._finish(tx, total)
+        return await self._finish(tx, total)
 
     def _combine(self, operation: str, total: Scores, found: Scores, weight: float) -> Scores:
         if operation == "DIFF":
@@ -114,15 +114,17 @@ class _Query:
             total[member] = self.aggregate(total[member], weighted) if member in total else weighted
         return total
 
-    def _finish(self, tx: Transaction, total: Scores) -> Reply:
+    async def _finish(self, tx: Transaction, total: Scores) -> Reply:
         if self.variant == "CARD":
             return min(len(total), self.limit or len(total))
         if not self.scored:
             members = elements.as_set([*total])
-            return storing.store_values(tx, self.target[0], members, sets.add) if self.target else members
+            return (
+                await storing.store_values(tx, self.target[0], members, sets.add) if self.target else members
+            )
         pairs = sorted(total.items(), key=operator.itemgetter(1, 0))
         if self.target:
-            return storing.store_scored(tx, self.target[0], pairs)
+            return await storing.store_scored(tx, self.target[0], pairs)
         return Pairs(pairs) if self.with_scores else elements.names(pairs)
 
 

@@ -113,7 +113,7 @@ def _combine(words: Words, _: int) -> Procedure:
         if inverts:
             values = [*values, b"\xff" * size]
         result = reduce(combine, (int.from_bytes(value or b"", "little") for value in values))
-        storing.store_item(tx, target, STRING, 0, result.to_bytes(size, "little"), ())
+        await storing.store_item(tx, target, STRING, 0, result.to_bytes(size, "little"), ())
         return size
 
     return Procedure(words[1:], run)

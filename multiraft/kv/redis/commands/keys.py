@@ -76,14 +76,14 @@ def _total(results: Sequence[Any]) -> Reply:
 
 async def _copy_key(tx: Transaction, source: bytes, target: bytes, replace: bool) -> int | Refused | None:
     """Return whether the key was copied, or None if it is missing."""
-    dump = await tx.preview(keys.dump, source)
+    dump = await storing.read_item(tx, source)
     if dump is None:
         return None
     if source == target or (not replace and await tx.preview(keys.exists, target)):
         return 0
     if isinstance(dump, Refused):
         return dump
-    storing.store_item(tx, target, *dump)
+    await storing.store_item(tx, target, *dump)
     return 1
 
 

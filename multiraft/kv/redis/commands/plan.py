@@ -15,7 +15,7 @@ from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
 from multiraft.kv.redis.words import Words, Wrong
 from multiraft.kv.types.keys import describe
 from multiraft.kv.types.tags import WRONG_TYPE
-from multiraft.ranges import Function, Refused, check_key
+from multiraft.ranges import Function, Item, Refused, check_key
 
 AnyFunction = Function[..., Any]
 Call = tuple[Any, ...]
@@ -31,6 +31,8 @@ class Transaction(Protocol):
     async def preview(self, function: AnyFunction, key: bytes, /, *args: Any) -> Any: ...
 
     async def preview_many(self, calls: Sequence[Call], /) -> list[Any]: ...
+
+    def _copy(self, item: Item) -> Any: ...
 
 
 @attrs.define

@@ -79,7 +79,7 @@ class _Sort:
         found = [each for row in zip(*columns, strict=True) for each in row]
         if not self.target:
             return found
-        return storing.store_values(
+        return await storing.store_values(
             tx, self.target[0], [each or b"" for each in found], lists.push, False, True
         )
 

@@ -102,7 +102,7 @@ def _store_range(words: Words, now: int) -> Procedure:
 
     async def run(tx: Transaction) -> Reply:
         found = await read.run(tx)
-        return storing.store_scored(tx, words[0], found) if isinstance(found, Pairs) else found
+        return await storing.store_scored(tx, words[0], found) if isinstance(found, Pairs) else found
 
     return Procedure(words[:2], run)
 

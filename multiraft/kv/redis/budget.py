@@ -1,0 +1,54 @@
+"""The port's part in the host's memory budget.
+
+The port counts in plain integers (`Buffered`), because a reservation for each command would cost more than
+the command. After each turn it exchanges its totals with the other front ends. Neither side can take all of
+a pool from the other.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Final
+
+from multiraft.admin.memory import POOL_BYTES, MemoryBudget, Pool, Reservation
+from multiraft.kv.redis.limits import Buffered
+
+FOREIGN_BYTES_MAX: Final = POOL_BYTES * 3 // 4
+
+current_command: ContextVar[tuple[MemoryBudget, Reservation]] = ContextVar("multiraft_redis_command")
+
+
+async def reserve_work(size: int) -> None:
+    """Wait for memory that the command of this task keeps until it ends. Raises: ProposalDropped."""
+    if (found := current_command.get(None)) is not None:
+        await found[0].admit(found[1], size)
+
+
+class Shares:
+    """Adds the port's bytes to `memory`, and those of the other front ends to `total`."""
+
+    def __init__(self, memory: MemoryBudget, total: Buffered) -> None:
+        self._memory, self._total = memory, total
+        self._own, self._others = Buffered(), Buffered()
+
+    def exchange(self) -> None:
+        memory, total, own, others = self._memory, self._total, self._own, self._others
+        own.requests, others.requests = total.requests - others.requests, memory.held - own.requests
+        total.requests = memory.held = own.requests + others.requests
+        if total.running or own.running or memory.running.used:
+            size = total.running - others.running
+            own.running, others.running = _exchange(memory.running, own.running, size)
+            total.running = size + others.running
+        if total.replies or own.replies or memory.replies.used:
+            size = total.replies - others.replies
+            own.replies, others.replies = _exchange(memory.replies, own.replies, size)
+            total.replies = size + others.replies
+
+
+def _exchange(pool: Pool, before: int, size: int) -> tuple[int, int]:
+    """Returns what the pool counts for the port, and what the port counts for the others."""
+    own = min(size, FOREIGN_BYTES_MAX)
+    pool.ordinary += own - before
+    if own < before:
+        pool.wake()
+    return own, min(pool.used - own, FOREIGN_BYTES_MAX)
