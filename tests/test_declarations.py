@@ -18,7 +18,16 @@ COROUTINES = {
     "multiraft/groups/host_state.pxd": {"wait_group"},
     "multiraft/groups/replica.pxd": {"watch_leader"},
     "multiraft/kv/redis/connection.pxd": {"part"},
-    "multiraft/kv/redis/port.pxd": {"_part", "close", "open_port", "read", "resume", "watch", "write"},
+    "multiraft/kv/redis/port.pxd": {
+        "_part",
+        "_reserve",
+        "close",
+        "open_port",
+        "read",
+        "resume",
+        "watch",
+        "write",
+    },
     "multiraft/kv/redis/session.pxd": {"_run", "_run_plan", "_watch"},
     "multiraft/ranges/requests/waves.pxd": {"overdue"},
     "multiraft/ranges/requests/sender.pxd": {

@@ -228,6 +228,7 @@ async def _serving(
                     password=redis.password,
                     split_transactions=redis.split_transactions,
                     tls=door.tls,
+                    memory=app.memory,
                     not_ready=not_ready,
                 ) as port,
             ):

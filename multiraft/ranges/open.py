@@ -34,6 +34,7 @@ from multiraft.ranges.requests.switch import Switch
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.shared import open_directory
+from multiraft.ranges.state.watched import WatchedStore
 from multiraft.ranges.transactions.coordinator import Coordinator
 from multiraft.threads import require_trio, run_in_thread
 
@@ -101,7 +102,7 @@ async def open_database(
         ):
             await run_in_thread(unstage, config.host.data_dir)
             node.cluster.host.watch_store(
-                machines.state.database, lambda: attrs.asdict(database.statistics())
+                WatchedStore(machines.state), lambda: attrs.asdict(database.statistics())
             )
             yield database
     finally:
@@ -149,6 +150,7 @@ async def running(
         for job in (sender.run, peers.run, housekeeping.watch_requests, housekeeping.watch_expiry):
             nursery.start_soon(job)
         nursery.start_soon(housekeeping.watch_history)
+        nursery.start_soon(housekeeping.watch_disk)
         nursery.start_soon(sender.counts.run, machines)
         nursery.start_soon((switch := Switch(replicas, peers, machines)).run)
         host._database = lambda: {

@@ -10,11 +10,11 @@ cdef class Connection:
     cdef public bint more, queued
     cdef public list held
     cdef public object sock, number, _tls, request_bytes, _pieces, _sent, unsent, progress, ended
-    cdef public object events
+    cdef public object events, running_bytes
 
     cpdef receive(self)
     @cython.locals(words=list)
     cpdef next(self)
-    cpdef count_requests(self)
+    cpdef bint count_requests(self)
     cpdef send(self, data)
     cpdef _send(self, data)

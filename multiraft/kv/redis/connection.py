@@ -55,6 +55,7 @@ class Connection:
         "progress",
         "queued",
         "request_bytes",
+        "running_bytes",
         "session",
         "sock",
         "unsent",
@@ -66,8 +67,8 @@ class Connection:
         self.session = session
         self._tls = None if tls is None else _Tls(tls)
         self._parser = RequestParser()
-        self.request_bytes = 0
-        """This client's share of `Buffered.requests`."""
+        self.request_bytes = self.running_bytes = 0
+        """This client's shares of `Buffered.requests` and `Buffered.running`."""
         self.held: list[bytes] | None = None
         """A command that has to wait."""
         self.more = False
@@ -118,8 +119,14 @@ class Connection:
         self.more = self._parser.more
         return words
 
-    def count_requests(self) -> None:
-        """Update the total size of commands that have not started. Raises: Broken above the limit."""
+    def incomplete_bytes(self) -> int:
+        return self._parser.pending_bytes() + self.session.queued_bytes()
+
+    def count_requests(self) -> bool:
+        """Update the totals, and return whether a share has shrunk. Raises: Broken above the limit."""
+        if started := self.session.running_bytes() - self.running_bytes:
+            self.running_bytes += started
+            self.session.total.running += started
         size = self._parser.pending_bytes() + self.session.held_bytes()
         if self.held is not None:
             size += sum(map(len, self.held))
@@ -129,10 +136,12 @@ class Connection:
             total.requests += growth
             if growth > 0 and size > GUARANTEED_BYTES and total.requests > TOTAL_REQUEST_BYTES_MAX:
                 raise Broken(f"pending commands of all clients exceed {TOTAL_REQUEST_BYTES_MAX >> 20} MiB")
+        return started < 0 or 2 * growth < -size  # not when the parser merely drops a header
 
     def release(self) -> None:
         """Free the buffers of a client that is no longer served. Its commands may still be in flight."""
         self.session.total.requests -= self.request_bytes
+        self.session.total.running -= self.running_bytes
         self._parser, self.held = RequestParser(), None
         self._pieces.clear()
         self.session.left()
@@ -162,6 +171,7 @@ class Connection:
             self.progress = self.session.server.tick
             self.unsent -= sent
             self._sent += sent
+            self.session.large_reply.sent += sent
             if self._sent == len(first):
                 self.session.charge(-len(self._pieces.popleft()))
                 self._sent = 0

@@ -13,6 +13,8 @@ from typing import Final
 
 import attrs
 
+from multiraft.admin.memory import HELD_BYTES
+
 COMMAND_BYTES_MAX: Final = 32 << 20
 COMMAND_WORDS_MAX: Final = 1 << 17
 """Both apply to one command, and to all commands of a transaction together."""
@@ -21,8 +23,13 @@ UNAUTHENTICATED_BYTES_MAX: Final = 16 << 10
 UNAUTHENTICATED_WORDS_MAX: Final = 10
 WORD_OVERHEAD_BYTES: Final = 48
 """Memory for a `bytes` object in a list, without its content."""
-TOTAL_REQUEST_BYTES_MAX: Final = 128 << 20
+TOTAL_REQUEST_BYTES_MAX: Final = HELD_BYTES
 """Incomplete, waiting and queued commands of all clients. The client that exceeds it is disconnected."""
+TOTAL_REQUEST_BYTES_HIGH: Final = 24 << 20
+UNPACED_BYTES: Final = 16 << 10
+"""Above that total, clients with more than this take turns to send (intake.py)."""
+RUNNING_FACTOR: Final = 4
+"""A command in flight takes about this multiple of its size."""
 SUBSCRIPTION_BYTES: Final = 400
 BLOCKED_KEY_BYTES: Final = 2048
 """What a subscription, and each key of a blocking command, count towards that."""
@@ -46,7 +53,8 @@ GUARANTEED_BYTES: Final = 4 << 10
 
 @attrs.define
 class Buffered:
-    """Bytes held for all clients of a port."""
+    """Bytes held for all clients of a port, and for those of other front ends (budget.py)."""
 
     requests: int = 0
+    running: int = 0
     replies: int = 0

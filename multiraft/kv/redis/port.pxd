@@ -9,6 +9,8 @@ cdef class Port:
     cdef public dict _starved, _listeners, _clients
     cdef public list _ready
     cdef public object _tls, _nursery, _epoll, server, _parting, _reader, _writer
+    cdef public object _intake, _shares, _clients_max
+    cdef public set _reserving
 
     @cython.locals(client=Connection, end=double)
     cpdef _read(self)

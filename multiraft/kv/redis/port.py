@@ -21,8 +21,12 @@ import trio
 
 from multiraft import system
 from multiraft.admin.guard import is_loopback
+from multiraft.admin.memory import MemoryBudget
+from multiraft.admin.serve import clients_max
 from multiraft.compiled import task_entry
+from multiraft.kv.redis.budget import Shares
 from multiraft.kv.redis.connection import Broken, Connection, has_hung_up
+from multiraft.kv.redis.intake import Intake
 from multiraft.kv.redis.limits import TOTAL_REPLY_BYTES_HIGH
 from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session
@@ -73,6 +77,7 @@ class Port:
         split_transactions: bool,
         not_ready: Callable[[], str | None],
         nursery: trio.Nursery,
+        memory: MemoryBudget | None = None,
     ) -> None:
         self._starved: dict[Connection, None] = {}
         """Clients whose deferred reads wait for reply memory, oldest first."""
@@ -94,7 +99,12 @@ class Port:
             password=password,
             split_transactions=split_transactions,
             not_ready=not_ready,
+            memory=memory,
         )
+        self._shares = Shares(self.server.memory, self.server.buffered)
+        self._intake = Intake(self.server.buffered, self._resume)
+        self._reserving: set[Connection] = set()
+        self._clients_max = clients_max(CLIENTS_MAX)
         self.server.broker.listen()
         self._clients: dict[int, Connection] = {}
         self._parting = 0
@@ -113,8 +123,20 @@ class Port:
     def _read_all(self) -> bool:
         """A step, after which the task sleeps on."""
         self._read()
+        self._balance()
         self.server.db.flush()
         return False
+
+    def _balance(self) -> None:
+        self._shares.exchange()
+        if self._intake.paused:
+            self._intake.wake()
+        if self._starved:
+            self._wake_starved()
+
+    def _resume(self, client: Connection) -> None:
+        if not client.session.closing:
+            self._watch(client, client.events | system.READABLE)
 
     def _read(self) -> None:
         end = perf_counter() + TURN_S
@@ -143,6 +165,7 @@ class Port:
     def _write_all(self) -> bool:
         """True: there is more."""
         self._write()
+        self._balance()
         self.server.db.flush()
         return bool(self._ready)
 
@@ -156,8 +179,8 @@ class Port:
                     self._answer(client)
                     if client.held is not None or client.more:
                         self._go_on(client)
-                    elif client.request_bytes:
-                        client.count_requests()
+                    elif (client.request_bytes or client.running_bytes) and client.count_requests():
+                        self._intake.shrank(client)
                 except Broken as broken:
                     self._drop(client, str(broken))
                 except Exception:
@@ -168,7 +191,9 @@ class Port:
         while True:
             await trio.sleep(1)
             self.server.tick += 1
-            slow_s = SLOW_UNDER_PRESSURE_S if self._starved else SLOW_S
+            self._intake.tick()
+            self._balance()
+            slow_s = SLOW_UNDER_PRESSURE_S if self._starved or self.server.memory.replies.waiting else SLOW_S
             for client in [*self._clients.values()]:
                 if (
                     client.session.blocked
@@ -200,7 +225,7 @@ class Port:
                 continue  # that client is gone already
             sock.setblocking(False)
             refusal = None
-            if len(self._clients) + self._parting >= CLIENTS_MAX:
+            if len(self._clients) + self._parting >= self._clients_max:
                 refusal = "ERR max number of clients reached"
             elif not self._open_to_all and not is_loopback(address[0]):
                 refusal = DENIED
@@ -216,6 +241,7 @@ class Port:
             session = Session(self.server, self.server.about.connections, peer, partial(has_hung_up, sock))
             client = Connection(sock, session, self._tls)
             client.session.wake = partial(self._queue, client)
+            session.large_reply.disconnect = partial(self._drop_stalled, client)
             self._clients[client.number] = client
             client.events = system.READABLE
             self._epoll.register(client.number, client.events)
@@ -228,13 +254,17 @@ class Port:
                 self._queue(client)
         if not events & ~system.WRITABLE:
             return
-        if client.held is None and not client.more:
+        if (
+            client.held is None
+            and not client.more
+            and (not (client.request_bytes or client.running_bytes) or self._intake.admits(client))
+        ):
             client.receive()
             self._go_on(client)
         elif events & system.BROKEN:
             raise Broken("")
         else:
-            # It waits for its own commands: what it sends meanwhile stays in its socket.
+            # It waits for its own commands, or for memory: what it sends meanwhile stays in its socket.
             self._watch(client, client.events & ~system.READABLE)
 
     def _pause(self, listener: socket.socket, trouble: OSError) -> None:
@@ -274,7 +304,8 @@ class Port:
             # Plain SETs are cheap, and a break among them would cost each range another entry.
             if session.open_sets <= sets and perf_counter() > end:
                 break
-        client.count_requests()
+        if client.count_requests():
+            self._intake.shrank(client)
         if len(session.replies) > session.open:  # else none is ready
             self._answer(client)
         if client.more and client.held is None and not session.closing and session.has_capacity():
@@ -297,8 +328,17 @@ class Port:
             return
         self._watch(client, client.events & ~system.WRITABLE)
         session = client.session
-        if session.deferred:
-            if self.server.buffered.replies - session.reply_bytes > TOTAL_REPLY_BYTES_HIGH:
+        if session.large_reply.sent or (
+            session.large_reply.size and not (session.deferred or session.reply_bytes)
+        ):
+            session.large_reply.sent = 0
+            if client not in self._reserving:
+                self.server.memory.replies.release(session.large_reply)
+        if session.deferred and client not in self._reserving:
+            if session.wanted_bytes:
+                self._reserving.add(client)
+                self._nursery.start_soon(task_entry, self._reserve, client)
+            elif self.server.buffered.replies - session.reply_bytes > TOTAL_REPLY_BYTES_HIGH:
                 self._starved[client] = None
             else:
                 session.repeat_deferred()
@@ -306,6 +346,18 @@ class Port:
             session.closing or (self._closing and client.held is None and not client.more)
         ):
             raise Broken("")
+
+    async def _reserve(self, client: Connection) -> None:
+        session = client.session
+        if session.deferred:  # otherwise it has left, and nothing would release the reservation
+            await self.server.memory.replies.reserve(session.large_reply, session.wanted_bytes)
+        session.wanted_bytes = 0
+        self._reserving.remove(client)
+        self._queue(client)
+
+    def _drop_stalled(self, client: Connection) -> None:
+        if client.unsent:
+            self._drop(client, "")
 
     def _wake_starved(self) -> None:
         if self.server.buffered.replies <= TOTAL_REPLY_BYTES_HIGH:
@@ -337,6 +389,7 @@ class Port:
         else:
             client.close()
         client.release()
+        self._intake.forget(client)
         self._starved.pop(client, None)
         self._wake_starved()
 
@@ -391,6 +444,7 @@ async def open_port(
     tls: ssl.SSLContext | None = None,
     split_transactions: bool = False,
     not_ready: Callable[[], str | None] = lambda: None,
+    memory: MemoryBudget | None = None,
 ) -> AsyncIterator[Port]:
     """Serve the store there as long as the block runs.
 
@@ -400,6 +454,7 @@ async def open_port(
         tls: Settings of a server. Default: cleartext.
         split_transactions: MULTI without WATCH is atomic only within each range, which is cheaper.
         not_ready: Why keys cannot be served just now; None: they can.
+        memory: The budget that is shared with other front ends. Default: its own.
     """
     async with trio.open_nursery() as nursery:
         port = Port(
@@ -410,6 +465,7 @@ async def open_port(
             split_transactions=split_transactions,
             not_ready=not_ready,
             nursery=nursery,
+            memory=memory,
         )
         for task in (port.read, port.write, port.watch):
             nursery.start_soon(task_entry, task)

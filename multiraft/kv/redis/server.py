@@ -8,6 +8,7 @@ from weakref import WeakValueDictionary
 
 import trio
 
+from multiraft.admin.memory import MemoryBudget
 from multiraft.kv.redis.about import About
 from multiraft.kv.redis.blocking import BlockedClients
 from multiraft.kv.redis.limits import Buffered
@@ -39,6 +40,7 @@ class Server:
         password: str | None = None,
         split_transactions: bool = False,
         not_ready: Callable[[], str | None] = lambda: None,
+        memory: MemoryBudget | None = None,
     ) -> None:
         self.db = db
         self.nursery = nursery
@@ -46,6 +48,7 @@ class Server:
         self.split_transactions = split_transactions
         self.not_ready = not_ready
         self.tick = 0
+        self.memory = memory or MemoryBudget()
         self.buffered = Buffered()
         self.sessions: dict[int, Session] = {}
         self.key_locks = WeakValueDictionary[bytes, trio.Lock]()

@@ -7,11 +7,15 @@ from multiraft.kv.redis.replies cimport Found, Pending, Planned, Written
 cdef class Session:
     cdef public bint resp3, allowed, closing, overflowed, _reading, _chained, _alone
     cdef public int64_t open, open_sets, reply_bytes, _expected_bytes, _sent_bytes, subscription_bytes
+    cdef public int64_t wanted_bytes
     cdef public set deferred
+    cdef public object large_reply
     cdef public object server, number, address, _has_hung_up, _pipeline, wake, name, replies, total
     cdef public object _repeating, _multi, _selection, _watched, blocked, subscriptions
 
     cpdef held_bytes(self)
+    cpdef queued_bytes(self)
+    cpdef running_bytes(self)
     cpdef charge(self, int64_t size)
     @cython.locals(window=int64_t)
     cpdef bint has_capacity(self)

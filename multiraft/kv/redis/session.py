@@ -13,11 +13,13 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from multiraft.admin.memory import LARGE_BYTES, Reservation
 from multiraft.compiled import task_entry
 from multiraft.errors import MultiraftError
 from multiraft.kv.redis import clients, listing, pubsub, scripts, sentinel
 from multiraft.kv.redis.arity import WRITES, check_command
 from multiraft.kv.redis.blocking import Blocked
+from multiraft.kv.redis.budget import current_command
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.commands.plan import Blocking, Plan, Procedure, for_each
 from multiraft.kv.redis.commands.reply import Reply
@@ -27,11 +29,13 @@ from multiraft.kv.redis.limits import (
     CLIENT_REPLY_BYTES_HIGH,
     GUARANTEED_BYTES,
     IN_FLIGHT_MAX,
+    RUNNING_FACTOR,
     SUBSCRIBER_BYTES_MAX,
     TOTAL_REPLY_BYTES_HIGH,
     TOTAL_REPLY_BYTES_MAX,
     VALUE_WRITES_IN_FLIGHT_MAX,
     WINDOW_BYTES,
+    WORD_OVERHEAD_BYTES,
     Buffered,
 )
 from multiraft.kv.redis.multi import Multi, execute
@@ -111,6 +115,9 @@ class Session:
         """The size of the next reply: a decaying maximum of the previous ones."""
         self.deferred: set[Pending] = set()
         """Reads whose results did not fit. They count as open, so later writes still wait for them."""
+        self.large_reply = Reservation()
+        self.wanted_bytes = 0
+        """What `large_reply` needs before a deferred read is repeated."""
         self._repeating: Pending | None = None
         self._reading = False
         """A read may be in flight. It must not see a later write, even if it is deferred."""
@@ -130,8 +137,15 @@ class Session:
 
     def held_bytes(self) -> int:
         """Memory for queued, blocked and subscribing commands, which stay as long as the client wants."""
-        size = self.subscription_bytes + (self._sent_bytes if self._alone else 0)
-        return size if self._multi is None else size + self._multi.size
+        size = self.subscription_bytes + (0 if self.blocked is None else self._sent_bytes)
+        return size + self.queued_bytes()
+
+    def queued_bytes(self) -> int:
+        return 0 if self._multi is None else self._multi.size
+
+    def running_bytes(self) -> int:
+        is_counted = self._sent_bytes > GUARANTEED_BYTES and self.blocked is None and not self.deferred
+        return RUNNING_FACTOR * self._sent_bytes if is_counted else 0
 
     # --- replies ------------------------------------------------------------------------------
 
@@ -158,6 +172,10 @@ class Session:
             fits = self.reply_bytes + size <= GUARANTEED_BYTES
         else:
             fits = self.reply_bytes <= CLIENT_REPLY_BYTES_HIGH
+        if fits and size > LARGE_BYTES and self.replies:
+            fits = self.server.memory.replies.try_reserve(self.large_reply, size)
+        if not fits and size > LARGE_BYTES and self.replies and reply is self.replies[0]:
+            self.wanted_bytes = size
         if fits or not self.replies:
             return False
         if self._chained and not self._pipeline.pause():
@@ -266,6 +284,7 @@ class Session:
         if self._chained:
             self._pipeline.resume()
         self._multi = self._repeating = None
+        self.server.memory.replies.release(self.large_reply)
         self.charge(-self.reply_bytes)
         self.total = Buffered()  # late results are dropped, so they must not count
 
@@ -353,7 +372,7 @@ class Session:
                 if self._must_wait(plan.write, call[1]):
                     return False
             self._reading |= not plan.write
-            self._sent_bytes += size
+            self._sent_bytes += size + WORD_OVERHEAD_BYTES * len(words)
             self._submit((Divisible if name in _DIVISIBLE else Planned)(self, plan.write, plan))
         elif self.open:
             return False
@@ -401,6 +420,8 @@ class Session:
         return pending
 
     async def _run(self, job: Callable[[], Awaitable[Reply]], pending: Pending) -> None:
+        memory, work = self.server.memory, Reservation()
+        current_command.set((memory, work))
         try:
             pending.reply(await job())
         except Wrong as wrong:
@@ -410,6 +431,8 @@ class Session:
         except Exception as cause:  # a bug, which must not stop the host
             log.exception("a command failed unexpectedly", client=self.number)
             pending.fail(cause)
+        finally:
+            memory.running.release(work)
 
     def _other(self, words: Words) -> bool:
         name = words[0]

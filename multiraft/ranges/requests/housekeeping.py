@@ -91,13 +91,12 @@ class Housekeeping:
             machine.aging = now, machine.mark
 
     async def watch_expiry(self) -> None:
-        self._tasks.nursery.start_soon(self._watch_disk)
         expiry = Expiry(self._sender, self._machines)
         while True:
             await trio.sleep(INTERVAL_S)
             expiry.start_due()
 
-    async def _watch_disk(self) -> None:
+    async def watch_disk(self) -> None:
         written, hurries = 0, False
         while True:
             await trio.sleep(INTERVAL_S / DISK_LOOKS if hurries else INTERVAL_S)

@@ -10,6 +10,7 @@ import trio
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
 from multiraft.host.calls import Later
 from multiraft.ranges.requests import eager
+from multiraft.ranges.requests.partial_reads import PartialReads
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -66,6 +67,7 @@ class Tasks:
         self.nursery, self.jobs = nursery, eager.Jobs(nursery)
         self.closed = False
         self.running = 0
+        self.partial_reads = PartialReads()
         self._readers = trio.CapacityLimiter(READERS_MAX)
         self._functions = trio.CapacityLimiter(FUNCTIONS_MAX)
 

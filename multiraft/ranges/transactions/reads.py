@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import Any, Final
 
+from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import ProposalDropped
 from multiraft.ranges.model.timing import Window
+from multiraft.ranges.requests.partial_reads import PartialRead
+from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.sender import Sender, SpansRanges
 from multiraft.ranges.requests.tasks import gather
 from multiraft.ranges.transactions.attempt import Work
@@ -25,8 +29,14 @@ async def read_ranges(
 
     async def read_part(part: Work) -> bool:
         calls, timings = [*part.calls.values()], [timing] * sender.peers.current
+
+        def submit(waiter: Waiter) -> None:
+            request = Request(calls, False, waiter, [*part.reads, *timings])
+            request.age, request.is_piece = age, True
+            sender.submit(request)
+
         try:
-            found = await sender.request(calls, False, [*part.reads, *timings], age=age, is_piece=True)
+            found = await read.part(submit)
         except SpansRanges:
             work.add(part)
             await sender.router.locate(part.hull()[0])
@@ -41,7 +51,7 @@ async def read_ranges(
         return True
 
     requests = 0
-    with window.reading(work.used()) as timing:
+    with window.reading(work.used()) as timing, closing(PartialRead(sender.tasks.partial_reads)) as read:
         for _ in range(ROUNDS_MAX):
             parts, work = work.by_range(sender.router.ranges), Work()
             requests += sum(await gather(read_part, [*parts.values()]))

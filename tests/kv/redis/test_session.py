@@ -198,7 +198,7 @@ def test_a_reply_has_the_version_in_which_it_was_asked_for() -> None:
     assert session.ready().startswith(b"$-1\r\n%7\r\n")
 
 
-def test_reads_after_a_deferred_read_are_repeated_and_writes_wait():
+async def test_reads_after_a_deferred_read_are_repeated_and_writes_wait():
     session, waiting = begun("GET a", "MGET b c", "GET b")
     waiting[2].resolve([b"old"])
     waiting[0].resolve([bytes(CLIENT_REPLY_BYTES_HIGH)])

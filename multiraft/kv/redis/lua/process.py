@@ -21,7 +21,11 @@ from io import BufferedRWPair
 from pathlib import Path
 from typing import Any, Final
 
+from multiraft.heap import trim_heap
+
 CPU_S_MAX: Final = 2
+TRIM_AFTER_S: Final = 0.01
+"""A script with less CPU time cannot have allocated much."""
 ELAPSED_S_MAX: Final = 20
 MEMORY_BYTES_MAX: Final = 256 << 20
 HEADER_BYTES: Final = 4
@@ -94,7 +98,10 @@ def _evaluate(host: BufferedRWPair, request: list[Any]) -> Any:
         except Exception as error:
             return False, str(error).encode(errors="replace")
 
-    return lua.execute(_bytecode(b"environment"), call, random.getrandbits(31), *map(to_lua, request))
+    try:
+        return lua.execute(_bytecode(b"environment"), call, random.getrandbits(31), *map(to_lua, request))
+    finally:
+        lua = None  # ends the cycle through `call`; Python's collector does not see how large it is
 
 
 def _send(host: BufferedRWPair, message: Any) -> None:
@@ -124,6 +131,9 @@ def main() -> None:
                 return
             signal.alarm(0)
             _send(host, reply)
+            del request, reply
+            if CPU_S_MAX - signal.setitimer(signal.ITIMER_PROF, 0)[0] > TRIM_AFTER_S:
+                trim_heap()
     except (EOFError, MemoryError, OSError):
         os._exit(0)
 
