@@ -70,6 +70,7 @@ nav:
   - How-to guides:
       - Build on the database: ranges.md
       - asyncio, threads and clients: clients.md
+      - Client protocol: client-protocol.md
       - Change feeds: feeds.md
       - Test your application: testing-applications.md
       - Deploy: deploy.md

@@ -18,6 +18,7 @@ CAUGHT_BY: dict[str, str] = {
     "Persist a split-off state": "a_new_half_is_in_the_log_before_its_state",
     "Collect a pipeline's replies": "test_writes_of_a_client_take_effect_once_and_in_order",
     "Reroute a refused write": "test_a_returned_write_stays_ahead_when_its_range_takes_the_key_back",
+    "Bar a failed write's stamp": "test_a_write_is_applied_once_and_a_failed_one_never",
     "Log the split-off group": "an_old_group_is_deleted_before_its_half_is_in_the_log",
     "Commit in the split-off group": "snapshots_overtake_new_halves",
     "Persist the freeze on all members": "a_majority_with_the_freeze_is_enough",
