@@ -27,6 +27,7 @@ from multiraft.bridge.portal import Job, Portal
 from multiraft.bridge.proxy import Attribute, Awaited, Buffer, Proxy
 from multiraft.errors import HostClosed
 from multiraft.ranges import Item
+from multiraft.ranges.everyday.bulk import Bulk, Pairs, write_windows
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.client import configure, connected
 from multiraft.ranges.remote.link import Remote
@@ -36,6 +37,8 @@ __all__ = [
     "Database",
     "Group",
     "Host",
+    "Lock",
+    "Snapshot",
     "Stream",
     "Transaction",
     "connect",
@@ -175,10 +178,49 @@ class Transaction(AsyncProxy, members.TransactionMembers):
         return cast("R", await self._call(self._target.preview, function, key, *args))
 
 
+class _Block(AsyncProxy):
+    async def __aenter__(self) -> Self:
+        try:
+            await self._call(self._target.__aenter__)
+        except asyncio.CancelledError:  # it may have been entered all the same
+            self._portal.soon(self._target._abandon)
+            raise
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._portal.soon(self._target._abandon)  # a cancelled call may never start
+        with anyio.CancelScope(shield=error is not None):
+            await self._call(self._target.__aexit__, kind, error, traceback)
+
+
+class Lock(_Block, members.LockMembers):
+    """A `multiraft.ranges.Lock`."""
+
+
+class Snapshot(_Block, members.SnapshotMembers):
+    """A `multiraft.ranges.Snapshot`."""
+
+    async def query(self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts) -> R:
+        """Return the result of a read-only function."""
+        return cast("R", await self._call(self._target.query, function, key, *args))
+
+
 class Database(AsyncProxy, members.DatabaseMembers):
     """A `multiraft.ranges.Database`, embedded or connected."""
 
     cluster = Attribute[Cluster](constant=True)
+
+    async def put_many(self, pairs: Pairs) -> None:
+        """`put` any number of keys and values, in constant memory. It is not atomic."""
+        await write_windows(pairs, partial(self._call, Bulk(self._target._backend).write))
+
+    def lock(self, key: bytes, *, ttl: float = 10) -> Lock:
+        """Return a context manager that waits for a lock, and renews it until the block ends."""
+        return cast("Lock", self._export(self._target.lock(key, ttl=ttl)))
+
+    def snapshot(self, start: bytes = b"", end: bytes | None = None, pause_s: float = 2) -> Snapshot:
+        """Return a context manager for reading `start <= key < end` as of one moment."""
+        return cast("Snapshot", self._export(self._target.snapshot(start, end, pause_s)))
 
     async def call(
         self,
@@ -215,7 +257,14 @@ class Database(AsyncProxy, members.DatabaseMembers):
         return cast("R", steps.result)
 
 
-AsyncProxy._classes = {Buffer: Stream, public.Group: Group, public.Host: Host, cluster.Cluster: Cluster}
+AsyncProxy._classes = {
+    Buffer: Stream,
+    ranges.Lock: Lock,
+    ranges.Snapshot: Snapshot,
+    public.Group: Group,
+    public.Host: Host,
+    cluster.Cluster: Cluster,
+}
 
 
 class _Connected(AsyncProxy):
@@ -224,6 +273,14 @@ class _Connected(AsyncProxy):
 
 
 class _ConnectedStream(_Connected, Stream[Any]):
+    pass
+
+
+class _ConnectedLock(_Connected, Lock):
+    pass
+
+
+class _ConnectedSnapshot(_Connected, Snapshot):
     pass
 
 
@@ -259,7 +316,11 @@ class _ConnectedDatabase(_Connected, Database):
             return await db.run_in_trio(function)
 
 
-_Connected._classes = {Buffer: _ConnectedStream}
+_Connected._classes = {
+    Buffer: _ConnectedStream,
+    ranges.Lock: _ConnectedLock,
+    ranges.Snapshot: _ConnectedSnapshot,
+}
 
 
 def _require_asyncio() -> None:

@@ -12,7 +12,7 @@ import inspect
 import math
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Set
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Set
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -30,6 +30,8 @@ from multiraft.bridge.portal import Portal
 from multiraft.bridge.proxy import Attribute, Awaited, Buffer, Proxy
 from multiraft.errors import HostClosed
 from multiraft.ranges import Item
+from multiraft.ranges.everyday.bulk import Bulk, windows
+from multiraft.ranges.everyday.lease import CLEANUP_S
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.client import configure, connected
 from multiraft.ranges.remote.link import Remote
@@ -39,6 +41,8 @@ __all__ = [
     "Database",
     "Group",
     "Host",
+    "Lock",
+    "Snapshot",
     "Stream",
     "Transaction",
     "connect",
@@ -148,10 +152,55 @@ class Transaction(BlockingProxy, members.TransactionMembers):
         return cast("R", self._call(self._target.preview, function, key, *args))
 
 
+class _Block(BlockingProxy):
+    def __enter__(self) -> Self:
+        self._target._check_unused()
+        try:
+            self._call(self._target.__aenter__)
+        except BaseException:  # after a timeout or a signal, it may have been entered all the same
+            self._portal.soon(self._target._abandon)
+            raise
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._portal.soon(self._target._abandon)  # an interrupted call may never start
+        token = drivers.deadline.set(max(drivers.deadline.get(), time.monotonic() + 2 * CLEANUP_S))
+        try:
+            self._call(self._target.__aexit__, kind, error, traceback)
+        finally:
+            drivers.deadline.reset(token)
+
+
+class Lock(_Block, members.LockMembers):
+    """A `multiraft.ranges.Lock`."""
+
+
+class Snapshot(_Block, members.SnapshotMembers):
+    """A `multiraft.ranges.Snapshot`."""
+
+    def query(self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts) -> R:
+        """Return the result of a read-only function."""
+        return cast("R", self._call(self._target.query, function, key, *args))
+
+
 class Database(BlockingProxy, members.DatabaseMembers):
     """A `multiraft.ranges.Database`, embedded or connected."""
 
     cluster = Attribute[Cluster](constant=True)
+
+    def put_many(self, pairs: Iterable[tuple[bytes, bytes]] | Mapping[bytes, bytes]) -> None:
+        """`put` any number of keys and values, in constant memory. It is not atomic."""
+        bulk = Bulk(self._target._backend)
+        for window in windows(pairs):
+            self._call(bulk.write, window)
+
+    def lock(self, key: bytes, *, ttl: float = 10) -> Lock:
+        """Return a context manager that waits for a lock, and renews it until the block ends."""
+        return cast("Lock", self._export(self._target.lock(key, ttl=ttl)))
+
+    def snapshot(self, start: bytes = b"", end: bytes | None = None, pause_s: float = 2) -> Snapshot:
+        """Return a context manager for reading `start <= key < end` as of one moment."""
+        return cast("Snapshot", self._export(self._target.snapshot(start, end, pause_s)))
 
     def call(
         self,
@@ -184,7 +233,14 @@ class Database(BlockingProxy, members.DatabaseMembers):
         return cast("R", steps.result)
 
 
-BlockingProxy._classes = {Buffer: Stream, public.Group: Group, public.Host: Host, cluster.Cluster: Cluster}
+BlockingProxy._classes = {
+    Buffer: Stream,
+    ranges.Lock: Lock,
+    ranges.Snapshot: Snapshot,
+    public.Group: Group,
+    public.Host: Host,
+    cluster.Cluster: Cluster,
+}
 
 
 def _check_plain(body: object, result: object) -> None:
@@ -207,6 +263,14 @@ class _ConnectedStream(_Connected, Stream[Any]):
             super().close()
 
 
+class _ConnectedLock(_Connected, Lock):
+    pass
+
+
+class _ConnectedSnapshot(_Connected, Snapshot):
+    pass
+
+
 class _ConnectedTransaction(Transaction, _Connected):
     pass
 
@@ -218,6 +282,12 @@ class _ConnectedDatabase(_Connected, Database):
         # A signal handler cannot use the connections of the call that it has interrupted.
         with _connected(self._portal.remote) as db:
             return db._call(function, db._target, *args[1:], **options)
+
+    def put_many(self, pairs: Iterable[tuple[bytes, bytes]] | Mapping[bytes, bytes]) -> None:
+        if not self._portal.driver.is_reentered():
+            return super().put_many(pairs)
+        with _connected(self._portal.remote) as db:
+            return db.put_many(pairs)
 
     def transact(
         self,
@@ -244,7 +314,11 @@ class _ConnectedDatabase(_Connected, Database):
             return db.run_in_trio(function)
 
 
-_Connected._classes = {Buffer: _ConnectedStream}
+_Connected._classes = {
+    Buffer: _ConnectedStream,
+    ranges.Lock: _ConnectedLock,
+    ranges.Snapshot: _ConnectedSnapshot,
+}
 
 
 @contextmanager

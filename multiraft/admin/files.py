@@ -14,6 +14,7 @@ FILES: Final = {
     "/": ("index.html", "text/html; charset=utf-8"),
     "/page/page.js": ("page.js", "text/javascript; charset=utf-8"),
     "/page/cluster.js": ("cluster.js", "text/javascript; charset=utf-8"),
+    "/page/hot.js": ("hot.js", "text/javascript; charset=utf-8"),
     "/page/page.css": ("page.css", "text/css; charset=utf-8"),
     "/page/uplot.js": ("uplot.js", "text/javascript; charset=utf-8"),
     "/page/icon.svg": ("icon.svg", "image/svg+xml"),

@@ -34,6 +34,10 @@ class Direct:
     def evaluate(self, function: Callable[[], Any]) -> Any:
         return function()
 
+    def soon(self, function: Callable[[], object]) -> None:
+        if not self.is_forked:
+            self.evaluate(function)
+
     def check_open(self) -> None:
         if self.is_forked:
             raise RuntimeError("this was opened before fork(); open or connect in each worker process")

@@ -11,10 +11,11 @@ import time
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from multiraft.ranges.backend import Job
 from multiraft.ranges.remote.driver import Callback, Signal
 
 R = TypeVar("R")
@@ -31,6 +32,11 @@ deadline: ContextVar[float] = ContextVar("multiraft_deadline", default=math.inf)
 class AsyncioDriver:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def spawn(self, job: Job) -> None:
+        self._tasks.add(task := self._loop.create_task(job()))
+        task.add_done_callback(self._tasks.discard)
 
     def signal(self) -> Signal:
         return self._loop.create_future()
@@ -125,6 +131,10 @@ class BlockingDriver:
         finally:
             self._callers.discard(caller)
         raise AssertionError("a blocking call has awaited an event loop")
+
+    def spawn(self, job: Job) -> None:
+        """In a thread, because a lock must be renewed while its holder computes. It has no `deadline`."""
+        threading.Thread(target=Context().run, args=(self.run, job), name="multiraft", daemon=True).start()
 
     def is_reentered(self) -> bool:
         """Whether this is a signal handler or finalizer that has interrupted a call."""

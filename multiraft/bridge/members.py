@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
 from functools import partial, wraps
 from typing import Any, TypeVarTuple
@@ -13,7 +13,7 @@ from multiraft.cluster.table import HostRow
 from multiraft.config import HostConfig
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
-from multiraft.ranges import Database, Item, Transaction
+from multiraft.ranges import Database, Item, Seen, Snapshot, Transaction
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.transactions.steps import Steps
 from multiraft.types import Member
@@ -105,6 +105,10 @@ class DatabaseMembers(Proxy):
     get = Awaited(Database.get)
     put = Awaited(Database.put)
     delete = Awaited(Database.delete)
+    insert = Awaited(Database.insert)
+    add = Awaited(Database.add)
+    get_many = Awaited(Database.get_many)
+    delete_range = Awaited(Database.delete_range)
     batch = Awaited(Database.batch)
     watch = Awaited(Database.watch)
     wait = Awaited(Database.wait)
@@ -140,7 +144,22 @@ class DatabaseMembers(Proxy):
             raise
 
 
+class LockMembers(Proxy):
+    seen = Attribute[Seen](constant=True)
+    token = Attribute[int](constant=True)
+
+
+class SnapshotMembers(Proxy):
+    get = Awaited(Snapshot.get)
+    get_many = Awaited(Snapshot.get_many)
+    scan = Iterated(Snapshot.scan)
+
+
 class TransactionMembers(Proxy):
+    get_many = Awaited(Transaction.get_many)
+    insert = Awaited(Transaction.insert)
+    add = Awaited(Transaction.add)
+    delete_range = Awaited(Transaction.delete_range)
     get = Awaited(Transaction.get)
     scan = Awaited(Transaction.scan)
     preview_many = Awaited(Transaction.preview_many)
@@ -148,9 +167,14 @@ class TransactionMembers(Proxy):
     _reads = 0
     """Reads that may be running in the trio thread."""
 
-    def put(self, key: bytes, value: bytes) -> None:
-        """Replace the whole item by a value."""
-        self._buffer(partial(self._target.put, key, value))
+    def put(self, key: bytes, value: bytes, *, ttl: float | None = None) -> None:
+        """Replace the whole item by a value, which expires after `ttl` seconds."""
+        self._buffer(partial(self._target.put, key, value, ttl=ttl))
+
+    def put_many(self, pairs: Iterable[tuple[bytes, bytes]] | Mapping[bytes, bytes]) -> None:
+        """`put` for each pair."""
+        for key, value in pairs.items() if isinstance(pairs, Mapping) else pairs:
+            self.put(key, value)
 
     def delete(self, key: bytes) -> None:
         """Delete the item."""

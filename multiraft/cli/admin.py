@@ -85,7 +85,7 @@ class NoCluster(HostRefused):
     """The host is in no cluster that hosts join: its groups are placed by hand."""
 
 
-def asks_host(command: F) -> F:
+def asks_host(command: F, token: str = "the admin token") -> F:
     """Give a command the options that say which host to ask and how, as one parameter `api`."""
 
     @wraps(command)
@@ -115,7 +115,7 @@ def asks_host(command: F) -> F:
                 "--token-file",
                 envvar="MULTIRAFT_TOKEN_FILE",
                 metavar="FILE",
-                help="File that contains the admin token.",
+                help=f"File that contains {token}.",
             ),
             click.option("--cert", metavar="FILE", help="Client certificate for mutual TLS (PEM)."),
             click.option("--key", metavar="FILE", help="Private key of the client certificate (PEM)."),
@@ -142,11 +142,11 @@ def open_api(
     """
     place = normalize_address(address, "host")
     at = partial(open_api, token_file=token_file, cert=cert, key=key, ca=ca)
-    headers = {}
-    if token_file is not None:
-        headers["Authorization"] = f"Bearer {read_token(token_file, '--token-file')}"
-    secure = address.startswith("https://") or any((cert, key, ca))
-    return Api(place, headers, _context(cert, key, ca) if secure else None, at)
+    token = None if token_file is None else read_token(token_file, "--token-file")
+    headers = {} if token is None else {"Authorization": f"Bearer {token}"}
+    context = _context(cert, key, ca) if address.startswith("https://") or any((cert, key, ca)) else None
+    certificates = TlsConfig(cert=cert, key=key, ca=ca) if cert and key and ca else None
+    return Api(place, headers, context, at, token, certificates)
 
 
 @attrs.frozen
@@ -185,6 +185,17 @@ class Api:
     _tls: ssl.SSLContext | None
     at: Callable[[str], Api]
     """Another host, by its http address, with the same credentials."""
+    token: str | None = attrs.field(default=None, repr=False)
+    certificates: TlsConfig | None = None
+
+    def with_header(self, name: str, value: str) -> Api:
+        return attrs.evolve(self, headers={**self._headers, name: value})
+
+    def probe(self) -> None:
+        """Check that an HTTP server answers there. It need not admit this client to the admin API."""
+        answer = self._exchange("GET", "groups?limit=0", TIMEOUT_S, None)
+        if answer.status == 400 and not answer.object():
+            raise self._stranger(answer)
 
     def get(self, path: str, *expected: str, **arguments: int) -> dict[str, Any]:
         """What is at `/admin/<path>`; an object with `expected` fields at least."""

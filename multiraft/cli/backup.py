@@ -225,19 +225,46 @@ def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int
 
 @click.command("restore")
 @click.option("--partial", is_flag=True, help="Restore what is usable even if files are missing or damaged.")
+@click.option("--live", is_flag=True, help="Copy keys into a running store, beside its data.")
+@click.option("--prefix", metavar="PREFIX", help="With --live: only these keys, as for `multiraft scan`.")
+@click.option("--overwrite", is_flag=True, help="With --live: also replace keys that exist.")
+@click.option("--dry-run", is_flag=True, help="With --live: only report what would be restored.")
 @folder_argument
 @timeout_option
-@asks_host
-def restore(folder: Path, partial: bool, timeout_s: float, api: Api, as_json: bool) -> int:
+@partial(asks_host, token="the admin token; with --live, kv.http_token")
+def restore(
+    folder: Path,
+    partial: bool,
+    live: bool,
+    prefix: str | None,
+    overwrite: bool,
+    dry_run: bool,
+    timeout_s: float,
+    api: Api,
+    as_json: bool,
+) -> int:
     """Restore the backup in FOLDER onto a running host, as single-member groups.
 
     Run it on that host's machine; other hosts can then join. Existing groups are left unchanged. The backup
     is verified first, and nothing is restored if it is incomplete. For a store, `multiraft serve --restore`
     is simpler. The exit status is 1 if a group fails, or if the host already has all of them.
 
+    With --live, run it on any machine. It copies the keys that the cluster lacks, with their fields and
+    expiry, and deletes nothing. It is not atomic, and can be repeated.
+
     \b
       multiraft restore /backup/monday --host 10.0.0.1:8001
+      multiraft restore /backup/monday --live --prefix user/ --dry-run --host 10.0.0.1:8001
     """
+    if live:
+        from multiraft.cli.live_restore import restore_live
+
+        if partial:
+            raise click.UsageError("--partial cannot be combined with --live")
+        restore_live(folder, prefix, api, timeout_s, overwrite=overwrite, dry_run=dry_run, as_json=as_json)
+        return DONE
+    if prefix is not None or overwrite or dry_run:
+        raise click.UsageError("--prefix, --overwrite and --dry-run need --live")
     if not any(folder.glob(f"*{INCREMENT_SUFFIX}")):
         return _restore_groups(folder, partial, timeout_s, api, as_json)
     from multiraft.ranges.backup.chain import Chain

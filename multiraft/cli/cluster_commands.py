@@ -13,7 +13,7 @@ import click
 from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host, group_argument
 from multiraft.cli.exits import DONE, FAILED
 from multiraft.cli.output import print_json, print_table, progress
-from multiraft.cli.status import key_range, silence
+from multiraft.cli.status import key_range, silence, trouble_lines, verdict_line
 from multiraft.config import normalize_address
 from multiraft.counts import count
 
@@ -72,7 +72,31 @@ def status(all_groups: bool, api: Api, as_json: bool) -> None:
     \b
       multiraft cluster status --host 10.0.0.1:8001
     """
-    _print(api.get("cluster", "hosts", "groups"), as_json, all_groups=all_groups)
+    try:
+        _print(api.get("cluster", "hosts", "groups"), as_json, all_groups=all_groups)
+    except NoCluster:
+        if not (ranges := api.get("cluster/ranges", "ranges", brief=1)["ranges"]):
+            raise
+        _print_peers(api.get("health", "verdict", "hosts"), ranges, as_json, all_groups=all_groups)
+
+
+def _print_peers(health: Found, ranges: list[Found], as_json: bool, *, all_groups: bool) -> None:
+    """A cluster without a directory group, in which every host has every range."""
+    groups = [{"id": each["id"], **each["keys"], "replicas": each["replicas"]} for each in ranges]
+    if as_json:
+        known = {name: health[name] for name in ("verdict", "warnings", "hosts")}
+        print_json(known | {"settings": None, "total": len(groups), "groups": groups})
+        return
+    hosts = [
+        (each["address"], silence(each["silent_s"]), each["copies"], each["leading"])
+        for each in health["hosts"]
+    ]
+    print_table("Hosts", ("address", "state", "replicas", "leading"), hosts)
+    print(verdict_line(health), *trouble_lines(health), sep="\n")
+    print("Replicas stay on these hosts. `multiraft cluster init` enables settings, repair and rebalancing.")
+    if all_groups:
+        rows = [(each["id"], key_range(each["id"], each), ", ".join(each["replicas"])) for each in groups]
+        print_table("Groups", ("group", "keys", "on hosts"), rows)
 
 
 @command.command("init")

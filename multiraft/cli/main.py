@@ -36,9 +36,15 @@ SECTIONS = {
             "Print a completion script for bash, zsh or fish.",
         ),
     },
+    "Read and write": {
+        "get": ("multiraft.cli.data:get", "Show a key's value, expiry and fields."),
+        "put": ("multiraft.cli.data:put", "Store a value."),
+        "delete": ("multiraft.cli.data:delete", "Delete a key, or all keys with a prefix."),
+        "scan": ("multiraft.cli.data:scan", "List keys and values in order."),
+    },
     "Monitor": {
         "status": ("multiraft.cli.status:status", "Report the health of a host."),
-        "top": ("multiraft.cli.top:command", "Show load and the busiest ranges, live."),
+        "top": ("multiraft.cli.top:command", "Show load and the busiest ranges or keys, live."),
         "groups": ("multiraft.cli.status:groups", "List a host's groups and their key ranges."),
         "group": ("multiraft.cli.status:group", "Show one group in detail."),
         "events": ("multiraft.cli.events:command", "Stream a host's events."),

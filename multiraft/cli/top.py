@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import click
 
-from multiraft.cli.admin import Api, asks_host
+from multiraft.cli.admin import Api, HostRefused, NoCluster, asks_host
 from multiraft.cli.output import print_json
 from multiraft.cli.status import advice, key_range, silence, trouble_lines, verdict_line, without_directory
+from multiraft.config import read_token
 from multiraft.counts import count
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 KEYS: Final = {"w": "writes_per_s", "b": "bytes_per_s", "l": "lag", "g": "group"}
 """What the groups can be sorted by."""
 HELP: Final = "sort by: w writes, b bytes, l lag, g group    q quit"
+KEY_CHARS: Final = 100
 COLORS: Final = {"healthy": "green", "degraded": "yellow", "failing": "red"}
 
 
@@ -43,8 +45,12 @@ COLORS: Final = {"healthy": "green", "degraded": "yellow", "failing": "red"}
     show_default=True,
     help="Column to sort groups by.",
 )
+@click.option("--keys", "hot", is_flag=True, help="Show the cluster's hot keys and its functions instead.")
+@click.option("--data-token-file", metavar="FILE", help="With --keys: file that contains kv.http_token.")
 @asks_host
-def command(api: Api, as_json: bool, interval: float, sort: str) -> int:
+def command(
+    api: Api, as_json: bool, interval: float, sort: str, hot: bool, data_token_file: str | None
+) -> int:
     """Show a host's health, throughput and busiest groups, live.
 
     Press w, b, l or g to sort by writes, bytes, lag or group id, and q to quit. Prints once if the output is
@@ -53,7 +59,13 @@ def command(api: Api, as_json: bool, interval: float, sort: str) -> int:
     \b
       multiraft top --host 10.0.0.1:8001
       multiraft top --sort lag --host 10.0.0.1:8001
+      multiraft top --keys --host 10.0.0.1:8001
     """
+    if hot:
+        if data_token_file is not None:
+            api = api.with_header("X-Data-Token", read_token(data_token_file, "--data-token-file"))
+        _show_hot(api, as_json, interval)
+        return 0
     by = KEYS[sort[0]]
     before = _Sample.of(api, interval)
     if as_json:
@@ -76,6 +88,64 @@ def command(api: Api, as_json: bool, interval: float, sort: str) -> int:
                 return 0
             by = KEYS.get(key, by)
             before = now
+
+
+def _show_hot(api: Api, as_json: bool, interval: float) -> None:
+    from rich.console import Console
+    from rich.live import Live
+
+    try:
+        found = api.get("cluster/hot", "used")
+    except NoCluster:
+        raise HostRefused(
+            f"--keys needs a running store or database of this release at {api.place}"
+        ) from None
+    console = Console(highlight=False, width=None if sys.stdout.isatty() else 160)
+    if as_json:
+        print_json(found)
+    elif not console.is_terminal:
+        console.print(_hot_screen(found, "", None))
+    else:
+        with _keys() as pressed, Live(console=console, screen=True, auto_refresh=False) as live:
+            while pressed() != "q":
+                live.update(_hot_screen(found, "    q quit", max((console.height - 8) // 3, 1)), refresh=True)
+                select.select([sys.stdin] if sys.stdin.isatty() else [], [], [], interval)
+                found = api.get("cluster/hot", "used")
+
+
+def _hot_screen(found: dict[str, Any], keys: str, rows_max: int | None) -> RenderableType:
+    from rich.console import Group
+    from rich.text import Text
+
+    def ranking(name: str, *rates: str) -> RenderableType:
+        rows = [
+            (
+                row["key"][:KEY_CHARS] + "..." * (len(row["key"]) > KEY_CHARS),
+                *(f"{row[f'{each}_per_s']:,.1f}" for each in rates),
+            )
+            for row in found[name][:rows_max]
+        ]
+        return _table((f"most {name} keys", *(f"{each}/s" for each in rates)), rows or [("(none)", "")], 1)
+
+    functions = [
+        (
+            row["name"],
+            f"{row['calls']:,}",
+            f"{row['failures']:,}",
+            f"{1000 * row['seconds'] / (row['calls'] or 1):.2f}",
+        )
+        for row in found["functions"][:rows_max]
+    ]
+    return Group(
+        Text(f"All hosts: keys sampled over 10 s, functions since the start{keys}"),
+        *(Text(f"no answer from {address}", style="yellow") for address in found["missing"]),
+        Text(),
+        Text("Keys are hidden: give kv.http_token with --data-token-file")
+        if found["used"] is None
+        else Group(ranking("used", "reads", "writes"), Text(), ranking("contended", "conflicts", "waits")),
+        Text(),
+        _table(("function", "calls", "failures", "ms/call"), functions or [("(none)", "", "", "")], 1),
+    )
 
 
 @attrs.frozen
@@ -139,14 +209,17 @@ def _screen(api: Api, before: _Sample, now: _Sample, by: str, keys: str) -> Rend
     )
 
 
-def _table(columns: tuple[str, ...], rows: list[tuple[Any, ...]]) -> RenderableType:
+def _table(columns: tuple[str, ...], rows: list[tuple[Any, ...]], texts: int = 2) -> RenderableType:
     from rich.table import Table
     from rich.text import Text
 
     table = Table(box=None, pad_edge=False, header_style="reverse")
     for place, column in enumerate(columns):
         table.add_column(
-            column, no_wrap=column != "keys", overflow="fold", justify="left" if place < 2 else "right"
+            column,
+            no_wrap=not column.endswith("keys"),
+            overflow="fold",
+            justify="left" if place < texts else "right",
         )
     for row in rows:
         table.add_row(

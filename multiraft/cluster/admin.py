@@ -12,20 +12,21 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import quote_from_bytes
 
 import attrs
+import cbor2
 import trio
 from quart import Response, request
 
 from multiraft.admin.app import TEXT_IDS
 from multiraft.admin.calls import key_of
 from multiraft.admin.failures import Failure, Refused, bad_request, failure_of, timed_out
-from multiraft.admin.guard import Guard
+from multiraft.admin.guard import Guard, Header
 from multiraft.admin.kinds import BadRequest
 from multiraft.admin.live import with_text_ids
 from multiraft.admin.status import described_keys
 from multiraft.admin.web import HttpApp
 from multiraft.backup import CLIENT_CALL
 from multiraft.cluster import by_hand
-from multiraft.cluster.range_list import PAGE_MAX
+from multiraft.cluster.range_list import HOT, PAGE_MAX
 from multiraft.cluster.status import OUTDATED, UNLED
 from multiraft.cluster.table import HostState
 from multiraft.errors import HostUnreachable, MultiraftError
@@ -50,6 +51,7 @@ def install(app: HttpApp, cluster: Cluster, guard: Guard) -> None:
     routes = _Routes(cluster, guard)
     app.add_url_rule(PATH, "cluster", routes.look, methods=["GET"])
     app.add_url_rule(f"{PATH}/ranges", "cluster ranges", routes.ranges, methods=["GET"])
+    app.add_url_rule(f"{PATH}/hot", "cluster hot", partial(routes.hot, app.guards), methods=["GET"])
     app.add_url_rule(f"{PATH}/init", "cluster init", routes.init, methods=["POST"])
     app.add_url_rule(f"{PATH}/split", "cluster split", routes.split, methods=["POST"])
     app.add_url_rule(f"{PATH}/merge", "cluster merge", routes.merge, methods=["POST"])
@@ -81,6 +83,23 @@ class _Routes:
 
     async def ranges(self) -> Response:
         return await self._answer(self._ranges, changes=False, outside=True)
+
+    async def hot(self, guards: Mapping[str, Callable[[Header], bool]]) -> Response:
+        return await self._answer(partial(self._hot, guards[""]), changes=False, outside=True)
+
+    async def _hot(self, may_read_keys: Callable[[Header], bool]) -> object:
+        host, token = self._cluster.host, request.headers.get("X-Data-Token")
+        try:
+            found = cbor2.loads(await host.call(host.address, HOT, b""))
+        except HostUnreachable:
+            raise Refused(Failure(409, "NoDatabase", "this host runs no database")) from None
+
+        def with_token(name: str) -> str | None:
+            return f"Bearer {token}" if name == "authorization" else request.headers.get(name)
+
+        if may_read_keys(request.headers.get) or (token and may_read_keys(with_token)):
+            return found
+        return found | {"used": None, "contended": None}
 
     async def init(self) -> Response:
         return await self._answer(self._init, changes=True, outside=True)
@@ -140,7 +159,13 @@ class _Routes:
         start = key_of(request.args.get("start", ""), "start")
         ranges = self._cluster.range_list.all()
         rest = [each for each in ranges if each.keys.end is None or each.keys.end > start]
-        await self._cluster.range_list.ask_leaders(rest[:limit])
+        if "groups" in request.args:
+            wanted = {*request.args["groups"].split(",")}
+            rest = [each for each in rest if str(each.id) in wanted]
+        if request.args.get("brief") == "1":
+            limit = len(rest)
+        else:
+            await self._cluster.range_list.ask_leaders(rest[:limit])
         return {
             "total": len(ranges),
             "ranges": [

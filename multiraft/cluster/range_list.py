@@ -18,6 +18,8 @@ from multiraft.threads import run_in_thread
 from multiraft.types import GroupId, KeyRange
 
 SIZES: Final = "cluster.range_sizes"
+HOT: Final = "ranges-hot"
+"""The call with which a database tells its own host of hot keys."""
 PAGE_MAX: Final = 100
 """Each size estimate takes a few milliseconds of a worker thread."""
 TIMEOUT_S: Final = 2.0

@@ -8,7 +8,10 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from multiraft.ranges import keys
     from multiraft.ranges.database import Database, DatabaseStatistics, Pipeline
+    from multiraft.ranges.everyday.lock import Lock
+    from multiraft.ranges.everyday.snapshot import Snapshot
     from multiraft.ranges.feeds.change import Change, ChangePage
     from multiraft.ranges.legacy.claims import StoreState
     from multiraft.ranges.model.errors import (
@@ -19,6 +22,9 @@ if TYPE_CHECKING:
         Conflict,
         FunctionFailed,
         IdempotencyError,
+        LockLost,
+        SnapshotLost,
+        TooManySnapshots,
         TransactionTooLarge,
         UnknownFunction,
         UpgradeInProgress,
@@ -52,11 +58,16 @@ __all__ = [
     "FunctionFailed",
     "IdempotencyError",
     "Item",
+    "Lock",
+    "LockLost",
     "Page",
     "Pipeline",
     "Refused",
     "Seen",
+    "Snapshot",
+    "SnapshotLost",
     "StoreState",
+    "TooManySnapshots",
     "Transaction",
     "TransactionTooLarge",
     "UnknownFunction",
@@ -65,6 +76,7 @@ __all__ = [
     "check_key",
     "connect",
     "function",
+    "keys",
     "open_database",
     "serve_clients",
 ]
@@ -80,11 +92,16 @@ _EXPORTS = {
         "Conflict",
         "FunctionFailed",
         "IdempotencyError",
+        "LockLost",
+        "SnapshotLost",
+        "TooManySnapshots",
         "TransactionTooLarge",
         "UnknownFunction",
         "UpgradeInProgress",
         "WatchConflict",
     ),
+    "everyday.lock": ("Lock",),
+    "everyday.snapshot": ("Snapshot",),
     "feeds.change": ("Change", "ChangePage"),
     "model.functions": ("Function", "function"),
     "model.item": ("Fields", "Item"),
@@ -102,6 +119,8 @@ _EXPORTS = {
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> Any:
+        if name == "keys":
+            return import_module(f"{__name__}.keys")
         for module, names in _EXPORTS.items():
             if name in names:
                 value = globals()[name] = getattr(import_module(f"{__name__}.{module}"), name)

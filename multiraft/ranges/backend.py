@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Sequence
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Protocol
+
+import trio
 
 from multiraft.ranges.feeds.change import ChangePage
 from multiraft.ranges.model.commands import Call
@@ -13,6 +16,30 @@ from multiraft.ranges.requests.scans import Page
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.transaction import Catalog
 
+Job = Callable[[], Coroutine[Any, Any, None]]
+
+
+class Flag(Protocol):
+    """An event that one task waits for."""
+
+    def set(self) -> None: ...
+
+    async def wait(self, seconds: float = math.inf, *, shield: bool = False) -> bool:
+        """Return whether it is set. `shield` is for cleanup in a task that may be cancelled."""
+
+
+class TrioFlag:
+    def __init__(self) -> None:
+        self._event = trio.Event()
+
+    def set(self) -> None:
+        self._event.set()
+
+    async def wait(self, seconds: float = math.inf, *, shield: bool = False) -> bool:
+        with trio.CancelScope(deadline=trio.current_time() + seconds, shield=shield):
+            await self._event.wait()
+        return self._event.is_set()
+
 
 class Backend(Protocol):
     """`Database` awaits nothing else, so it runs on whichever event loop its backend does."""
@@ -21,6 +48,14 @@ class Backend(Protocol):
     def catalog(self) -> Catalog: ...
 
     def checkpoint(self) -> Awaitable[None]: ...
+
+    def spawn(self, job: Job) -> None:
+        """Run a job beside the caller. It must not raise."""
+
+    def flag(self) -> Flag: ...
+
+    def require_current(self, what: str) -> Awaitable[None]:
+        """Raise `UpgradeInProgress` while a host of an earlier release is known."""
 
     def read(self, call: Call, stale: bool) -> Awaitable[Sequence[Any]]:
         """Run a read-only call, and return a list with its result."""
@@ -35,8 +70,23 @@ class Backend(Protocol):
     def wait(self, seen: Sequence[Seen]) -> Awaitable[None]: ...
 
     def scan_page(
-        self, start: bytes, end: bytes | None, limit: int, max_bytes: int, tag: int | None, stale: bool
+        self,
+        start: bytes,
+        end: bytes | None,
+        limit: int,
+        max_bytes: int,
+        tag: int | None,
+        stale: bool,
+        *,
+        reverse: bool = False,
+        values: bool = True,
     ) -> Awaitable[Page]: ...
+
+    def boundaries(self, first: bytes, last: bytes) -> Awaitable[list[bytes]]:
+        """Where ranges probably start between two keys, in order."""
+
+    def snapshot(self, request: Sequence[Any]) -> Awaitable[Any]:
+        """See `backup/snapshots.py`."""
 
     def list_keys(self, cursor: int, count: int, tag: int | None) -> Awaitable[tuple[int, list[bytes]]]: ...
 

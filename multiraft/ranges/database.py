@@ -14,14 +14,20 @@ from multiraft.cluster.routing.batching import Order, Waiter
 from multiraft.failover import CLUSTER_HEADER
 from multiraft.ranges.backend import Backend
 from multiraft.ranges.backup.copy import write_backup
+from multiraft.ranges.everyday.bulk import Bulk, Pairs, write_windows
+from multiraft.ranges.everyday.lock import Lock
+from multiraft.ranges.everyday.scan import Scan
+from multiraft.ranges.everyday.snapshot import Snapshot
 from multiraft.ranges.feeds.change import ChangePage
 from multiraft.ranges.local import LocalBackend, token_for
+from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.item import Item, Pair
-from multiraft.ranges.model.limits import check_bytes, check_key
+from multiraft.ranges.model.limits import check_bytes, check_key, checked_keys
+from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.tokens import IdempotencyKey, digest_of
-from multiraft.ranges.requests.request import Invocation, Request, Seen, check_seen
+from multiraft.ranges.requests.request import Invocation, Request, Seen, check_key_count, check_seen
 from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.state.rows import SUMS
@@ -92,16 +98,70 @@ class Database:
         value: bytes | None = (await self._backend.read((GET, key), stale))[0]
         return value
 
-    async def put(self, key: bytes, value: bytes, *, idempotency_key: IdempotencyKey | None = None) -> None:
-        """Replace the whole item by a value, without fields, expiry or tag."""
+    async def put(
+        self,
+        key: bytes,
+        value: bytes,
+        *,
+        ttl: float | None = None,
+        watch: Sequence[Seen] = (),
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> None:
+        """Replace the whole item by a value, without fields or tag. It expires after `ttl` seconds.
+
+        Raises:
+            WatchConflict: A key in `watch` has changed.
+        """
         check_key(key)
         check_bytes(value, "a value")
-        await self._backend.request([(PUT, key, value)], (), idempotency_key)
+        seen = _checked(watch) if watch else ()
+        if ttl is None:
+            await self._backend.request([(PUT, key, value)], seen, idempotency_key)
+        else:
+            await self._standard("put(ttl=)", (PUT_TTL, key, value, ttl_ms(ttl)), seen, idempotency_key)
 
-    async def delete(self, key: bytes, *, idempotency_key: IdempotencyKey | None = None) -> None:
-        """Delete an item, if it exists."""
+    async def delete(
+        self, key: bytes, *, watch: Sequence[Seen] = (), idempotency_key: IdempotencyKey | None = None
+    ) -> None:
+        """Delete an item, if it exists. `watch` is as for `put`."""
         check_key(key)
-        await self._backend.request([(PUT, key, None)], (), idempotency_key)
+        await self._backend.request([(PUT, key, None)], _checked(watch), idempotency_key)
+
+    async def insert(
+        self,
+        key: bytes,
+        value: bytes,
+        *,
+        ttl: float | None = None,
+        watch: Sequence[Seen] = (),
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> bool:
+        """`put` unless the key exists. Returns whether it did."""
+        check_key(key)
+        check_bytes(value, "a value")
+        call = INSERT, key, value, 0 if ttl is None else ttl_ms(ttl)
+        return bool(await self._standard("insert()", call, _checked(watch), idempotency_key))
+
+    async def add(
+        self,
+        key: bytes,
+        amount: int = 1,
+        *,
+        watch: Sequence[Seen] = (),
+        idempotency_key: IdempotencyKey | None = None,
+    ) -> int:
+        """Add to a number that is stored as decimal text, and return the total. The expiry stays.
+
+        Raises:
+            FunctionFailed: The value or the total is not a signed 64-bit integer. A missing key counts as 0.
+        """
+        check_key(key)
+        call = ADD, key, checked_amount(amount)
+        return int(await self._standard("add()", call, _checked(watch), idempotency_key))
+
+    async def _standard(self, what: str, call: Call, seen: Sequence[Seen], key: IdempotencyKey | None) -> Any:
+        await self._backend.require_current(what)
+        return (await self._backend.request([call], seen, key))[0]
 
     async def call(
         self,
@@ -133,6 +193,31 @@ class Database:
         return result
 
     # --- several keys -----------------------------------------------------------------------------
+
+    async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
+        """Return the values of one moment, with None for a missing key.
+
+        Raises:
+            TransactionTooLarge: There are more than 10,000 keys or 64 MiB. A `snapshot` has no limit.
+        """
+        keys = checked_keys(keys)
+        unique = dict.fromkeys(keys)
+        check_key_count(len(unique))
+        if not keys:
+            await self._backend.checkpoint()
+            return []
+        await self._backend.require_current("get_many()")
+        values = await self._backend.request([(GET, key) for key in unique], (), None)
+        found = dict(zip(unique, values, strict=True))
+        return [found[key] for key in keys]
+
+    async def put_many(self, pairs: Pairs) -> None:
+        """`put` any number of keys and values, in constant memory. It is not atomic; a key's last value wins.
+
+        Raises:
+            OutcomeUnknown: Only some may be written. That is also so if `pairs` raises or has a bad pair.
+        """
+        await write_windows(pairs, Bulk(self._backend).write)
 
     async def batch(
         self,
@@ -188,14 +273,51 @@ class Database:
             raise ValueError("wait() needs at least one result of watch()")
         await self._backend.wait(seen)
 
+    def lock(self, key: bytes, *, ttl: float = 10) -> Lock:
+        """Return a context manager that waits for a lock, and renews it until the block ends.
+
+        Another caller can take it once it has not been renewed for `ttl` seconds. The block is not
+        interrupted then, so give its writes `watch=[lock.seen]`. The lock is not reentrant.
+
+        Raises:
+            LockLost: On leaving the block, if the lock was lost.
+            ValueError: `key` holds something other than a lock.
+        """
+        return Lock(self._backend, key, ttl)
+
     # --- spans, and all keys ----------------------------------------------------------------------
 
-    def scan(self, start: bytes = b"", end: bytes | None = None) -> AsyncIterator[Pair]:
-        """Iterate over the keys and values with `start <= key < end`, in order.
+    def scan(
+        self, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False, limit: int | None = None
+    ) -> AsyncIterator[Pair]:
+        """Iterate over up to `limit` keys and values with `start <= key < end`, in order or in `reverse`.
 
-        Each page is linearizable, but the whole is not a snapshot. `Transaction.scan` is one.
+        Each page is linearizable, but the whole is not of one moment. For that, use a `snapshot`.
         """
-        return _Scan(self, check_span(start, end), end)
+
+        def read(start: bytes, end: bytes | None, count: int) -> Awaitable[Page]:
+            return self._backend.scan_page(start, end, count, PAGE_BYTES, None, False, reverse=bool(reverse))
+
+        return Scan(read, check_span(start, end, limit), end, reverse, limit)
+
+    async def delete_range(self, start: bytes, end: bytes | None) -> int:
+        """Delete any number of keys with `start <= key < end`, and return how many. It is not atomic.
+
+        Raises:
+            OutcomeUnknown: Some may remain.
+        """
+        return await Bulk(self._backend).delete(check_span(start, end), end)
+
+    def snapshot(self, start: bytes = b"", end: bytes | None = None, pause_s: float = 2) -> Snapshot:
+        """Return a context manager for reading `start <= key < end` as of one moment, without a size limit.
+
+        Entering it holds back writes to the span's ranges, for at most `pause_s` at a time.
+
+        Raises:
+            Conflict: The ranges kept changing during three pauses.
+            TooManySnapshots: A host has 64 open ones.
+        """
+        return Snapshot(self._backend, start, end, pause_s)
 
     async def scan_page(
         self,
@@ -404,29 +526,7 @@ class Pipeline:
         self._sender.batcher.resume(self._order)
 
 
-class _Scan:
-    """Not a generator, so that leaving the loop early needs no cleanup."""
-
-    def __init__(self, database: Database, start: bytes, end: bytes | None) -> None:
-        self._database, self._end = database, end
-        self._next: bytes | None = start
-        self._items: list[Pair] = []
-
-    def __aiter__(self) -> _Scan:
-        return self
-
-    async def __anext__(self) -> Pair:
-        while not self._items:
-            if self._next is None or self._next == self._end:
-                raise StopAsyncIteration
-            self._items, self._next, _ = await self._database.scan_page(self._next, self._end)
-            self._items.reverse()
-        return self._items.pop()
-
-    def take(self) -> list[Pair]:
-        """Return the rest of the current page without waiting."""
-        items, self._items = self._items, []
-        return items[::-1]
-
-    async def aclose(self) -> None:
-        self._items, self._next = [], None
+def _checked(watch: Iterable[Seen]) -> list[Seen]:
+    seen = [*watch]
+    check_seen(seen)
+    return seen

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
-from typing import Any
+from itertools import islice
+from typing import Any, Final
 
 import trio
 
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import ProposalDropped
+from multiraft.ranges.backend import Flag, Job, TrioFlag
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.backup.pins import Pins
+from multiraft.ranges.backup.snapshots import SnapshotPins, Snapshots
 from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.feeds.service import Feeds
 from multiraft.ranges.model.commands import Call
@@ -29,6 +32,8 @@ from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.waiting import Waiting
 from multiraft.ranges.transactions.coordinator import Body, Coordinator
 from multiraft.stamps import stamp_in
+
+BOUNDARIES_MAX: Final = 1024
 
 
 def stamped(sender: Sender, anchor: bytes, slot: bytes, time_us: int) -> Token:
@@ -59,6 +64,8 @@ class LocalBackend:
         self.catalog = self.peers = sender.peers
         self.tasks = sender.tasks
         self.pins, self.backups = Pins(sender.replicas), Backups(sender.router, sender.tasks)
+        self.snapshot_pins = SnapshotPins(sender.replicas)
+        self.snapshots = Snapshots(sender.router, sender.tasks, sender.proposer.new_id)
         self.listing = Listing(sender)
         polls = LongPolls(sender.replicas)
         self.waiting, self.feeds = Waiting(sender, polls), Feeds(sender, polls)
@@ -80,6 +87,16 @@ class LocalBackend:
     async def checkpoint(self) -> None:
         await trio.lowlevel.checkpoint()
 
+    def spawn(self, job: Job) -> None:
+        self.tasks.check_open()
+        self.tasks.try_soon(job)
+
+    def flag(self) -> Flag:
+        return TrioFlag()
+
+    def require_current(self, what: str) -> Awaitable[None]:
+        return self.peers.require_current(what)
+
     async def read(self, call: Call, stale: bool) -> Sequence[Any]:
         if not stale:
             return await self.sender.request([call], False)
@@ -100,15 +117,37 @@ class LocalBackend:
 
     async def transact(self, body: Body, key: IdempotencyKey | None, digest: bytes) -> Any:
         await trio.lowlevel.checkpoint_if_cancelled()
+        if not self.peers.upgraded:  # `tx.put(ttl=)` cannot wait to find out
+            await self.peers.is_upgraded()
         return await self.coordinator.transact(body, None if key is None else self.token(key, None, digest))
 
     def wait(self, seen: Sequence[Seen]) -> Awaitable[None]:
         return self.waiting.wait(seen)
 
     def scan_page(
-        self, start: bytes, end: bytes | None, limit: int, max_bytes: int, tag: int | None, stale: bool
+        self,
+        start: bytes,
+        end: bytes | None,
+        limit: int,
+        max_bytes: int,
+        tag: int | None,
+        stale: bool,
+        *,
+        reverse: bool = False,
+        values: bool = True,
     ) -> Awaitable[Page]:
-        return read_page(self.sender, start, end, limit, max_bytes, tag=tag, stale=stale)
+        return read_page(
+            self.sender, start, end, limit, max_bytes, tag=tag, stale=stale, reverse=reverse, values=values
+        )
+
+    async def boundaries(self, first: bytes, last: bytes) -> list[bytes]:
+        return [
+            start
+            for _, start, _ in islice(self.sender.router.ranges.cut(first, last + b"\0"), 1, BOUNDARIES_MAX)
+        ]
+
+    def snapshot(self, request: Sequence[Any]) -> Awaitable[Any]:
+        return self.snapshots.serve(request)
 
     def list_keys(self, cursor: int, count: int, tag: int | None) -> Awaitable[tuple[int, list[bytes]]]:
         return self.listing.keys(cursor, count, tag)

@@ -170,14 +170,16 @@ async def test_split_ranges_are_shown_by_key_with_exact_ids(browser: Browser, tm
         expect(page.locator("#heat-keys span")).to_have_text(["min", '"m/é"', '"%FF"'])
         expect(page.locator("#headline")).to_contain_text("3 groups")
         expect(page.locator("[data-tile=groups]")).to_have_text("3")
-        expect(page.locator("#found")).to_have_text("3 groups, plus the directory group")
+        expect(page.locator("#found")).to_have_text("3 ranges, plus the directory group")
         expect(page.locator("#host-rows td").nth(1)).to_have_text("3")
         expect(page.locator("#transaction-facts dd").first).to_have_text("1")
         page.get_by_label("Go to key").fill("n")
         page.keyboard.press("Enter")
-        expect(page.locator("#range-rows tr")).to_have_count(2)
-        cells = ['["m/é", "%FF")', re.compile(r"^10(\.\d)? KiB$"), f"{host.address} (leader)", str(hot)]
-        expect(page.locator("#range-rows tr").first.locator("td")).to_have_text(cells)
+        expect(page.locator("#group-rows tr")).to_have_count(2)
+        cells = [str(hot), '["m/é", "%FF")', re.compile(r"^10(\.\d)? KiB$"), host.address, host.address]
+        expect(page.locator("#group-rows tr").first.locator("td")).to_contain_text(cells)
+        expect(page.locator("#hot-used td").first).to_have_text("n")
+        expect(page.locator("#hot-functions td")).to_contain_text([".add", "1", "0"])
 
     async def across_ranges(tx: Any) -> None:
         tx.put(b"a", b"1")
@@ -193,6 +195,7 @@ async def test_split_ranges_are_shown_by_key_with_exact_ids(browser: Browser, tm
         hot = await db.cluster.split("m/é".encode())
         await db.cluster.split(b"\xff")
         await db.transact(across_ranges)
+        await db.add(b"b", 1)
         nursery.start_soon(write)
         await browser.look(watch)
         nursery.cancel_scope.cancel()

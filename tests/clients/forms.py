@@ -57,11 +57,22 @@ class InThreads:
 
     def __getattr__(self, name):
         method = getattr(self.target, name)
-        if isinstance(self.target, sync.Transaction) and name in ("put", "delete", "call"):
+        if isinstance(self.target, sync.Transaction) and name in ("put", "put_many", "delete", "call"):
             return method
-        if isinstance(self.target, sync.Database) and name in ("scan", "changes"):
+        if isinstance(self.target, (sync.Database, sync.Snapshot)) and name in (
+            "scan",
+            "changes",
+            "lock",
+            "snapshot",
+        ):
             return lambda *args, **options: InThreads(method(*args, **options))
-        return partial(in_thread, method)
+        return partial(in_thread, method) if callable(method) else method
+
+    async def __aenter__(self):
+        return InThreads(await in_thread(self.target.__enter__))
+
+    async def __aexit__(self, *error):
+        await in_thread(self.target.__exit__, *error)
 
     async def transact(self, body, *args, **options):
         @wraps(body)

@@ -14,6 +14,7 @@ from multiraft.ranges import (
     Abort,
     FunctionFailed,
     IdempotencyError,
+    LockLost,
     Refused,
     TransactionTooLarge,
     UnknownFunction,
@@ -273,3 +274,73 @@ async def test_feeds_resume_and_follow(db):
     with pytest.raises(ValueError, match="cursor"):
         await anext(db.changes(b"", None, after=b"nonsense"))
     await db.retain_changes(b"", None, 0)
+
+
+@contract
+async def test_everyday_writes(db):
+    assert [await db.insert(b"a", b"1", ttl=900), await db.insert(b"a", b"2")] == [True, False]
+    seen = await db.watch(b"a")
+    await db.put(b"z", b"text", ttl=900, watch=[seen])
+    assert [await db.add(b"a", -3, idempotency_key="everyday") for _ in range(2)] == [-2, -2]
+    with pytest.raises(WatchConflict):
+        await db.delete(b"z", watch=[seen])
+    for key, amount in [(b"z", 1), (b"a", -(1 << 63))]:
+        with pytest.raises(FunctionFailed, match="64-bit"):
+            await db.add(key, amount)
+    for ttl in (0, -1, float("nan"), float("inf")):
+        with pytest.raises(ValueError, match="ttl"):
+            await db.put(b"a", b"", ttl=ttl)
+    await db.put(b"h", b"brief", ttl=0.001)
+    await anyio.sleep(0.01)
+    assert await db.get_many(iter([b"z", b"h", b"a", b"z"])) == [b"text", None, b"-2", b"text"]
+
+
+@contract
+async def test_everyday_calls_in_a_transaction(db):
+    async def body(tx):
+        tx.put(b"b", b"2", ttl=900)
+        tx.put_many({b"y": b"3"})
+        assert [await tx.insert(key, b"4") for key in (b"a", b"y", b"h", b"h")] == [False, False, True, False]
+        assert await tx.add(b"h", 1) == 5
+        assert await tx.delete_range(b"z", None) == 1
+        assert await tx.get_many([b"a", b"b", b"h", b"z"]) == [b"1", b"2", b"5", None]
+        return await tx.scan(b"", None, reverse=True)
+
+    await db.put_many([(b"a", b"1"), (b"z", b"")])
+    wanted = [(b"y", b"3"), (b"h", b"5"), (b"b", b"2"), (b"a", b"1")]
+    assert await db.transact(body) == [each async for each in db.scan(reverse=True)] == wanted
+
+
+@contract
+async def test_bulk_writes_and_snapshots(db):
+    pairs = [
+        (b"%c%04d" % (first, n), b"%d" % n)
+        for first, count in zip(b"az", (1010, 10), strict=True)
+        for n in range(count)
+    ]
+    await db.put_many(iter(pairs))
+    async with db.snapshot() as view:
+        assert await db.delete_range(b"a0001", None) == len(pairs) - 1
+        assert [each async for each in view.scan()] == pairs
+        assert [each async for each in view.scan(reverse=True, limit=1015)] == pairs[:-1016:-1]
+        assert (await view.get(b"z0007"), await view.query(echo, b"a", 7)) == (b"7", 7)
+    assert [each async for each in db.scan(limit=20)] == pairs[:1]
+
+
+@contract
+async def test_locks(db):
+    async def lose():
+        async with db.lock(b"cron") as later:
+            assert later.token > lock.token
+            await db.delete(b"cron")
+            await db.put(b"z", b"late", watch=[later.seen])
+
+    async with db.lock(b"cron", ttl=0.3) as lock:
+        await anyio.sleep(0.4)
+        await db.put(b"z", b"fenced", watch=[lock.seen])
+    assert await db.count() == 1
+    with pytest.raises(LockLost):
+        await lose()
+    with pytest.raises(ValueError, match="holds data"):
+        await db.lock(b"z").__aenter__()
+    assert await db.get(b"z") == b"fenced"

@@ -64,7 +64,7 @@ def ask(machine, *call):
 
 def scan(machine, start=b"", end=None, limit=1 << 30, max_bytes=1 << 30):
     """The strings of a page, and where it ends."""
-    return scans._read(machine.keys.pinned(), start, end, limit, max_bytes, 0, 0)[:2]
+    return scans.page_of(machine.keys.pinned(), start, end, limit, max_bytes, 0, 0)[:2]
 
 
 def named(machine):

@@ -23,6 +23,8 @@ const counted = (count, thing, things = `${thing}s`) => `${number(count)} ${says
 const samples = [];
 const events = [];
 const groups = new Map();
+let ranges = new Map(); // of the whole cluster
+let visibleIds = [];
 let troubles = [];
 let hostAddress = "";
 let shown = ROWS_SHOWN;
@@ -490,6 +492,8 @@ async function loadGroups() {
       for (const row of page.groups) found.set(String(row.id), row);
       after = page.next;
     }
+    const all = await get("/admin/cluster/ranges?brief=1").catch(() => ({ ranges: [] }));
+    ranges = new Map(all.ranges.map((range) => [String(range.id), { ...range, ...sizeOf(range.id) }]));
     groups.clear();
     for (const [id, row] of found) groups.set(id, row);
     drawGroups();
@@ -500,7 +504,36 @@ async function loadGroups() {
 // of it. What matters comes by itself: leaders and members as events, and what is wrong with each sample.
 const LIST_APART_MS = 300_000;
 setInterval(() => { if (!document.hidden) loadGroups(); }, LIST_APART_MS);
-setInterval(() => { if (!document.hidden && groups.size <= 100) loadGroups(); }, 5000);
+setInterval(() => { if (!document.hidden && Math.max(groups.size, ranges.size) <= 100) loadGroups(); }, 5000);
+
+function sizeOf(id) {
+  const { bytes = null, leader = null } = ranges.get(String(id)) ?? {};
+  return { bytes, leader };
+}
+
+// Leaders estimate sizes on request, so only those of the visible rows are asked for.
+const SIZES_MAX = 100;
+let sizing = false;
+async function loadSizes() {
+  if (sizing) return;
+  sizing = true;
+  const ids = visibleIds.filter((id) => ranges.has(id));
+  const unknown = ids.filter((id) => sizeOf(id).leader === null);
+  const asked = [...new Set([...unknown, ...ids])].slice(0, SIZES_MAX);
+  const found = await get(`/admin/cluster/ranges?groups=${asked.join(",")}`).catch(() => null);
+  sizing = false;
+  if (!found) return;
+  for (const range of found.ranges) ranges.set(String(range.id), range);
+  if (found.total !== ranges.size || found.ranges.length < asked.length) loadGroups();
+  drawGroups();
+}
+
+// One row for each group here, and for each range that only other hosts have.
+function allRows() {
+  const elsewhere = [...ranges.values()].filter((range) => !groups.has(String(range.id)));
+  return [...groups.values(), ...elsewhere.map(({ id, keys, leader, replicas }) =>
+    ({ id, keys, leader: leader && { address: leader }, members: replicas.length, role: "", commit: 0, applied: 0, elsewhere: true }))];
+}
 
 const RANKS = Object.keys(TROUBLES);
 
@@ -527,6 +560,7 @@ const KEYS = {
 };
 
 function stateOf(row) {
+  if (row.elsewhere) return ["on other hosts", "hint"];
   const found = troubleOf(row.id);
   if (found) return TROUBLES[found];
   if (row.failed) return TROUBLES.stopped;
@@ -538,31 +572,45 @@ const keysOf = (row) => (row.keys ? keyRange(row.keys) : isDirectory(row.id) ? "
 let drawn = "";
 function drawGroups() {
   const wanted = $("find").value.trim().toLowerCase();
-  let rows = [...groups.values()];
+  const from = String.fromCharCode(...new TextEncoder().encode($("ranges-key").value));
+  const replicas = (row) => ranges.get(String(row.id))?.replicas.join(", ") ?? `${row.members}`;
+  const size = (row) => (sizeOf(row.id).bytes === null ? "–" : bytes(sizeOf(row.id).bytes));
+  const all = allRows();
+  let rows = all;
+  $("groups").classList.toggle("ranged", ranges.size > 0);
+  set($("groups-title"), ranges.size ? "Ranges" : "Groups on this host");
+  set($("groups-link"), ranges.size ? "Ranges" : "Groups");
+  if (from) rows = rows.filter((row) => row.keys && (row.keys.end === null || unquoted(row.keys.end) > from));
   if (wanted) rows = rows.filter((row) => `${row.id} ${keysOf(row)} ${row.leader?.address ?? "none"} ${row.role} ${stateOf(row)[0]}`.toLowerCase().includes(wanted));
   const key = KEYS[sorting.by];
-  const keyed = rows.map((row) => [key(row), row]);
-  keyed.sort((a, b) => (a[0] < b[0] ? -1 : a[0] > b[0] ? 1 : 0) || (BigInt(a[1].id) < BigInt(b[1].id) ? -1 : 1));
+  const keyed = rows.map((row) => [key(row), row, KEYS.keys(row)]);
+  const order = (a, b) => (a < b ? -1 : a > b ? 1 : 0);
+  keyed.sort((a, b) => order(a[0], b[0]) || order(a[2], b[2]) || order(BigInt(a[1].id), BigInt(b[1].id)));
   if (sorting.down) keyed.reverse();
-  const total = groups.size - (groups.has(DIRECTORY) && isDirectory(DIRECTORY));
+  const total = all.length - (groups.has(DIRECTORY) && isDirectory(DIRECTORY));
   const directory = rows.some((row) => isDirectory(row.id));
-  set($("found"), (wanted ? `${number(rows.length - directory)} of ${number(total)}` : counted(total, "group")) + (directory ? ", plus the directory group" : ""));
+  set($("found"), (wanted || from ? `${number(rows.length - directory)} of ${number(total)}` : counted(total, ranges.size ? "range" : "group")) + (directory ? ", plus the directory group" : ""));
   $("more").hidden = rows.length <= shown;
   const visible = keyed.slice(0, shown).map(([, row]) => row);
-  const now = JSON.stringify(visible.map((row) => [row.id, keysOf(row), stateOf(row), row.leader, row.commit, row.applied, row.members]));
+  const now = JSON.stringify(visible.map((row) => [row.id, keysOf(row), stateOf(row), row.leader, row.commit, row.applied, replicas(row), size(row)]));
   if (now === drawn) return;
   drawn = now;
+  const before = visibleIds.join();
+  visibleIds = visible.map((row) => String(row.id));
+  if (ranges.size && visibleIds.join() !== before) loadSizes();
   replace($("group-rows"), visible.map((row) => {
     const line = element("tr");
     const open = element("button", `${row.id}`);
     open.addEventListener("click", () => openGroup(String(row.id)));
-    line.append(element("td", tag(...stateOf(row))), element("td", open), element("td", keysOf(row)), element("td", row.leader?.address ?? "none"),
-      element("td", number(row.commit)), element("td", number(row.commit - row.applied)), element("td", `${row.members}`));
+    const local = (value) => (row.elsewhere ? "–" : number(value));
+    line.append(...[tag(...stateOf(row)), row.elsewhere ? `${row.id}` : open, keysOf(row), size(row), row.leader?.address ?? (row.elsewhere ? "–" : "none"),
+      local(row.commit), local(row.commit - row.applied), replicas(row)].map((cell) => element("td", cell)));
+    line.cells[3].className = "of-ranges";
     return line;
   }));
 }
 
-$("find").addEventListener("input", () => { shown = ROWS_SHOWN; drawGroups(); });
+for (const id of ["find", "ranges-key"]) $(id).addEventListener("input", () => { shown = ROWS_SHOWN; drawGroups(); });
 $("more").addEventListener("click", () => { shown += 8 * ROWS_SHOWN; drawGroups(); });
 for (const button of document.querySelectorAll("[data-sort]")) {
   button.addEventListener("click", () => {
@@ -738,7 +786,7 @@ function keyRange({ start, end }) {
   return `[${keyText(start) || "min"}, ${keyText(end) || "max"})`;
 }
 
-export { bytes, counted, element, get, keyRange, number, replace, says, set, setCluster, tag };
+export { ask, counted, element, get, keyRange, loadSizes, number, replace, says, set, setCluster };
 
 document.addEventListener("visibilitychange", () => { if (!document.hidden) draw(); });
 addEventListener("resize", () => draw());

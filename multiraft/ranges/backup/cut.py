@@ -2,7 +2,8 @@
 
 In a round, every host pins the ranges that it leads, after a read barrier. If two consecutive rounds cover
 all keys, meet no intents and find the same marks, the pins are the state between those rounds. Pausing the
-writers only makes such a pair likely.
+writers only makes such a pair likely. A snapshot needs only the ranges of its span,
+and for one range one round.
 """
 
 from __future__ import annotations
@@ -32,10 +33,12 @@ from multiraft.ranges.backup.protocol import (
     RENEW,
     RESUME,
     check_pause,
+    decode,
     encode_error,
 )
-from multiraft.ranges.model.errors import BackupFailed, Conflict, UpgradeInProgress
+from multiraft.ranges.model.errors import BackupFailed, Conflict, TooManySnapshots, UpgradeInProgress
 from multiraft.ranges.model.limits import FIRST_KEY
+from multiraft.ranges.model.spans import EVERYTHING, Span, lower
 from multiraft.ranges.requests.peers import PROTOCOL
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.types import DIRECTORY, GroupId
@@ -60,47 +63,29 @@ class Pin(NamedTuple):
     address: str
 
 
-def first_gap(pins: Sequence[Pin]) -> bytes | None:
+def first_gap(pins: Sequence[Pin], span: Span | None = None) -> bytes | None:
     """The first key that is not in exactly one of these ordered ranges, or None."""
-    reached: bytes | None = b""
+    start, end = span or EVERYTHING
+    reached: bytes | None = min(start, pins[0].start) if pins else start
     for pin in pins:
         if pin.start != reached:
             return pin.start if reached is None else min(reached, pin.start)
         reached = pin.end
-    return reached
+    return None if lower(reached, end) == end else reached
 
 
 def is_cut(earlier: Sequence[Pin], pins: Sequence[Pin]) -> bool:
     """Whether nothing has changed between two rounds. A range's leader may have."""
-    is_whole = first_gap(pins) is None and not any(pin.has_intents for pin in pins)
-    return is_whole and [pin[:-1] for pin in earlier] == [pin[:-1] for pin in pins]
+    is_settled = not any(pin.has_intents for pin in pins)
+    return is_settled and [pin[:-1] for pin in earlier] == [pin[:-1] for pin in pins]
 
 
-class Backups:
-    """Serves the copying side. It keeps no state, so each request can go to any host."""
+class Cuts:
+    def __init__(self, router: Router, tasks: Tasks, call: str) -> None:
+        self._router, self._host, self._tasks, self._call = router, router.host, tasks, call
 
-    def __init__(self, router: Router, tasks: Tasks) -> None:
-        self._router, self._host, self._tasks = router, router.host, tasks
-        self._host.answer(CLIENT_CALL, self.serve)
-
-    async def serve(self, body: bytes) -> bytes:
-        self._tasks.check_open()
-        try:
-            match cbor.loads(body):
-                case [str(method), bytes(id_), float(pause_s)] if method == CUT:
-                    check_pause(pause_s)
-                    return cbor2.dumps([None, await self._cut(id_, pause_s)])
-                case [str(method), bytes(id_), str(address), *rest] if method == READ:
-                    is_linked = address == self._host.address or self._host.met(address)
-                    if not is_linked and address not in self._addresses():
-                        raise BackupFailed(f"{address} is not a host of this cluster")
-                    return await self._host.call(address, CALL, cbor2.dumps([READ, id_, *rest]))
-                case [str(method), bytes(id_)] if method in (RENEW, RELEASE):
-                    self._tell(self._addresses(), method, id_)
-                    return cbor2.dumps([None, None])
-            raise BackupFailed("the request is malformed, or of a later version")
-        except (MultiraftError, ValueError) as error:
-            return encode_error(error)
+    def _is_known(self, address: str) -> bool:
+        return address == self._host.address or bool(self._host.met(address)) or address in self._addresses()
 
     def _addresses(self) -> list[str]:
         hosts = self._router.table.hosts.values()
@@ -114,7 +99,7 @@ class Backups:
 
         async def tell(address: str) -> None:
             with trio.move_on_after(ROUND_S):
-                await self._host.call(address, CALL, cbor2.dumps(request))
+                await self._host.call(address, self._call, cbor2.dumps(request))
 
         for address in addresses:
             self._tasks.try_soon(tell, address)
@@ -126,29 +111,40 @@ class Backups:
             if group.id != DIRECTORY and key_range(group) is None:
                 raise UpgradeInProgress(f"group {group.id} has no key range")
 
-    async def _cut(self, id_: bytes, pause_s: float) -> tuple[int, list[Pin]]:
-        """Returns the number of the last round, and its pins."""
+    async def _cut(self, id_: bytes, pause_s: float, span: Span | None = None) -> tuple[int, list[Pin]]:
+        """Returns the number of the last round, and its pins. Only a snapshot has a `span`."""
         rounds, timeout_s = count(1), max(ROUND_S, pause_s)
+
+        def is_final(earlier: Sequence[Pin], pins: Sequence[Pin]) -> bool:
+            return first_gap(pins, span) is None and is_cut(
+                pins if span and len(pins) == 1 else earlier, pins
+            )
+
         for attempt in range(PAUSES_MAX):
             await trio.sleep(attempt * pause_s / 2)  # lets the writers catch up
             # Writers are not paused while a range has no leader.
             deadline = trio.current_time() + self._host.config.leader_wait_s
             while True:
-                self._check_upgraded()
-                addresses = self._addresses()
-                pins = await self._round(addresses, id_, next(rounds), 0, timeout_s)
-                if (gap := first_gap(pins)) is None:
+                if span is None:
+                    self._check_upgraded()
+                addresses, number, spans = self._addresses(), next(rounds), [span, span] if span else []
+                pins = await self._round(addresses, id_, number, 0, timeout_s, *spans)
+                if (gap := first_gap(pins, span)) is None:
                     break
                 if trio.current_time() >= deadline:
                     raise NoLeader(f"no leader has pinned the range of key {gap!r}")
                 await self._router.at_key(gap or FIRST_KEY, BARRIER, None, again=True)
                 await trio.sleep(SEARCH_S)
+            if is_final((), pins):
+                return number, pins
+            if span:  # any write to a range changes its mark
+                spans = [span, (pins[0].start, pins[-1].end)]
             deadline = trio.current_time() + pause_s
             try:
                 while True:
                     number, left_s = next(rounds), deadline - trio.current_time()
-                    earlier, pins = pins, await self._round(addresses, id_, number, left_s, timeout_s)
-                    if is_cut(earlier, pins):
+                    earlier, pins = pins, await self._round(addresses, id_, number, left_s, timeout_s, *spans)
+                    if is_final(earlier, pins):
                         return number, pins
                     if trio.current_time() >= deadline:
                         break
@@ -158,22 +154,32 @@ class Backups:
         raise Conflict(f"the ranges kept changing during {PAUSES_MAX} pauses of {pause_s:g} s; raise pause_s")
 
     async def _round(
-        self, addresses: Sequence[str], id_: bytes, number: int, pause_s: float, timeout_s: float
+        self,
+        addresses: Sequence[str],
+        id_: bytes,
+        number: int,
+        pause_s: float,
+        timeout_s: float,
+        *spans: Span,
     ) -> list[Pin]:
         """Ends as soon as all keys are pinned, so that a dead host does not lengthen the pause."""
         pins: list[Pin] = []
+        refusals: list[TooManySnapshots] = []
         done, waiting = trio.Event(), {each for each in addresses if not self._host.is_silent(each)}
-        request = cbor2.dumps([PIN, id_, number, pause_s, timeout_s])
+        request = cbor2.dumps([PIN, id_, number, pause_s, timeout_s, *spans])
 
         async def ask(address: str) -> None:
             found: Any = None
             with trio.move_on_after(2 * timeout_s), suppress(MultiraftError):
-                _, found = cbor2.loads(await self._host.call(address, CALL, request))
+                try:
+                    found = decode(await self._host.call(address, self._call, request))
+                except TooManySnapshots as refusal:
+                    refusals.append(refusal)
             waiting.discard(address)
             if not done.is_set():
                 pins.extend(Pin._make([*each, address]) for each in found or ())
                 pins.sort(key=attrgetter("start"))
-                if not waiting or first_gap(pins) is None:
+                if not waiting or refusals or first_gap(pins, *spans[:1]) is None:
                     done.set()
 
         self._tasks.check_open()
@@ -182,4 +188,32 @@ class Backups:
         with trio.move_on_after(2 * timeout_s):
             await done.wait()
         done.set()
+        if refusals:
+            raise refusals[0]
         return pins
+
+
+class Backups(Cuts):
+    """Serves the copying side. It keeps no state, so each request can go to any host."""
+
+    def __init__(self, router: Router, tasks: Tasks) -> None:
+        super().__init__(router, tasks, CALL)
+        self._host.answer(CLIENT_CALL, self.serve)
+
+    async def serve(self, body: bytes) -> bytes:
+        self._tasks.check_open()
+        try:
+            match cbor.loads(body):
+                case [str(method), bytes(id_), float(pause_s)] if method == CUT:
+                    check_pause(pause_s)
+                    return cbor2.dumps([None, await self._cut(id_, pause_s)])
+                case [str(method), bytes(id_), str(address), *rest] if method == READ:
+                    if not self._is_known(address):
+                        raise BackupFailed(f"{address} is not a host of this cluster")
+                    return await self._host.call(address, CALL, cbor2.dumps([READ, id_, *rest]))
+                case [str(method), bytes(id_)] if method in (RENEW, RELEASE):
+                    self._tell(self._addresses(), method, id_)
+                    return cbor2.dumps([None, None])
+            raise BackupFailed("the request is malformed, or of a later version")
+        except (MultiraftError, ValueError) as error:
+            return encode_error(error)

@@ -7,6 +7,9 @@ From the copying side to any host:
     RENEW, RELEASE
 
 Between hosts, also `PIN round, pause_s, timeout_s` and `RESUME round`; READ has no address there.
+
+Snapshots use the same requests between hosts, under `SNAPSHOT_CALL`. Their PIN adds the span to pin and the
+span to pause. docs/client-protocol.md has the requests of their reading side.
 """
 
 from __future__ import annotations
@@ -17,15 +20,17 @@ import cbor2
 
 from multiraft import cbor
 from multiraft.errors import HostUnreachable, NoLeader, OutcomeUnknown
-from multiraft.ranges.model.errors import BackupFailed, Conflict, UpgradeInProgress
+from multiraft.ranges.model.errors import BackupFailed, Conflict, TooManySnapshots, UpgradeInProgress
 
 CALL: Final = "ranges-backup"
 CUT, PIN, RESUME, READ, RENEW, RELEASE = "cut", "pin", "resume", "read", "renew", "release"
+SNAPSHOT_CALL: Final = "ranges-snapshot"
+CALLS, PAGE = "calls", "page"
 LEASE_S: Final = 60.0
 """Pins keep RocksDB from deleting files, so they are dropped unless their backup renews them."""
 PAUSE_S_MAX: Final = 30.0
 ITEMS_MAX: Final = 1 << 24
-_ERRORS: Final = (UpgradeInProgress, Conflict, NoLeader, HostUnreachable, OutcomeUnknown)
+_ERRORS: Final = (UpgradeInProgress, TooManySnapshots, Conflict, NoLeader, HostUnreachable, OutcomeUnknown)
 
 
 def check_pause(pause_s: float) -> None:

@@ -65,3 +65,15 @@ class UpgradeInProgress(ProposalDropped):
 
 class BackupFailed(MultiraftError):
     """A backup could not be finished. Its directory has no manifest, and can be used for another attempt."""
+
+
+class LockLost(MultiraftError):
+    """A lock ended before its block did. Writes that watched `lock.seen` were refused after the loss."""
+
+
+class SnapshotLost(MultiraftError):
+    """A host that held a part of the snapshot is lost, or its lease has expired. Open another one."""
+
+
+class TooManySnapshots(MultiraftError):
+    """A host has reached its limit of open snapshots."""

@@ -9,6 +9,7 @@ from math import inf
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
 from multiraft.errors import ConfigError
+from multiraft.ranges.model import standard
 from multiraft.ranges.model.effects import redo
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.limits import FIELDS_MAX
@@ -128,11 +129,19 @@ BUILT_IN: Final[tuple[AnyFunction, ...]] = (
     Function(EFFECT, redo),
     Function(STAGED, _put),  # declares a write; the staged call replaces it before it runs
 )
+STANDARD: Final[Mapping[str, AnyFunction]] = {
+    standard.PUT_TTL: Function(standard.PUT_TTL, standard.put, timeout_s=None),
+    standard.INSERT: Function(standard.INSERT, standard.insert, timeout_s=None),
+    standard.ADD: Function(standard.ADD, standard.add, timeout_s=None),
+    standard.DESCRIBE: Function(standard.DESCRIBE, standard.describe, read_only=True, timeout_s=None),
+    standard.LOAD: Function(standard.LOAD, standard.load, timeout_s=None),
+}
+"""Hosts of earlier releases lack these, so a caller must first check `Peers.current`."""
 
 
 def by_name(functions: Iterable[AnyFunction]) -> dict[str, AnyFunction]:
     """Index the application's functions and the built-in ones. Raises: ConfigError."""
-    table = {each.name: each for each in BUILT_IN}
+    table = {each.name: each for each in (*BUILT_IN, *STANDARD.values())}
     for each in functions:
         if not isinstance(each, Function):
             raise ConfigError("functions", f'{each!r} is not declared with @function("name")')

@@ -41,7 +41,7 @@ def check_bytes(value: bytes, what: str) -> None:
 
 
 def checked_keys(keys: Iterable[bytes]) -> list[bytes]:
-    if isinstance(keys, (bytes, str)):
+    if type(keys) in (bytes, str):
         raise TypeError("expected several keys, such as a list, not one")
     keys = [*keys]
     for key in keys:

@@ -8,7 +8,7 @@ from typing import Any
 from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.model.commands import Call, is_call
 from multiraft.ranges.model.errors import UnknownFunction
-from multiraft.ranges.model.functions import EFFECT, GET, PUT, VERSION, AnyFunction
+from multiraft.ranges.model.functions import EFFECT, GET, PUT, STANDARD, VERSION, AnyFunction
 from multiraft.ranges.model.limits import check_key
 from multiraft.ranges.model.tokens import ClientToken, Token
 from multiraft.ranges.requests.request import Seen, check_key_count
@@ -21,12 +21,7 @@ class Arguments:
         self._backend, self._functions = backend, functions
 
     def calls(self, calls: list[Any]) -> list[Call]:
-        if len(calls) == 1:
-            return [self.call(calls[0])]
-        made = [*map(self.call, calls)]
-        if sum(call[0] == GET for call in made) > 1:  # bounds the reply
-            raise ValueError("a request can get only one value")
-        return made
+        return [*map(self.call, calls)]
 
     def call(self, call: Any) -> Call:
         match call:
@@ -43,6 +38,9 @@ class Arguments:
                 check_key(key)
                 return [*call]
             case [name, key, *args] if type(name) is str:
+                if name in STANDARD:
+                    self._backend.peers.check_current(f"function {name!r}")
+                    return self._backend.catalog.make_call((STANDARD[name], key, *args))
                 if name not in self._functions:
                     raise UnknownFunction(f"the host does not serve function {name!r:.100}; see --functions")
                 return self._backend.catalog.make_call((self._functions[name], key, *args))

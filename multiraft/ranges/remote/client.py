@@ -15,13 +15,15 @@ import trio
 from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
 from multiraft.errors import ConfigError
 from multiraft.failover import Failover
+from multiraft.ranges.backend import Flag, Job, TrioFlag
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.errors import UpgradeInProgress
 from multiraft.ranges.model.functions import Function, by_name
 from multiraft.ranges.model.limits import FIRST_KEY, KEY_BYTES_MAX, check_bytes
 from multiraft.ranges.model.tokens import IdempotencyKey
-from multiraft.ranges.remote.driver import TrioDriver
+from multiraft.ranges.remote.driver import DriverFlag, TrioDriver
 from multiraft.ranges.remote.failures import Failed, uncertain
 from multiraft.ranges.remote.hosts import Hosts, Retry
 from multiraft.ranges.remote.keys import encode_key
@@ -140,6 +142,18 @@ class RemoteBackend:
     def checkpoint(self) -> Awaitable[None]:
         return self._hosts().driver.checkpoint()
 
+    def spawn(self, job: Job) -> None:
+        self._hosts().driver.spawn(job)
+
+    def flag(self) -> Flag:
+        driver = self._hosts().driver
+        return TrioFlag() if isinstance(driver, TrioDriver) else DriverFlag(driver)
+
+    async def require_current(self, what: str) -> None:
+        hosts = self._hosts()
+        if not hosts.remote.is_current and not (await hosts.repeat(["ping"]) or {}).get("current"):
+            raise UpgradeInProgress(f"{what} is not possible until every host is upgraded")
+
     def read(self, call: Call, stale: bool) -> Awaitable[Any]:
         return self._hosts().repeat(["read", [call], [], bool(stale)])
 
@@ -161,10 +175,30 @@ class RemoteBackend:
             pass
 
     async def scan_page(
-        self, start: bytes, end: bytes | None, limit: int, max_bytes: int, tag: int | None, stale: bool
+        self,
+        start: bytes,
+        end: bytes | None,
+        limit: int,
+        max_bytes: int,
+        tag: int | None,
+        stale: bool,
+        *,
+        reverse: bool = False,
+        values: bool = True,
     ) -> Page:
-        items, *rest = await self._hosts().repeat(["scan", start, end, limit, max_bytes, tag, bool(stale)])
+        request: list[object] = ["scan", start, end, limit, max_bytes, tag, bool(stale)]
+        if reverse or not values:
+            await self.require_current("a reverse scan" if reverse else "a scan of keys")
+            request += [reverse, values]
+        items, *rest = await self._hosts().repeat(request)
         return Page([*map(tuple, items)], *rest)
+
+    async def boundaries(self, first: bytes, last: bytes) -> list[bytes]:
+        hosts = self._hosts()
+        return [*await hosts.repeat(["boundaries", first, last])] if hosts.remote.is_current else []
+
+    def snapshot(self, request: Sequence[Any]) -> Awaitable[Any]:
+        return self._hosts().repeat(["snapshot", *request])
 
     async def list_keys(self, cursor: int, count: int, tag: int | None) -> tuple[int, list[bytes]]:
         cursor, keys = await self._hosts().repeat(["keys", cursor, count, tag])

@@ -128,13 +128,13 @@ class Coordination:
                     preview = Preview.checked(fields)
                     self._record(session, tx, preview.keys())
                     return await tx._preview(preview._replace(calls=self._arguments.calls(fields[0])))
-                case ["scan", bytes(start), None | bytes() as end, int(limit)] if limit > 0:
+                case ["scan", bytes(start), None | bytes() as end, int(limit), *reverse] if limit > 0:
                     start = check_span(start, end, limit)
                     if end is not None and end <= start:
                         raise ValueError("the span is empty")
                     self._sessions.charge(session, len(start) + len(end or b"") + READ_BYTES)
                     async with self._scans:
-                        page = await tx._page(start, end, min(limit, KEYS_MAX + 1))
+                        page = await tx._page(start, end, min(limit, KEYS_MAX + 1), any(reverse))
                     self._record(session, tx, [key for key, _ in page.items])
                     return page
         raise TypeError("a transaction's request has an argument of the wrong type")

@@ -5,6 +5,7 @@ Connections run in callbacks. Calls are coroutines that await only what their dr
 
 from __future__ import annotations
 
+import math
 import socket
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Generator
@@ -12,6 +13,8 @@ from contextlib import suppress
 from typing import Any, Protocol
 
 import trio
+
+from multiraft.ranges.backend import Job
 
 Callback = Callable[[], None]
 
@@ -32,6 +35,9 @@ class Driver(Protocol):
     def signal(self) -> Signal: ...
 
     def checkpoint(self) -> Awaitable[None]: ...
+
+    def spawn(self, job: Job, /) -> None:
+        """Run a job beside the callers."""
 
     def soon(self, callback: Callback, /) -> object:
         """Call it once the callers that can run now have done so."""
@@ -61,6 +67,30 @@ async def sleep(driver: Driver, seconds: float) -> None:
         await signal
     finally:
         cancel()
+
+
+class DriverFlag:
+    """A `Flag` for the drivers that cancel a call only once, and so need no shield."""
+
+    def __init__(self, driver: Driver) -> None:
+        self._driver, self._is_set = driver, False
+        self._signal: Signal | None = None
+
+    def set(self) -> None:
+        self._is_set = True
+        if self._signal is not None:
+            wake(self._signal)
+
+    async def wait(self, seconds: float = math.inf, *, shield: bool = False) -> bool:  # noqa: ARG002
+        if not self._is_set:
+            signal = self._signal = self._driver.signal()
+            cancel = None if seconds == math.inf else self._driver.later(seconds, lambda: wake(signal))
+            try:
+                await signal
+            finally:
+                if cancel is not None:
+                    cancel()
+        return self._is_set
 
 
 class Semaphore:
@@ -115,6 +145,9 @@ class TrioDriver:
 
     async def checkpoint(self) -> None:
         await trio.lowlevel.checkpoint()
+
+    def spawn(self, job: Job) -> None:
+        trio.lowlevel.spawn_system_task(job)
 
     def soon(self, callback: Callback) -> None:
         with suppress(trio.RunFinishedError):

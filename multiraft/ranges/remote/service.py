@@ -27,7 +27,7 @@ from multiraft.ranges.remote.coordination import Coordination
 from multiraft.ranges.remote.once import Once, barred
 from multiraft.ranges.remote.sessions import Session, Sessions
 from multiraft.ranges.remote.wire import POLL_S
-from multiraft.ranges.requests.scans import PAGE_BYTES, check_span
+from multiraft.ranges.requests.scans import PAGE_BYTES, Page, check_span
 from multiraft.ranges.requests.tasks import Tasks
 
 STEP: Final = "ranges-client-step"
@@ -110,12 +110,13 @@ class Service:
                 return await self._once.settle(self._once.token(anchor, stamp))
             case ["once", anchor, list(stamp), ["clear" | "retain", *_] as inner]:
                 return await self._once.run(self._once.token(anchor, stamp), partial(self.run, inner))
-            case ["scan", start, end, int(limit), int(size), None | int() as tag, bool(stale)]:
-                limit, size = min(limit, KEYS_MAX), min(max(size, 0), PAGE_BYTES)
+            case ["scan", start, end, int(limit), int(size), None | int() as tag, bool(stale), *options]:
                 async with self._scans:
-                    return await db.scan_page(
-                        start, end, limit=limit, max_bytes=size, tag=checked_tag(tag), stale=stale
-                    )
+                    return await self._scan(start, end, limit, size, checked_tag(tag), stale, *options)
+            case ["boundaries", bytes(first), bytes(last)]:
+                return await self._backend.boundaries(first, last)
+            case ["snapshot", *rest]:
+                return await self._snapshot(rest)
             case ["keys", int(cursor), int(count), None | int() as tag]:
                 async with self._scans:
                     return await db.list_keys(cursor, min(max(count, 1), KEYS_MAX), tag=checked_tag(tag))
@@ -143,6 +144,36 @@ class Service:
             case ["tx-read" | "tx-scan" | "tx-end" as method, bytes(name), token, *rest] if len(name) <= 16:
                 return await self._transactions.legacy_step(name, token, [method[3:], *rest], owned)
         raise TypeError("the request has an unknown method, or an argument of the wrong type")
+
+    async def _scan(
+        self,
+        start: bytes,
+        end: bytes | None,
+        limit: int,
+        size: int,
+        tag: int | None,
+        stale: bool,
+        reverse: object = False,
+        values: object = True,
+    ) -> Page:
+        start, limit, size = (
+            check_span(start, end, limit),
+            min(limit, KEYS_MAX),
+            min(max(size, 0), PAGE_BYTES),
+        )
+        if not limit or (end is not None and end <= start):
+            return await self._db.scan_page(start, end, limit=0)
+        return await self._backend.scan_page(
+            start, end, limit, size, tag, stale, reverse=bool(reverse), values=bool(values)
+        )
+
+    async def _snapshot(self, request: list[Any]) -> Any:
+        await self._backend.require_current("snapshot()")
+        match request:
+            case ["calls", *place, list(calls)]:
+                request = ["calls", *place, self._reads(calls)]
+        async with self._scans if is_read(["snapshot", *request]) else nullcontext():
+            return await self._backend.snapshot(request)
 
     def _reads(self, calls: list[Any]) -> list[Call]:
         made = self._arguments.calls(calls)
@@ -282,6 +313,8 @@ def is_read(request: object) -> bool:
     """Whether it can be run again if its reply has to wait for memory."""
     match request:
         case ["read" | "scan" | "keys" | "changes" | "tx-read" | "tx-scan", *_]:
+            return True
+        case ["snapshot", "calls" | "page", *_] | ["boundaries", *_]:
             return True
         case ["tx", _, _, _, method, *_]:
             return bool(method != "end")

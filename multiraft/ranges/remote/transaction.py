@@ -8,7 +8,7 @@ from typing import Any
 
 from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.ranges.model.commands import Call
-from multiraft.ranges.model.errors import TransactionTooLarge
+from multiraft.ranges.model.errors import TransactionTooLarge, UpgradeInProgress
 from multiraft.ranges.model.limits import KEY_BYTES_MAX
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote import wire
@@ -227,6 +227,10 @@ class _ClientTransaction(Transaction):
             return None
         return await self._send("preview", preview.calls[0][1], [*preview])
 
-    async def _page(self, start: bytes, end: bytes | None, limit: int) -> Page:
-        items, *rest = await self._send("scan", start[:KEY_BYTES_MAX], start, end, limit)
+    def _check_current(self, what: str) -> None:
+        if isinstance(self._session, _LegacySession):
+            raise UpgradeInProgress(f"{what} is not possible until every host is upgraded")
+
+    async def _page(self, start: bytes, end: bytes | None, limit: int, reverse: bool = False) -> Page:
+        items, *rest = await self._send("scan", start[:KEY_BYTES_MAX], start, end, limit, *[True] * reverse)
         return Page([*map(tuple, items)], *rest)

@@ -16,6 +16,7 @@ from multiraft.ranges.model.commands import (
     Trim,
 )
 from multiraft.ranges.requests.expiry import SWEEP_KEYS, Expiry
+from multiraft.ranges.requests.hot import HotKeys
 from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.sender import Sender
@@ -36,6 +37,7 @@ class Housekeeping:
     def __init__(self, sender: Sender, machines: RangeMachines, queue: LockQueue, recovery: Recovery) -> None:
         self._sender, self._machines, self._queue, self._recovery = sender, machines, queue, recovery
         self._host, self._tasks, self._proposer = sender.host, sender.tasks, sender.proposer
+        self._hot = HotKeys(sender, machines.runner, queue.waits)
         self._records: dict[bytes, float] = {}
         """When each commit record was first seen."""
         self.locks, self.oldest_lock_s = 0, 0.0
@@ -46,6 +48,7 @@ class Housekeeping:
             for entry in self._proposer.idle_drops():
                 self._tasks.try_soon(self._proposer.propose, entry)
             self._check_transactions()
+            self._hot.next_second()
             requests = self._machines.requests
             while requests:
                 group_id, extra = requests.popitem()

@@ -190,6 +190,20 @@ class Peers:
         if not self.upgraded and not await self.is_upgraded():
             raise self.not_upgraded(what)
 
+    async def require_current(self, what: str) -> None:
+        """`require_upgrade` for what needs entries of format 3."""
+        if not self.current:
+            await self.is_upgraded()
+            self.check_current(what)
+
+    def check_current(self, what: str) -> None:
+        if self.current:
+            return
+        if not self._is_decided():
+            raise NoLeader("this host has just started, and does not know the versions of the others yet")
+        raise self.not_upgraded(what)
+
     def not_upgraded(self, what: str) -> UpgradeInProgress:
-        who = "every host" if self.older is None else f"the host at {self.older}"
+        older = self.older or self._outdated_peer()
+        who = "every host" if older is None else f"the host at {older}"
         return UpgradeInProgress(f"{what} is not possible until {who} is upgraded")

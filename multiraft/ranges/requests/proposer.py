@@ -36,12 +36,13 @@ from multiraft.ranges.model.commands import (
     encode,
 )
 from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
-from multiraft.ranges.model.outcomes import AHEAD, BARRED, FORGOTTEN, MOVED, code_of
+from multiraft.ranges.model.outcomes import AHEAD, BARRED, CHANGED, FORGOTTEN, MOVED, code_of
 from multiraft.ranges.model.spans import Span, outside
 from multiraft.ranges.model.values import Refused
 from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.retry import Retry
+from multiraft.ranges.requests.samples import Samples
 from multiraft.ranges.requests.tasks import gather
 from multiraft.types import GroupId
 
@@ -64,6 +65,7 @@ class Proposer:
         self.router, self.peers = router, peers
         self._host = router.host
         self._number = 0
+        self.conflicts = Samples()
         self.drops_max = min(DROPS_MAX, self._host.config.max_proposal_bytes // (8 * DROP_BYTES) + 1)
         self._process = random.SystemRandom().getrandbits(64).to_bytes(8)
         self._drops: dict[GroupId, list[bytes]] = {}
@@ -119,6 +121,8 @@ class Proposer:
             self.router.ranges.update(Range(*detail))
         elif code == BARRED and detail:
             self._number = max(self._number, int.from_bytes(detail[:8]))
+        elif code == CHANGED:
+            self.conflicts.note([detail])
         retry.check(key, code, detail, trio.current_time(), self._host.config.leader_wait_s)
 
     async def until_accepted(

@@ -20,6 +20,7 @@ from multiraft.ranges.model.commands import Prepare, logged_footprint, with_lock
 from multiraft.ranges.model.locks import ConflictIndex, Footprint, Lock
 from multiraft.ranges.model.outcomes import TIMED_OUT, Rejected
 from multiraft.ranges.requests.recovery import Recovery
+from multiraft.ranges.requests.samples import Samples
 
 WOUND_S: Final = 0.01
 """How long a younger holder gets to finish. Most do, which is cheaper than aborting them."""
@@ -56,6 +57,7 @@ class LockQueue:
         self._machines = machines
         self._recovery = recovery
         self._timeout_s = timeout_s
+        self.waits = Samples()
         self._places = ConflictIndex[Place]()
         self._first_seen = WeakKeyDictionary[Lock, float]()
         machines.jumps_queue = self._jumps
@@ -89,12 +91,20 @@ class LockQueue:
         Raises:
             Rejected: It has waited for too long. Also whatever `blockers` raises.
         """
-        place.admitted = False
+        place.admitted = has_waited = False
         while True:
             locks, ahead = blockers(), self._ahead_of(place)
             if not locks and ahead is None:
                 place.admitted = True
                 return
+            if not has_waited:
+                has_waited, own, other = True, place.footprint, (ahead or locks[0]).footprint
+                shared = [
+                    key
+                    for key, mode in own.points.items()
+                    if other.points.get(key) or (mode and key in other)
+                ]
+                self.waits.note(shared or [key for key in other.points if key in own])
             if trio.current_time() >= place.deadline:
                 key = place.footprint.hull()[0] if place.footprint else locks[0].footprint.hull()[0]
                 raise Rejected(TIMED_OUT, f"waited {self._timeout_s:g} s for a lock at key {key!r}")

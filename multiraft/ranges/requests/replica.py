@@ -263,7 +263,7 @@ class Replicas:
         try:
             step = max(1, group.largest_proposal // (2 * max(map(len, keys), default=0) + 64))
             for at in range(0, len(keys), step):
-                await self.pause.wait()
+                await self.pause.wait(keys[:1])
                 machine, some = machine_of(group), keys[at : at + step]
                 if machine.keys.pending is None:  # some replica may know only the old format
                     await group.propose(encode_operations(now, [["sweep", *some]]))

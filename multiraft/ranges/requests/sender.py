@@ -48,6 +48,7 @@ from multiraft.ranges.requests.proposer import PROPOSE, Proposer
 from multiraft.ranges.requests.replica import READ, READ_ONE, NotHere, Replicas, reachable, read_now
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request
 from multiraft.ranges.requests.retry import Retry
+from multiraft.ranges.requests.samples import Samples
 from multiraft.ranges.requests.waves import Waves
 
 PUT_RESULTS: Final = (None,)
@@ -82,12 +83,17 @@ class Sender:
         """Requests up to this size can share an entry with others, and with drops."""
         self.batcher = Batcher(self.router.ranges, self, self.small_bytes)
         self.waves = Waves(self.batcher)
+        self.reads, self.writes = Samples(), Samples()
         self.counts = Counts(replicas)
         self._coordinator = coordinator
         self.legacy = legacy
         self._flusher = Standby(self.flush)
 
     def submit(self, request: Request, order: Order | None = None) -> None:
+        samples = self.writes if request.write else self.reads
+        samples.skip -= 1
+        if samples.skip < 0:
+            samples.take([*{call[1]: None for call in request.calls}])
         if self.tasks.closed:
             request.waiter.fail(HostClosed("the database is closed"))
         else:
@@ -158,7 +164,11 @@ class Sender:
             self.fail(batch, HostClosed("the database is closed"))
         elif not self.peers.upgraded:
             self.in_task(batch, partial(self._send_gated, batch))
-        elif batch.write and (held := self.replicas.pause.held) is not None:
+        elif (
+            batch.write
+            and (held := self.replicas.pause.held) is not None
+            and self.replicas.pause.covers(batch.range[1:])
+        ):
             held.append(partial(self.send, batch))
         elif (batch.write and first.retry is not None and first.retry.slow) or (
             first.span is not None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -89,7 +89,7 @@ class Coordinator:
         time: int = 0,
         first: Sequence[bytes | Span] = (),
     ) -> list[Any]:
-        await self._sender.replicas.pause.wait()
+        await self._unpaused(token, lambda: Work(dict(enumerate(calls)), [*reads]).used())
         anchor = b"" if token is None else token.anchor
         if not anchor and 0 < len(calls) <= KEYS_NOTED:
             anchor = self._contention.anchor_among([call[1] for call in calls])
@@ -103,10 +103,13 @@ class Coordinator:
     async def transact(self, body: Body, token: Token | None) -> Any:
         age, has_written, slow = self._sender.proposer.new_id(), False, False
         late, first = 0, list[bytes | Span]()
+        last_keys: Iterable[bytes] = ()
+        last_spans: Iterable[Span] = ()
         contended, has_ridden = list[bytes](), False
 
         async def run(tx: HostTransaction) -> list[Any]:
-            nonlocal has_written, slow, late, first
+            nonlocal has_written, slow, late, first, last_keys, last_spans
+            last_keys, last_spans = tx._keys, tx._scanned
             # A lock of the last attempt can still keep an item from expiring, so even one read is validated.
             tx._read_requests += has_written
             try:
@@ -141,7 +144,7 @@ class Coordinator:
                     raise
                 finally:
                     tx._leave()
-            await self._sender.replicas.pause.wait()
+            await self._unpaused(token, lambda: [*last_keys, *last_spans])
             with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
                 # Readers with exclusive locks would run one at a time, and writers queue behind them all.
                 locking.shared, locking.slow = not (has_written or has_ridden), slow
@@ -149,6 +152,10 @@ class Coordinator:
                 return await run(HostTransaction(self._sender, age, locking))
 
         return (await self._repeat(attempt, token))[0]
+
+    async def _unpaused(self, token: Token | None, used: Callable[[], list[bytes | Span]]) -> None:
+        if (pause := self._sender.replicas.pause).held is not None:
+            await pause.wait(used() if token is None else [token.anchor, *used()])
 
     def _ranges_of(self, locks: list[bytes | Span]) -> list[bytes | Span]:
         ranges = Work(locks=locks).by_range(self._sender.router.ranges)
@@ -210,10 +217,13 @@ class Coordinator:
         if tx._too_large is not None:
             raise tx._too_large  # the body has caught it, and some of its writes are missing
         if isinstance(tx, Rider) and tx._seat is not None:
+            sender.writes.note([*tx._written])
+            sender.replicas._queue.waits.note([tx._seat.key])
             await tx._board(token)
             await tx._arrive()
             return ()
         if tx._locking is not None and tx._locking.anchor:
+            sender.writes.note([*tx._written])
             return await tx._locking.commit(calls, (), token)
         if not calls and token is None:
             await self._check_consistent(tx)

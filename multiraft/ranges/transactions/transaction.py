@@ -15,11 +15,12 @@ from multiraft.ranges.machine.execution import expires_at_once
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer, field_bytes, unpack
 from multiraft.ranges.model.errors import Abort, FunctionFailed, TransactionTooLarge, WatchConflict
-from multiraft.ranges.model.functions import EFFECT, GET, PUT, VERSION, AnyFunction, frees_space
+from multiraft.ranges.model.functions import EFFECT, GET, PUT, STANDARD, VERSION, AnyFunction, frees_space
 from multiraft.ranges.model.item import Effect, Item, Pair, overlay
-from multiraft.ranges.model.limits import KEYS_MAX, check_bytes, check_key
+from multiraft.ranges.model.limits import KEYS_MAX, check_bytes, check_key, checked_keys, key_before
 from multiraft.ranges.model.outcomes import AGAIN, error_of
 from multiraft.ranges.model.spans import Span, within
+from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.timing import Window
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.requests.previews import Preview, Previewed, preview_ranges
@@ -33,7 +34,7 @@ from multiraft.ranges.requests.request import (
     check_seen,
     check_size,
 )
-from multiraft.ranges.requests.scans import Page, check_span, read_page
+from multiraft.ranges.requests.scans import Page, check_span, read_page, rest_of
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Attempt, Work
 from multiraft.ranges.transactions.reads import read_ranges
@@ -92,23 +93,54 @@ class Transaction(ABC):
         value: bytes | None = (await self._run([(GET, key)]))[0]
         return value
 
-    async def scan(self, start: bytes, end: bytes | None, *, limit: int | None = None) -> list[Pair]:
+    async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
+        """`get` for several keys, with one request for each range."""
+        keys = checked_keys(keys)
+        found = {key: self._writes.value(key) for key in keys if key in self._written}
+        stored = [key for key in dict.fromkeys(keys) if key not in found]
+        found.update(zip(stored, await self._run([(GET, key) for key in stored]), strict=True))
+        return [found[key] for key in keys]
+
+    async def scan(
+        self, start: bytes, end: bytes | None, *, reverse: bool = False, limit: int | None = None
+    ) -> list[Pair]:
         """Return up to `limit` keys and values with `start <= key < end`, after buffered puts and deletes.
 
         Raises:
             ValueError: A key in the span has a buffered `call`.
         """
-        at: bytes | None = check_span(start, end, limit)
+        start = check_span(start, end, limit)
         self._use(())
-        found: list[Pair] = []
+        if reverse:
+            self._check_current("a reverse scan")
+        span, found = (start, end) if end is None or start < end else None, list[Pair]()
         wanted = KEYS_MAX + 1 if limit is None else limit
-        while at is not None and (end is None or at < end) and len(found) < wanted:
-            page = await self._page(at, end, wanted - len(found))
+        while span is not None and len(found) < wanted:
+            page = await self._page(*span, wanted - len(found), bool(reverse))
             self._use(key for key, _ in page.items)
-            own = {key: self._writes.value(key) for key in self._written if within(key, at, page.end)}
-            found += islice(overlay(iter(page.items), own, at, page.end), wanted - len(found))
-            at = page.end
+            read = (page.end or b"", span[1]) if reverse else (span[0], page.end)
+            own = {key: self._writes.value(key) for key in self._written if within(key, *read)}
+            found += islice(overlay(iter(page.items), own, *read, reverse), wanted - len(found))
+            span = rest_of(span, page, reverse)
         return found
+
+    async def insert(self, key: bytes, value: bytes, *, ttl: float | None = None) -> bool:
+        """`put` unless the key exists. Returns whether it did, so it counts as a read."""
+        check_bytes(value, "a value")
+        self._check_current("insert()")
+        return bool(await self.preview(STANDARD[INSERT], key, value, 0 if ttl is None else ttl_ms(ttl)))
+
+    async def add(self, key: bytes, amount: int = 1) -> int:
+        """Like `Database.add`. It returns the new total, so it counts as a read."""
+        self._check_current("add()")
+        return int(await self.preview(STANDARD[ADD], key, checked_amount(amount)))
+
+    async def delete_range(self, start: bytes, end: bytes | None) -> int:
+        """Delete the keys that `scan` finds, and return their number."""
+        found = await self.scan(start, end)
+        for key, _ in found:
+            self.delete(key)
+        return len(found)
 
     async def query(self, function: Callable[[Item, *Ts], R], key: bytes, *args: *Ts) -> R:
         """Return the result of a read-only function.
@@ -167,7 +199,7 @@ class Transaction(ABC):
             raise error_of(*failure)
         effects, written = {each[0]: unpack(each) for each in packed}, dict[bytes, list[Call]]()
         for call in calls:
-            if self._catalog.writes([call]):
+            if self._catalog.writes([call]) and (call[0] != INSERT or call[1] in effects):
                 written.setdefault(call[1], []).append(call)
         for at, key in enumerate(keys, position):
             if key in effects or key in written or any(writes.before(key, at)):
@@ -182,7 +214,7 @@ class Transaction(ABC):
         draft.name = name
         draft.frees_space &= all(frees_space(call, self._catalog.functions) for call in calls)
         if calls:
-            draft.is_put = calls[-1][0] == PUT
+            draft.is_put = calls[-1][0] in (PUT, PUT_TTL, INSERT, ADD)
 
     def _copy(self, item: Item) -> Copy:
         """For the store's scripts. `item` must be all that a preview has just shown of its key."""
@@ -196,11 +228,18 @@ class Transaction(ABC):
             if each.version != max(version, 0):
                 raise WatchConflict(f"key {each.key!r} has changed")
 
-    def put(self, key: bytes, value: bytes) -> None:
-        """Replace the whole item by a value."""
+    def put(self, key: bytes, value: bytes, *, ttl: float | None = None) -> None:
+        """Replace the whole item by a value, which expires after `ttl` seconds."""
         check_key(key)
         check_bytes(value, "a value")
-        self._buffer((PUT, key, value))
+        if ttl is not None:
+            self._check_current("put(ttl=)")
+        self._buffer((PUT, key, value) if ttl is None else (PUT_TTL, key, value, ttl_ms(ttl)))
+
+    def put_many(self, pairs: Iterable[Pair] | Mapping[bytes, bytes]) -> None:
+        """`put` for each pair."""
+        for key, value in pairs.items() if isinstance(pairs, Mapping) else pairs:
+            self.put(key, value)
 
     def delete(self, key: bytes) -> None:
         """Delete the item."""
@@ -244,11 +283,15 @@ class Transaction(ABC):
         return False
 
     @abstractmethod
+    def _check_current(self, what: str) -> None:
+        """Raises: UpgradeInProgress."""
+
+    @abstractmethod
     async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         """Run calls on the stored items, and record the reads of their `keys`."""
 
     @abstractmethod
-    async def _page(self, start: bytes, end: bytes | None, limit: int) -> Page:
+    async def _page(self, start: bytes, end: bytes | None, limit: int, reverse: bool = False) -> Page:
         """Read and record one page of stored items."""
 
 
@@ -303,15 +346,23 @@ class HostTransaction(Transaction):
         self._may_lag = False
         """Gets may skip the barrier. Their validation then finds out whether the local replica was behind."""
 
-    async def _page(self, start: bytes, end: bytes | None, limit: int) -> Page:
+    def _check_current(self, what: str) -> None:
+        self._sender.peers.check_current(what)
+
+    async def _page(self, start: bytes, end: bytes | None, limit: int, reverse: bool = False) -> Page:
         await self._sender.peers.require_upgrade("a scan in a transaction")
-        _, _, last = next(self._sender.router.ranges.cut(start, end))
-        self._scanned.append((start, last))
+        router = self._sender.router
+        if reverse:
+            await router.locate(last := key_before(end))
+            self._scanned.append((max(start, router.ranges.find(last).start), end))
+        else:
+            self._scanned.append(next(router.ranges.cut(start, end))[1:])
         if self._locking is not None:
-            end = last
+            start, end = self._scanned[-1]
             await self._locking.lock([(start, end)])
-        page = await read_page(self._sender, start, end, limit, age=self._age)
-        self._spans.append(SeenSpan(start, page.end, page.mark, [key for key, _ in page.items]))
+        page = await read_page(self._sender, start, end, limit, age=self._age, reverse=reverse)
+        read = (page.end or start, end) if reverse else (start, page.end)
+        self._spans.append(SeenSpan(*read, page.mark, sorted(key for key, _ in page.items)))
         self._read_requests += 1
         await self._check_time(self._spans[-1])
         return page
@@ -375,6 +426,7 @@ class HostTransaction(Transaction):
         ):
             return None
         machine.read.append(key)
+        self._sender.reads.note((key,))
         self._versions[Seen(key, head.version)] = None
         self._read_requests += 2  # so that it is validated even as the only read
         return [head.value]

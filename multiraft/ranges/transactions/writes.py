@@ -12,6 +12,7 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer, check_effect_bytes, field_bytes, pack
 from multiraft.ranges.model.functions import EFFECT, PUT
 from multiraft.ranges.model.item import Effect
+from multiraft.ranges.model.standard import PUT_TTL
 from multiraft.ranges.requests.previews import NAMED_FIELDS
 
 
@@ -21,7 +22,7 @@ class Draft:
 
     Attributes:
         name: Under which a replica may have kept `layer`.
-        is_put: The last write was a put or a delete, so `get` can answer.
+        is_put: The last write was not an application's function, so `get` can answer.
     """
 
     layer: Layer | None = None
@@ -65,7 +66,7 @@ class Writes:
         if isinstance(last, Draft):
             if last.is_put and last.layer is not None:
                 return last.layer.last.value
-        elif last[0] == PUT:
+        elif last[0] in (PUT, PUT_TTL):
             value: bytes | None = last[2]
             return value
         raise ValueError(f"key {key!r} cannot be read after call() in the same transaction; use preview()")

@@ -1,0 +1,136 @@
+"""`multiraft restore --live`: copies keys from a backup into a running cluster."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Final
+
+from rich.console import Console
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeRemainingColumn
+
+from multiraft.backup import read_manifest
+from multiraft.cli.admin import Api, HostRefused
+from multiraft.cli.data import database, span_of
+from multiraft.cli.items import read_items
+from multiraft.cli.output import print_json
+from multiraft.counts import count
+from multiraft.errors import MultiraftError
+from multiraft.host.saved import why_incomplete
+from multiraft.ranges.backup.chain import Chain
+from multiraft.ranges.backup.items import PART_BYTES, PART_FIELDS, SavedItems
+from multiraft.ranges.display import key_text
+from multiraft.ranges.everyday.lock import HOLDER, LEASE
+from multiraft.ranges.model.functions import STANDARD
+from multiraft.ranges.model.standard import LOAD, LOADING
+from multiraft.ranges.state.rows import Head
+from multiraft.sync import Database
+
+BATCH_KEYS: Final = 500
+NAMED_MAX: Final = 20
+
+
+class _Copy:
+    """Whether a key exists is decided by the write itself, so a concurrent write is never overwritten."""
+
+    def __init__(self, db: Database, saved: SavedItems, *, overwrite: bool, dry_run: bool) -> None:
+        self._db, self._saved, self._overwrite, self._dry_run = db, saved, overwrite, dry_run
+        self.restored = self.existing = self.expired = 0
+        self.first: list[str] = []
+        self._calls: list[tuple[Any, ...]] = []
+        self._load = 0.0
+        """How full the batch is."""
+        self._now_ms = db.now_ms()
+
+    def add(self, key: bytes, head: Head) -> None:
+        is_lock = head.value.startswith(HOLDER) or (head.expires and key.endswith(LEASE))
+        if is_lock or 0 < head.expires <= self._now_ms:
+            self.expired += 1
+            return
+        for arguments, size in self._saved.parts(key, head, overwrite=self._overwrite):
+            after, value, *_, fields = arguments
+            if self._dry_run or (isinstance(after, bool) and value == head.value):
+                load = max(1 / BATCH_KEYS, size / PART_BYTES, len(fields) / PART_FIELDS)
+                if self._load + load > 1:
+                    self.flush()
+                self._calls.append((STANDARD[LOAD], key, *arguments))
+                self._load += load
+                return
+            if not self._db.call(STANDARD[LOAD], key, *arguments):
+                self._note(key, False)
+                return
+        self._note(key, True)
+
+    def flush(self) -> None:
+        calls, self._calls, self._load, self._now_ms = self._calls, [], 0, self._db.now_ms()
+        keys = [call[1] for call in calls]
+        if self._dry_run:
+            items = read_items(self._db, () if self._overwrite else keys, 0)
+            kept = {item.key for item in items if not item.value.startswith(LOADING)}
+            results = [key not in kept for key in keys]
+        else:
+            results = self._db.batch(calls)
+        for key, is_written in zip(keys, results, strict=True):
+            self._note(key, is_written)
+
+    def _note(self, key: bytes, is_written: bool) -> None:
+        self.restored += is_written
+        self.existing += not is_written
+        if is_written and len(self.first) < NAMED_MAX:
+            self.first.append(key_text(key))
+
+
+def restore_live(
+    folder: Path,
+    prefix: str | None,
+    api: Api,
+    timeout_s: float,
+    *,
+    overwrite: bool,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
+    span, console = span_of(prefix), Console(stderr=True)
+    columns = "{task.description}", BarColumn(), MofNCompleteColumn(), "keys", TimeRemainingColumn()
+    bar = Progress(*columns, console=console, transient=True, disable=as_json or not console.is_terminal)
+    with database(api, timeout_s) as db, bar:
+        task = bar.add_task("verifying", total=None)
+        if (reason := why_incomplete(folder)) is not None:
+            raise HostRefused(f"the backup is incomplete, and nothing was restored: {reason}")
+        if read_manifest(folder) is None:
+            raise HostRefused(f"--live needs a consistent backup, but {folder} was saved group by group")
+        saved = SavedItems(Chain(folder), *span)
+        copy = _Copy(db, saved, overwrite=overwrite, dry_run=dry_run)
+        total = 0 if bar.disable else sum(1 for _ in saved.heads())
+        bar.update(task, description="comparing" if dry_run else "restoring")
+        try:
+            for key, head in bar.track(saved.heads(), total, task_id=task):
+                copy.add(key, head)
+            copy.flush()
+        except MultiraftError as error:
+            raise HostRefused(f"{error}; stopped after {count(copy.restored, 'key')}, run it again") from None
+    _report(copy, dry_run=dry_run, as_json=as_json)
+
+
+def _report(copy: _Copy, *, dry_run: bool, as_json: bool) -> None:
+    if as_json:
+        print_json(
+            {
+                "dry_run": dry_run,
+                "restored": copy.restored,
+                "existing": copy.existing,
+                "expired": copy.expired,
+            }
+        )
+        return
+    if not (copy.restored or copy.existing or copy.expired):
+        print("the backup has no such keys")
+        return
+    print(f"{'would restore' if dry_run else 'restored'} {count(copy.restored, 'key')}")
+    for name in copy.first if dry_run else ():
+        print(f"  {name}")
+    if dry_run and copy.restored > NAMED_MAX:
+        print(f"  and {copy.restored - NAMED_MAX:,} more")
+    if copy.existing:
+        print(f"skipped {count(copy.existing, 'existing key')}; --overwrite replaces those")
+    if copy.expired:
+        print(f"skipped {count(copy.expired, 'expired key')}")

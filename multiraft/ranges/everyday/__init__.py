@@ -1,0 +1,1 @@
+"""Locks, snapshots, scans and bulk writes on the calling side. They need only a `Backend`."""

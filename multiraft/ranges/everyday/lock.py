@@ -1,0 +1,111 @@
+"""A lock is two keys. Its own names the holder, and its version is the fence. The lease key expires.
+
+Renewals write only the lease key, so they leave the fence alone. Once the lease has expired, another caller
+may replace both, and that is when the holder loses the lock. So fencing does not depend on any clock.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import socket
+from collections.abc import Sequence
+from typing import Final
+
+from multiraft.ranges import keys
+from multiraft.ranges.backend import Backend
+from multiraft.ranges.everyday.lease import Lease
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.errors import LockLost, WatchConflict
+from multiraft.ranges.model.functions import GET, PUT, VERSION
+from multiraft.ranges.model.limits import KEY_BYTES_MAX, check_key
+from multiraft.ranges.model.standard import PUT_TTL, ttl_ms
+from multiraft.ranges.requests.request import Seen
+
+LEASE: Final = keys.pack((None, "lease"))
+"""The suffix of the lease key. It sorts next to the lock's key, and keeps a tuple key decodable."""
+HOLDER: Final = b"multiraft lock held by "
+
+
+class Lock(Lease):
+    """A lock of `Database.lock`.
+
+    Attributes:
+        seen: A write with `watch=[lock.seen]` raises `WatchConflict` once the lock is lost or released.
+        token: Greater than that of every earlier holder, for fencing in other systems.
+    """
+
+    seen: Seen
+    token: int
+
+    def __init__(self, backend: Backend, key: bytes, ttl: float) -> None:
+        check_key(key)
+        if len(key + LEASE) > KEY_BYTES_MAX:
+            raise ValueError(f"a lock's key can have at most {KEY_BYTES_MAX - len(LEASE)} bytes")
+        self._key, self._lease, self._ttl_ms = key, key + LEASE, ttl_ms(ttl)
+        super().__init__(backend, ttl)
+        nonce = random.SystemRandom().getrandbits(96)
+        self._holder = HOLDER + os.fsencode(f"{socket.gethostname()}, process {os.getpid()} ({nonce:024x})")
+        self._free: Sequence[Seen] = ()
+        self._valid_until_ms = 0
+        self._is_lost = self._is_released = False
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        left_ms = self._backend.now_ms()
+        await super().__aexit__(kind, error, traceback)
+        if not isinstance(error, WatchConflict | None):
+            return
+        if self._is_lost:
+            raise LockLost(f"lock {self._key!r} was taken over or deleted during the block") from error
+        if not self._is_released and left_ms > self._valid_until_ms:
+            raise LockLost(f"lock {self._key!r} could not be renewed in time") from self._error
+
+    async def _read(self) -> tuple[bytes | None, Seen, Seen]:
+        calls = [(GET, self._key), (VERSION, self._key), (VERSION, self._lease)]
+        holder, fence, lease = await self._backend.request(calls, (), None)
+        return holder, Seen(self._key, max(fence, 0)), Seen(self._lease, max(lease, 0))
+
+    async def _wait(self) -> None:
+        await self._backend.require_current("lock()")
+        while True:
+            holder, fence, lease = await self._read()
+            if holder is not None and not holder.startswith(HOLDER):
+                raise ValueError(f"key {self._key!r} holds data; give the lock a key of its own")
+            if holder is None or not lease.version:
+                self._free = [fence, lease]
+                return
+            await self._backend.wait([fence, lease])
+
+    async def _write(self, calls: Sequence[Call], seen: Sequence[Seen]) -> bool:
+        try:
+            await self._backend.request(calls, seen, None)
+        except WatchConflict:
+            return False
+        return True
+
+    async def _extend(self, calls: Sequence[Call], seen: Sequence[Seen]) -> bool:
+        until_ms = self._backend.now_ms() + self._ttl_ms
+        if is_written := await self._write([*calls, (PUT_TTL, self._lease, b"", self._ttl_ms)], seen):
+            self._valid_until_ms = until_ms
+        return is_written
+
+    async def _take(self) -> bool:
+        if not await self._extend([(PUT, self._key, self._holder)], self._free):
+            return False
+        # One read gives both: after a pause here, the version alone could be the next holder's.
+        holder, fence, _ = await self._read()
+        if holder != self._holder:
+            return False
+        self.seen, self.token = fence, fence.version
+        return True
+
+    async def _renew(self) -> bool:
+        self._is_lost = not await self._extend((), [self.seen])
+        return not self._is_lost
+
+    async def _release(self) -> None:
+        if not self._is_lost:
+            self._is_released = await self._write(
+                [(PUT, self._key, None), (PUT, self._lease, None)], [self.seen]
+            )
+            self._is_lost = not self._is_released
