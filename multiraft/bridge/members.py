@@ -64,6 +64,7 @@ class HostMembers(Proxy):
     remove_group = Awaited(Host.remove_group)
     call = Awaited(Host.call)
     busiest = Awaited(Host.busiest)
+    check_group = Awaited(Host.check_group)
     health = Awaited(Host.health)
     heard = Awaited(Host.heard)
     not_ready = Awaited(Host.not_ready)

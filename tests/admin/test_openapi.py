@@ -129,6 +129,7 @@ async def test_every_operation_answers_as_described(tmp_path: Path) -> None:
         await do(a, "transferLeadership", to=1)
         assert (await do(a, "stepDown"))["leader"]["id"] == 2
         await do(a, "getGroup")
+        assert (await do(a, "checkGroup"))["verdict"] == "incomplete"
         await do(b, "getGroup")
         await do(a, "takeSnapshot")
         half = await do(a, "splitGroup", request="m", id=70)

@@ -35,6 +35,7 @@ def group_of(host):
 
 
 def damage(host, key, value=b"wrong"):
+    group_of(host).machine.sync()
     row = group_of(host).machine.keys.parts.of(key).keys + key
     host.drive.rows.write({row: host.drive.rows.get(row).replace(b"right", value)})
     host.drive.rows.flush()
@@ -141,6 +142,7 @@ async def test_every_part_of_the_state_is_compared(fleet):
     await a.server.call(fill, b"h", idempotency_key="once")
     await a.server.delete(b"c")
     await trio.sleep(2)
+    group_of(b).machine.sync()
     keys, rows = group_of(b).machine.keys, b.drive.rows
     for part, prefix in {
         b"h": keys.parts.of(b"h").fields,

@@ -113,7 +113,7 @@ class _Round:
 
     async def _call(self, member: Member, method: str, *arguments: object) -> Any:
         if self._calls.is_silent(member.address) and self._calls.silent_s(member.address):
-            raise NotChecked(f"{member.address} is unreachable")
+            raise NotChecked("the host is unreachable")
         body = cbor2.dumps([method, self._group.id, self._group.generation, member.id, *arguments])
         with trio.move_on_after(LEASE_S):
             error, value = cbor.loads(await self._calls.call(member.address, CALL, body))
