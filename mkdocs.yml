@@ -69,6 +69,7 @@ nav:
   - Choosing a layer: layers.md
   - How-to guides:
       - Build on the database: ranges.md
+      - Use locks and snapshots: everyday.md
       - asyncio, threads and clients: clients.md
       - Client protocol: client-protocol.md
       - Change feeds: feeds.md

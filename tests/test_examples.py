@@ -47,7 +47,7 @@ SHOWN = {
 
 def test_every_example_is_run_and_linked() -> None:
     names = {path.stem for path in EXAMPLES.glob("*.py")}
-    assert names == {*SHOWN, "counters"}  # a server: see test_counters_example.py
+    assert names == {*SHOWN, "counters", "orders"}  # these two have test files of their own
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     api = (ROOT / "docs" / "api.md").read_text(encoding="utf-8")
     for name in names:
