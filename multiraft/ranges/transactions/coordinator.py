@@ -17,7 +17,7 @@ from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY, KEYS_MAX
 from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.timing import Late, Timing
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
-from multiraft.ranges.model.values import copied
+from multiraft.ranges.model.values import copied, dumps
 from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, check_size
@@ -62,7 +62,9 @@ class Coordinator:
         if not request.write:
             return await self.transact(partial(_read_batch, request), None)
         limit = max(BYTES_MAX, self._sender.host.config.max_proposal_bytes)
-        check_size(request.size - min(len(request.calls), KEYS_MAX) * OVERHEAD_BYTES, limit)
+        # A client's stamp, and the framing that a plain put would not need, do not count.
+        extra = len(dumps([*request.token])) + 2 * OVERHEAD_BYTES if type(request.token) is ClientToken else 0
+        check_size(request.size - extra - min(len(request.calls), KEYS_MAX) * OVERHEAD_BYTES, limit)
         token, age = request.token, request.age or self._sender.proposer.new_id()
         slow = request.retry is not None and request.retry.slow
         seen, first = [each for each in request.reads if isinstance(each, Seen)], list[bytes | Span]()
