@@ -328,7 +328,8 @@ class Keyspace:
             prefix = space.fields_of(key, birth)
             rows = {prefix + name: field for name, field in fields.items()}
             writes.update(rows)
-            self.state.field_writes.setdefault(prefix, {}).update(rows)
+            if (earlier := self.state.field_writes.setdefault(prefix, rows)) is not rows:
+                earlier.update(rows)
         self.mixed = True
         if self.history is not None:
             self.history.record(self.mark, key, value, effect)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
 from heapq import merge
-from typing import Any, Final
+from typing import Any, Final, cast
 from zlib import crc32
 
 from multiraft.ranges.model.errors import TransactionTooLarge
@@ -82,7 +82,9 @@ def redo(item: Item, _frees_space: bool, *rest: Any) -> None:
     if effect.replaced:
         item.delete()
     _, item._value, item._tag, item._expires_ms, item._count, _, fields = effect
-    item._changes.update(fields)
+    item._changes = (
+        {**item._changes, **fields} if item._changes else cast("dict[bytes, bytes | None]", fields)
+    )
     item._written_bytes += field_bytes(effect)[0]
     item._writes += 1
 

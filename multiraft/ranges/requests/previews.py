@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
+from heapq import merge
 from math import inf
 from typing import Any, Final, NamedTuple
 
@@ -36,6 +37,7 @@ from multiraft.ranges.requests.tasks import gather
 PREVIEW: Final = "ranges-preview"
 NAMED_FIELDS: Final = 16
 """A base with more fields is kept by the replica."""
+SORT_FIELDS: Final = 10_000
 KEPT_BYTES_MAX: Final = 16 << 20
 FIELD_BYTES: Final = 128
 """What a kept field takes beside its data."""
@@ -196,6 +198,9 @@ def preview_items(
             results=results,
         )
         effects = [packed_effect(key, item) for key, item in items.items() if item._writes]
+        for effect in effects:
+            if len(effect[6]) > SORT_FIELDS:
+                _sort_fields(effect)
         sizes = [field_bytes(item._effect(key)) for key, item in items.items()]
         written = sum(each[0] for each in sizes) + sum(len(each[1] or b"") for each in effects)
         check_effect_bytes(written, sum(each[1] for each in sizes))
@@ -208,6 +213,14 @@ def preview_items(
     else:
         previewed = Previewed(None, results, effects)
     return previewed
+
+
+def _sort_fields(packed: list[Any]) -> None:
+    """Spare the replicas' event loops the sorting. In pieces, because one sort would hold the GIL."""
+    names, fields = packed[6], unpack(packed).fields
+    pieces = [sorted(names[at : at + SORT_FIELDS]) for at in range(0, len(names), SORT_FIELDS)]
+    packed[6] = [*merge(*pieces)]
+    packed[7] = [fields[name] for name in packed[6]]
 
 
 async def preview_ranges(

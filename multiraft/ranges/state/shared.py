@@ -222,7 +222,9 @@ class SharedState:
             staged = self._staged
             try:
                 self._count_deleted()
-                self.database.write({row: staged[row] for row in sorted(staged)})  # faster for the memtable
+                # Sorted rows are faster for the memtable. Those of a large effect come sorted.
+                is_large = len(staged) > STAGED_ROWS_MAX
+                self.database.write(staged if is_large else {row: staged[row] for row in sorted(staged)})
             except StorageFailed as error:
                 self._fail(error)
                 raise
