@@ -220,6 +220,12 @@ async def take_snapshot(call: Call) -> object:
     return attrs.asdict(await call.group.snapshot())
 
 
+async def compact(call: Call) -> object:
+    before = call.host.statistics().store.get("sst_bytes", 0)
+    await call.host.compact_store()
+    return {"bytes_before": before, "bytes_after": call.host.statistics().store.get("sst_bytes", 0)}
+
+
 def _led(group: Group) -> object:
     status = group_status(group)
     return {"leader": status["leader"], "term": status["term"]}

@@ -187,6 +187,20 @@ HOST_ROUTES: Final = (
         run=None,
     ),
     Route(
+        name="compact",
+        path=f"{PREFIX}/compact",
+        summary="Return the disk space of deleted data. It continues after a timeout.",
+        body=_NOTHING,
+        answer=Record(
+            "Compaction",
+            (
+                Field("bytes_before", COUNT, "Size of RocksDB's files before."),
+                Field("bytes_after", COUNT, "Their size afterwards, with what was in memory before."),
+            ),
+        ),
+        run=calls.compact,
+    ),
+    Route(
         name="listGroups",
         path=f"{PREFIX}/groups",
         summary="A page of the host's groups.",

@@ -59,6 +59,7 @@ SECTIONS = {
         "merge": ("multiraft.cli.manage:merge", "Merge two adjacent ranges."),
         "transfer": ("multiraft.cli.manage:transfer", "Transfer a group's leadership."),
         "step-down": ("multiraft.cli.manage:step_down", "Give up a group's leadership."),
+        "compact": ("multiraft.cli.compact:command", "Return the disk space of deleted data."),
     },
     "Back up and recover": {
         "backup": ("multiraft.cli.backup:backup", "Write a backup."),

@@ -58,6 +58,7 @@ def status(api: Api, as_json: bool) -> int:
             "passes": f"{scheduler['passes']:,}, longest {scheduler['pass_ms_max']:.1f} ms",
             "log": f"{files} of {_mib(log['bytes'])}, {_mib(log['live_bytes'])} live",
             "syncs": f"{log['syncs']:,}",
+            **_data_facts(body["statistics"].get("store", {})),
             **_functions(body["statistics"].get("unswitched")),
         },
     )
@@ -82,6 +83,14 @@ def _functions(unswitched: list[str] | None) -> dict[str, str]:
     if unswitched:
         return {"functions": f"do not change them yet; waiting for {', '.join(unswitched)}"}
     return {} if unswitched is None else {"functions": "safe to change"}
+
+
+def _data_facts(store: dict[str, int]) -> dict[str, str]:
+    if "reclaimable_bytes" not in store:
+        return {}
+    return {
+        "data": f"{_mib(store['sst_bytes'])} on disk, about {_mib(store['reclaimable_bytes'])} reclaimable"
+    }
 
 
 def without_directory(health: dict[str, Any]) -> dict[str, Any]:

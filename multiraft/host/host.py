@@ -12,9 +12,11 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
 import attrs
+import trio
 
 from multiraft.config import HostConfig, dialable
 from multiraft.counts import count
+from multiraft.errors import ConfigError, HostClosed
 from multiraft.events import EventReader
 from multiraft.groups.group import Group
 from multiraft.groups.tally import TallyReader
@@ -41,6 +43,7 @@ from multiraft.transport.http import HttpTransport
 from multiraft.transport.link import LinkStatistics
 from multiraft.transport.tls import CertificateWatch
 
+COMPACT_POLL_S = 0.05
 SAMPLED = frozenset("13579bdf")
 """Last digits of a `traceparent` whose client records the trace: the lowest bit is set."""
 
@@ -130,6 +133,26 @@ class Host(RecoveryCalls):
         """
         self._scheduler.stalls.store = store
         self._transactions = transactions
+
+    async def compact_store(self) -> None:
+        """Have the store given to `watch_store` return the space of deleted data, and wait for that.
+
+        The store needs a method `compact()` that returns a `concurrent.futures.Future`. Cancelling this call
+        does not stop the work.
+
+        Raises:
+            ConfigError: The host has no such store.
+            StorageFull: The remaining data cannot be rewritten in the free space.
+            HostClosed: The host closed first.
+        """
+        if (compact := getattr(self._scheduler.stalls.store, "compact", None)) is None:
+            raise ConfigError("host", "it runs no database, so there is nothing to compact")
+        work = compact()
+        while not work.done():
+            await trio.sleep(COMPACT_POLL_S)
+            if self._scheduler.stalls.store is None:
+                raise HostClosed("the host closed during the compaction")
+        work.result()
 
     def answer(self, name: str, handler: Handler) -> None:
         """Register `await handler(body)` for calls with this name from any host, including this one.

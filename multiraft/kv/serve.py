@@ -27,6 +27,7 @@ from multiraft.kv.ranges import Ranges
 from multiraft.kv.redis.port import open_port
 from multiraft.kv.siblings import Siblings
 from multiraft.kv.stopping import Stopping
+from multiraft.kv.trimming import trim_after_growth
 from multiraft.logs import get_logger
 from multiraft.ranges import Database, Function, StoreState, open_database
 from multiraft.threads import run_in_thread
@@ -200,6 +201,7 @@ async def _serving(
     guard = await run_in_thread(key_guard, host.config, access, door.guard)
     warnings = access_warnings(host.config, access, redis, loopback=door.guard.loopback)
     app = make_app(db, door.guard, key_guard=guard, functions=functions, not_ready=not_ready)
+    app.beside(trim_after_growth)
     machine = Siblings(host, siblings) if siblings else None
     if machine is not None:
         door.front.combine(machine, own_port=int(door.address.rpartition(":")[2]))

@@ -15,6 +15,8 @@ from multiraft.admin.guard import Guard
 from multiraft.admin.kinds import BadRequest, records_in
 from multiraft.admin.openapi import ALL_ROUTES, FAILURES, document
 from multiraft.admin.routes import Route
+from multiraft.ranges.state.shared import open_directory
+from multiraft.ranges.state.watched import WatchedStore
 from tests.admin.hosts import GROUP, Served, make_group, predefined, three
 from tests.admin.listener import listen
 
@@ -150,4 +152,9 @@ async def test_every_operation_answers_as_described(tmp_path: Path) -> None:
         await do(b, "addMember", id=78, address="127.0.0.1:8", role="staging")
         assert (await do(b, "getGroup"))["staging"]["78"]["reason"]
         assert (await do(a, "listMembers"))["removed"] == sorted([77, third])
+        assert "runs no database" in (await a.post("compact")).json()["reason"]
+        state = open_directory(str(tmp_path / "store"), 1 << 20, 1 << 20)
+        a.host.watch_store(WatchedStore(state))
+        await do(a, "compact")
+    state.close()
     assert asked == BY_NAME.keys()

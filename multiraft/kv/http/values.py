@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from io import BytesIO
 from typing import Any, Final
 
@@ -12,8 +12,8 @@ from quart import Response
 from quart.wrappers.response import ResponseBody
 
 from multiraft.admin.memory import Pool, Reservation
-from multiraft.host.calls import Later
 from multiraft.kv.http.bodies import JSON, Format
+from multiraft.kv.reads import read_within
 from multiraft.kv.types import strings
 from multiraft.ranges import Database, Refused
 
@@ -26,34 +26,13 @@ _BYTES, _ARRAY = 2, 4
 
 async def read_value(db: Database, key: bytes, pool: Pool, space: Reservation) -> bytes | Refused | None:
     """Read a string, with space reserved for it."""
-    while True:
-        read = _Read(pool, space)
-        db.pipeline().batch([(strings.get, key)], read)
-        try:
-            found: bytes | Refused | int | None = await read.done
-        finally:
-            read.is_awaited = False
-        if not isinstance(found, int):
-            return found
-        await pool.reserve(space, found)
+    value: bytes | Refused | None
+    (value,) = await read_within(db, [(strings.get, key)], pool, space, _value_bytes)
+    return value
 
 
-class _Read:
-    """Replaces a value that does not fit by its size. All reads of a barrier end before any task runs."""
-
-    def __init__(self, pool: Pool, space: Reservation) -> None:
-        self._pool, self._space = pool, space
-        self.done = Later()
-        self.is_awaited = True
-
-    def resolve(self, results: Any) -> None:
-        if self.is_awaited:
-            (value,) = results
-            fits = type(value) is not bytes or self._pool.try_reserve(self._space, len(value))
-            self.done.resolve(value if fits else len(value))
-
-    def fail(self, error: Exception) -> None:
-        self.done.fail(error)
+def _value_bytes(results: Sequence[Any]) -> int:
+    return len(results[0]) if type(results[0]) is bytes else 0
 
 
 def reply_bytes_max(size: int, count: int, form: Format) -> int:

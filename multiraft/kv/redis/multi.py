@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import trio
 
+from multiraft.kv.reads import read_within
 from multiraft.kv.redis import listing, pubsub, scripts
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.commands.plan import AnyPlan, Plan
@@ -28,7 +29,6 @@ from multiraft.kv.types import keys
 from multiraft.ranges import Refused, Seen, WatchConflict
 
 if TYPE_CHECKING:
-    from multiraft.kv.redis.server import Server
     from multiraft.kv.redis.session import Session
 
 QUEUED_MAX: Final = 10_000
@@ -64,7 +64,7 @@ class Multi:
 async def execute(session: Session, commands: Sequence[Words], versions: dict[bytes, int]) -> Reply:
     """`versions` has the results of `keys.watch`."""
     watched = [Seen.of(key, version) for key, version in versions.items()]
-    server, now = session.server, session.server.db.now_ms()
+    now = session.server.db.now_ms()
     replies: dict[int, Reply] = {}
     steps: dict[int, AnyPlan | None] = {}
     for at, words in enumerate(commands):
@@ -78,7 +78,7 @@ async def execute(session: Session, commands: Sequence[Words], versions: dict[by
     plans = {at: step for at, step in steps.items() if isinstance(step, Plan)}
     try:
         if len(plans) == len(steps):
-            replies |= await _run_batch(server, plans, watched)
+            replies |= await _run_batch(session, plans, watched)
         else:
             replies |= await _run_transaction(session, commands, steps, watched)
     except WatchConflict:
@@ -95,10 +95,18 @@ async def execute(session: Session, commands: Sequence[Words], versions: dict[by
     return [replies[at] for at in range(len(commands))]
 
 
-async def _run_batch(server: Server, plans: dict[int, Plan], watched: Sequence[Seen]) -> dict[int, Reply]:
+async def _run_batch(session: Session, plans: dict[int, Plan], watched: Sequence[Seen]) -> dict[int, Reply]:
+    server = session.server
     db, calls = server.db, [call for plan in plans.values() for call in plan.calls]
     if server.split_transactions and not watched:
         results = await run_by_range(db, calls, divisible=False)
+    elif calls and not any(plan.write for plan in plans.values()):
+        pool, space = server.memory.replies, session.large_reply
+        try:
+            results = [*await read_within(db, calls, pool, space, reply_bytes, watched)]
+        finally:
+            if not session.open or session.number not in server.sessions:  # no reply will be sent
+                pool.release(space)
     else:
         results = await db.batch(calls or [(keys.version, each.key) for each in watched[:1]], watch=watched)
     remaining = iter(results)

@@ -10,7 +10,7 @@ from multiraft.ranges.state.shared import SharedState
 
 class WatchedStore:
     def __init__(self, state: SharedState) -> None:
-        self._database, self._cleaner = state.database, state.cleaner
+        self._state, self._database, self._cleaner = state, state.database, state.cleaner
 
     @property
     def damage(self) -> StorageFailed | None:
@@ -25,4 +25,5 @@ class WatchedStore:
         return found | {"reclaimable_bytes": min(deleted, found["sst_bytes"])}
 
     def compact(self) -> Future[None]:
+        self._state.write_back()
         return self._cleaner.compact()

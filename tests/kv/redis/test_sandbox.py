@@ -78,3 +78,9 @@ async def test_lua_limits_its_own_memory_where_the_system_refuses_to(sandboxes, 
     with pytest.raises(TransactionTooLarge, match=TOO_MUCH):
         await run(sandboxes, "local t, s = {}, string.rep('x', 1e7) for i = 1, 30 do t[i] = i .. s end")
     assert await run(sandboxes, "return #redis.call('hgetall', 'a')") == b":2000\r\n"
+
+
+async def test_earlier_scripts_do_not_count_against_the_memory_limit(sandboxes):
+    source = "local s, t = ('x'):rep(1e6), {} for i = 1, 60 do t[i] = s .. i end return #t"
+    for _ in range(6):
+        assert await run(sandboxes, source) == b":60\r\n"

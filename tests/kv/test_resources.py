@@ -1,0 +1,189 @@
+"""Memory, connections and disk space of a store on real sockets: no client takes all, and all come back."""
+
+import os
+from base64 import b64encode
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import pytest
+import redis
+import trio
+
+from multiraft.admin import memory, serve, web
+from multiraft.cli import main
+from multiraft.kv.config import HttpAccess, RedisPort
+from multiraft.kv.http.bodies import CBOR, JSON, Format
+from multiraft.kv.http.values import CHUNK_BYTES, reply_bytes_max, values_reply
+from multiraft.kv.redis import connection, intake
+from multiraft.ranges.model import effects
+from tests.kv import test_single as raw
+from tests.kv.hosts import open_one, wait_ready
+from tests.kv.test_access import BEARER, TOKEN, ask, connect, store, until
+
+VALUE = os.urandom(1_000_000)
+in_thread = trio.to_thread.run_sync
+
+
+@pytest.fixture
+def budget(monkeypatch):
+    made = memory.MemoryBudget()
+    monkeypatch.setattr(web, "MemoryBudget", lambda: made)
+    monkeypatch.setattr(memory, "STALL_S", 60)
+    monkeypatch.setattr(memory, "ADMIT_S", 60)
+    return made
+
+
+@asynccontextmanager
+async def with_redis(path):
+    async with open_one(path, redis=RedisPort(address="127.0.0.1:0")) as (served, http):
+        await wait_ready(http)
+        with redis.Redis.from_url(f"redis://{served.redis}", socket_timeout=60) as client:
+            yield served, client
+
+
+async def all_returned(budget):
+    await until(lambda: not (budget.held or budget.running.used or budget.replies.used))
+
+
+@pytest.mark.parametrize("form", [Format(JSON), Format(CBOR)])
+@pytest.mark.parametrize("values", [[], [None], [b"", None, VALUE, VALUE[:CHUNK_BYTES], *[b"ab"] * 30]])
+async def test_a_streamed_reply_equals_the_whole_one(form, values):
+    reply = values_reply(values, form)
+    chunks = [each async for each in reply.response]
+    whole = form.dumps({"values": [None if each is None else form.value(each) for each in values]})
+    assert b"".join(chunks) == whole
+    assert max(map(len, chunks)) < 3 * CHUNK_BYTES
+    size = sum(len(each or b"") for each in values)
+    assert reply.content_length == len(whole) <= reply_bytes_max(size, len(values), form)
+
+
+async def test_large_reads_of_all_front_ends_wait_for_the_same_memory(tmp_path, budget):
+    keys, other = ["a", "z"] * 3, memory.Reservation()
+
+    async def batch():
+        reply = await http.post("/batch", json={"reads": keys})
+        assert reply.json() == {"values": [b64encode(VALUE).decode()] * 6}
+
+    def mget(transaction):
+        pipeline = client.pipeline(transaction).mget(keys).exists("a").mget(keys)
+        assert pipeline.execute() == [[VALUE] * 6, 1, [VALUE] * 6]
+
+    async with with_redis(tmp_path) as (served, client), connect(served) as http:
+        for key in "az":
+            await in_thread(client.set, key, VALUE)
+        assert budget.replies.try_reserve(other, 60 << 20)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(batch)
+            nursery.start_soon(in_thread, mget, True)
+            nursery.start_soon(in_thread, mget, False)
+            await until(lambda: len(budget.replies.waiting) == 3)
+            assert (await http.get("/kv/a")).content == await in_thread(client.get, "a") == VALUE
+            budget.replies.release(other)
+        await all_returned(budget)
+
+
+async def test_a_large_request_without_a_turn_is_not_applied(tmp_path, budget, monkeypatch):
+    body, other = [{"op": "put", "key": "k", "value": b64encode(VALUE).decode()}], memory.Reservation()
+    async with store(tmp_path) as (served, client), connect(served) as http:
+        await budget.admit(other, 60 << 20)
+        monkeypatch.setattr(memory, "ADMIT_S", 0.01)
+        reply = await http.post("/kv", json=body)
+        assert (reply.status_code, reply.json()["applied"], await client.get(b"k")) == (503, "no", b"v")
+        budget.running.release(other)
+        assert (await http.post("/kv", json=body)).status_code == 200
+        await all_returned(budget)
+
+
+async def test_redis_clients_take_turns_instead_of_exceeding_the_limit(tmp_path, budget, monkeypatch):
+    monkeypatch.setattr(intake, "TOTAL_REQUEST_BYTES_HIGH", 100_000)
+    monkeypatch.setattr(connection, "TOTAL_REQUEST_BYTES_MAX", 10_000_000)
+
+    async def write(stream):
+        await stream.send_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000000\r\n%b\r\n" % VALUE)
+        assert await stream.receive_some() == b"+OK\r\n"
+
+    async with with_redis(tmp_path) as (served, _), AsyncExitStack() as stack:
+        port = int(served.redis.rpartition(":")[2])
+        stalled, *streams = [
+            await stack.enter_async_context(await trio.open_tcp_stream("127.0.0.1", port)) for _ in range(21)
+        ]
+        await stalled.send_all(b"*1\r\n$1000000\r\n" + VALUE[:200_000])
+        async with trio.open_nursery() as nursery:
+            for stream in streams:
+                nursery.start_soon(write, stream)
+        await stalled.aclose()
+        await all_returned(budget)
+
+
+@pytest.mark.parametrize("path", ["/db/v1", "/batch", "/admin/groups"])
+async def test_bodies_without_the_token_take_no_memory(tmp_path, budget, path):
+    sizes, hold = [], budget.try_hold
+    budget.try_hold = lambda size, own=0: sizes.append(size) or hold(size, own)
+    async with (
+        store(tmp_path, HttpAccess(token=TOKEN), admin_token=TOKEN) as (served, _),
+        connect(served) as http,
+    ):
+        sizes.clear()
+        assert (await http.post(path, content=VALUE)).status_code == 401
+        assert sum(sizes) <= memory.SMALL_BYTES
+        assert (await http.put("/kv/k", content=VALUE, headers=BEARER)).status_code == 204
+        assert sum(sizes) >= len(VALUE)
+
+
+@pytest.mark.parametrize("path", ["/changes", "/admin/events"])
+async def test_streams_leave_connections_for_requests(tmp_path, monkeypatch, path):
+    async def follow():
+        stream = await stack.enter_async_context(await raw.dial(served))
+        await stream.send_all(raw.request("GET", path))
+        return int((await stream.receive_some())[9:12])
+
+    monkeypatch.setattr(serve, "CONNECTIONS_MAX", 12)
+    async with store(tmp_path) as (served, client), AsyncExitStack() as stack:
+        await client.retain_changes(b"", None, 600)
+        assert [await follow() for _ in range(13)] == [200] * 9 + [503] * 4
+        assert (await ask(served, "GET", "/health")).status_code == 200
+        assert (await ask(served, "PUT", "/kv/k")).status_code == 204
+        await stack.aclose()
+        with trio.fail_after(30):
+            while await follow() != 200:  # noqa: ASYNC110 - there is no event for it
+                await trio.sleep(0.05)
+
+
+async def test_status_shows_deleted_bytes_and_compact_returns_them(tmp_path, capsys):
+    async def output(command):
+        await in_thread(main.run, [command, "--host", served.http])
+        return capsys.readouterr().out
+
+    async with with_redis(tmp_path) as (served, client):
+        for key in ("jobs", "jobs", "jobs", "kept"):
+            await in_thread(client.rpush, key, VALUE)
+        assert "to 3.8 MiB" in await output("compact")
+        await in_thread(client.delete, "jobs")
+        await until(lambda: served.host.statistics().store["reclaimable_bytes"] > 3_000_000)
+        assert "3.8 MiB on disk, about 2.9 MiB reclaimable" in await output("status")
+        assert "from 3.8 MiB to 1.0 MiB" in await output("compact")
+        assert "about 0.0 MiB reclaimable" in await output("status")
+        assert await in_thread(client.lpop, "kept") == VALUE
+
+
+async def test_collections_are_copied_up_to_the_documented_size(tmp_path, monkeypatch):
+    members = [b"user:%07d" % number for number in range(6000)]
+
+    def run():
+        client.sadd("set", *members)
+        client.zadd("sorted", dict.fromkeys(members, 1))
+        client.expire("set", 1000)
+        limit = 2 * 12 * len(members)
+        monkeypatch.setattr(effects, "BYTES_MAX", limit)
+        monkeypatch.setattr("multiraft.ranges.requests.request.check_size.__defaults__", (limit,))
+        client.rename("set", "a")
+        assert (client.smembers("a"), client.exists("set"), client.ttl("a") > 0) == ({*members}, 0, True)
+        assert client.pipeline().set("b", 1).rename("sorted", "b").zcard("b").execute()[-1] == 6000
+        assert client.zunionstore("b", ["a", "b"]) == 6000
+        assert client.zrange("b", 0, -1, withscores=True) == [(each, 2) for each in members]
+        monkeypatch.setattr(effects, "BYTES_MAX", limit // 2)
+        with pytest.raises(redis.ResponseError, match="at most"):
+            client.rename("a", "b")
+        assert (client.scard("a"), client.zcard("b")) == (6000, 6000)
+
+    async with with_redis(tmp_path) as (_, client):
+        await in_thread(run)
