@@ -5,8 +5,10 @@ import os
 import subprocess
 import sys
 import tarfile
+import threading
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,11 +18,13 @@ import redis
 
 from multiraft import sync
 from multiraft.cli.ports import free_ports
+from multiraft.kv.types import strings
 from tests.formats.test_releases import WITH_CLUSTERS, WITH_DATABASE
 
 pytestmark = pytest.mark.slow
 
 PREFIXES = ["0", "A", "a", "n", "z"]
+COUNTERS = [b"0 load", b"z load"]
 SCRIPT = "return redis.call('hincrby', KEYS[1], 'n', 1)"
 
 
@@ -87,10 +91,21 @@ class Hosts:
                 client.set(key + "brief", 1, px=1)
             eventually(lambda: not client.exists(*(each + "brief" for each in PREFIXES)))
             assert client.mget(each + "set" for each in PREFIXES) == [b"%d" % n] * len(PREFIXES)
-            assert len({*client.scan_iter()}) == 3 * len(PREFIXES)
-            eventually(lambda: client.dbsize() == 3 * len(PREFIXES))
-        assert len(httpx.get(f"http://{self.http[n]}/kv", timeout=60).json()["items"]) == 2 * len(PREFIXES)
+            assert len({*client.scan_iter()}) == 3 * len(PREFIXES) + len(COUNTERS)
+            eventually(lambda: client.dbsize() == 3 * len(PREFIXES) + len(COUNTERS))
+        assert len(httpx.get(f"http://{self.http[n]}/kv", timeout=60).json()["items"]) == 2 * len(
+            PREFIXES
+        ) + len(COUNTERS)
         assert httpx.get(f"http://{self.http[n]}/kv/aset", timeout=60).text == str(n)
+
+    def count(self, stop):
+        """Increment two keys in different ranges until told to stop. Each result must follow the last."""
+        total = 0
+        with sync.connect(self.http) as db:
+            while not stop.wait(0.01):
+                total += 1
+                assert db.batch([(strings.add, key, 1) for key in COUNTERS]) == [total, total]
+        return total
 
     def use_database(self, n):
         """A transaction over several ranges, its repeat through another host, and its changes."""
@@ -113,6 +128,7 @@ class Hosts:
 def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tmp_path, release, source):
     has_database = release in WITH_DATABASE
     hosts, order = Hosts(tmp_path), (0, 3, 1, 2)
+    pool, stop = ThreadPoolExecutor(1), threading.Event()
     try:
         for n in range(3):
             hosts.start(n, source)
@@ -121,6 +137,9 @@ def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tm
         hosts.manage("cluster", "pause")
         hosts.start(3, source)
         hosts.wait_ready()
+        with hosts.client(0) as client:
+            eventually(lambda: client.mset(dict.fromkeys(COUNTERS, 0)))
+        load = pool.submit(hosts.count, stop) if has_database else None
         for n in order:
             if not has_database:
                 with hosts.client(order[0]) as client, pytest.raises(redis.ResponseError):
@@ -140,9 +159,16 @@ def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tm
         with hosts.client(0) as client:
             eventually(lambda: client.lpush("list", 1))
             assert client.pipeline().incr("0").incr("z").execute() == [17, 17]
+        status = f"http://{hosts.http[0]}/admin/status"
+        eventually(lambda: httpx.get(status).json()["statistics"]["unswitched"] == [])
+        hosts.manage("check")
+        stop.set()
+        assert load is None or load.result() > 0
         hosts.manage("backup", str(tmp_path / "after"))
         assert (tmp_path / "after/manifest.json").exists()
     finally:
+        stop.set()
+        pool.shutdown()
         for process in hosts.processes.values():
             process.kill()
             process.wait()
