@@ -9,9 +9,17 @@ import trio
 
 from multiraft import OutcomeUnknown
 from multiraft.cluster.range_list import HOT
-from multiraft.ranges import LockLost, SnapshotLost, TooManySnapshots, UpgradeInProgress, WatchConflict
+from multiraft.ranges import (
+    LockLost,
+    SnapshotLost,
+    TooManySnapshots,
+    TransactionTooLarge,
+    UpgradeInProgress,
+    WatchConflict,
+)
 from multiraft.ranges.backup import pins, snapshots
 from multiraft.ranges.everyday import bulk
+from multiraft.ranges.transactions import reads
 from tests.ranges.hosts import FUNCTIONS, add, listed, push, reshape, until
 from tests.ranges.simulated_cluster import outcome_of, simulated
 
@@ -269,3 +277,12 @@ async def test_any_host_names_the_used_and_the_contended_key(fleet):
     found = cbor2.loads(await first.node.host.call(first.address, HOT, b""))
     assert (found["used"][0]["key"], found["contended"][0]["key"]) == ("a", "z")
     assert {each["name"]: each["failures"] for each in found["functions"]} == {".add": 0, "add": 1}
+
+
+@simulated
+async def test_get_many_limits_the_total_of_all_ranges(fleet, monkeypatch):
+    db = (await fleet.start(1, [b"m"]))[0].server
+    await db.put_many({b"a": bytes(60), b"z": bytes(60)})
+    monkeypatch.setattr(reads, "RESULT_BYTES_MAX", 100)
+    assert await db.get_many([b"a", b"y"]) == [bytes(60), None]
+    assert isinstance(await outcome_of(db.get_many([b"a", b"z"])), TransactionTooLarge)

@@ -7,6 +7,9 @@ from typing import Any, Final
 
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import ProposalDropped
+from multiraft.ranges.machine.execution import RESULT_BYTES_MAX
+from multiraft.ranges.model.errors import TransactionTooLarge
+from multiraft.ranges.model.functions import GET
 from multiraft.ranges.model.timing import Window
 from multiraft.ranges.requests.partial_reads import PartialRead
 from multiraft.ranges.requests.request import Request
@@ -26,8 +29,10 @@ async def read_ranges(
         validates: `work` has all reads of an attempt that takes no locks, so it narrows the window.
     """
     results: dict[int, Any] = {}
+    size = 0
 
     async def read_part(part: Work) -> bool:
+        nonlocal size
         calls, timings = [*part.calls.values()], [timing] * sender.peers.current
 
         def submit(waiter: Waiter) -> None:
@@ -47,6 +52,9 @@ async def read_ranges(
                 window.narrow(start, end)
             else:
                 window.note(timing.time, is_used, is_outdated)
+        size += sum(len(value or b"") for call, value in zip(calls, found, strict=False) if call[0] == GET)
+        if size > RESULT_BYTES_MAX:
+            raise TransactionTooLarge(f"the values exceed {RESULT_BYTES_MAX >> 20} MiB; get fewer at once")
         results.update(zip(part.calls, found, strict=True))
         return True
 
