@@ -78,6 +78,7 @@ nav:
       - The compiled build: building.md
       - Security: security.md
       - Operate: operations.md
+      - Memory, connections and disk: resources.md
       - Upgrade: upgrading.md
       - Back up and restore: backup.md
       - Recover: recovery.md

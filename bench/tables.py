@@ -130,16 +130,16 @@ def idle(lines: Sequence[Line]) -> str:
 
 def soak(lines: Sequence[Line]) -> str:
     figures = ("connections", "failed", "peak_mib_1", "peak_mib_2", "peak_mib_3", "growth_mib_per_hour")
+    names = {None: "mixed load", False: "cleartext", True: "TLS"}
     rows = [
         [
-            f"{'TLS' if line['row']['tls'] else 'cleartext'}, {line['row']['seconds'] / 60:g} min",
-            *(cell(line, figure) for figure in figures),
+            f"{names[line['row'].get('tls')]}, {line['row']['seconds'] / 60:g} min",
+            *(cell(line, figure) for figure in (*figures, "disk_mib_2", "disk_mib_3")),
         ]
         for line in lines
     ]
-    return table(
-        ["host", "connections", "failed", "peak MiB, first third", "second", "last", "growth, MiB/h"], rows
-    )
+    memory = ["peak MiB, first third", "second", "last", "growth, MiB/h"]
+    return table(["host", "connections", "failed", *memory, "mean disk MiB, second third", "last"], rows)
 
 
 def startup(lines: Sequence[Line]) -> str:

@@ -33,4 +33,4 @@ def command(timeout_s: float, api: Api, as_json: bool) -> None:
         print_json(done)
     else:
         before, after = done["bytes_before"] / 2**20, done["bytes_after"] / 2**20
-        print(f"compacted the data of {api.place} from {before:,.1f} MiB to {after:,.1f} MiB")
+        print(f"freed {max(before - after, 0):,.1f} MiB on {api.place}; its data takes {after:,.1f} MiB")

@@ -156,11 +156,11 @@ async def test_status_shows_deleted_bytes_and_compact_returns_them(tmp_path, cap
     async with with_redis(tmp_path) as (served, client):
         for key in ("jobs", "jobs", "jobs", "kept"):
             await in_thread(client.rpush, key, VALUE)
-        assert "to 3.8 MiB" in await output("compact")
+        assert "takes 3.8 MiB" in await output("compact")
         await in_thread(client.delete, "jobs")
         await until(lambda: served.host.statistics().store["reclaimable_bytes"] > 3_000_000)
         assert "3.8 MiB on disk, about 2.9 MiB reclaimable" in await output("status")
-        assert "from 3.8 MiB to 1.0 MiB" in await output("compact")
+        assert "freed 2.9 MiB" in await output("compact")
         assert "about 0.0 MiB reclaimable" in await output("status")
         assert await in_thread(client.lpop, "kept") == VALUE
 

@@ -10,10 +10,11 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import Final
 
-from multiraft.admin.memory import POOL_BYTES, MemoryBudget, Pool, Reservation
-from multiraft.kv.redis.limits import Buffered
+from multiraft.admin.memory import HELD_BYTES, POOL_BYTES, MemoryBudget, Pool, Reservation
+from multiraft.kv.redis.limits import COMMAND_BYTES_MAX, Buffered
 
 FOREIGN_BYTES_MAX: Final = POOL_BYTES * 3 // 4
+FOREIGN_HELD_BYTES_MAX: Final = HELD_BYTES - COMMAND_BYTES_MAX
 
 current_command: ContextVar[tuple[MemoryBudget, Reservation]] = ContextVar("multiraft_redis_command")
 
@@ -33,8 +34,9 @@ class Shares:
 
     def exchange(self) -> None:
         memory, total, own, others = self._memory, self._total, self._own, self._others
-        own.requests, others.requests = total.requests - others.requests, memory.held - own.requests
-        total.requests = memory.held = own.requests + others.requests
+        foreign = memory.held - own.requests
+        own.requests, others.requests = total.requests - others.requests, min(foreign, FOREIGN_HELD_BYTES_MAX)
+        total.requests, memory.held = own.requests + others.requests, own.requests + foreign
         if total.running or own.running or memory.running.used:
             size = total.running - others.running
             own.running, others.running = _exchange(memory.running, own.running, size)

@@ -103,6 +103,7 @@ class Housekeeping:
         written, hurries = 0, False
         while True:
             await trio.sleep(INTERVAL_S / DISK_LOOKS if hurries else INTERVAL_S)
+            self._machines.write_back()
             state = self._machines.state
             state.cleaner.reclaimer.set_disk_full(self._host.disk_full is not None)
             is_short = await self._tasks.in_thread(state.database.watch_room)

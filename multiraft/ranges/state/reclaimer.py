@@ -33,6 +33,7 @@ ANYWHERE: Final = 0
 STEP_BYTES: Final = 64 << 20
 PAUSE_FACTOR: Final = 4
 """A step that is not urgent is followed by a pause of this multiple of its time."""
+SPANS_TRIED: Final = 4
 RETRY_S: Final = 15.0
 _COUNT: Final = struct.Struct(">QQ")
 
@@ -98,7 +99,7 @@ class Reclaimer:
             if request is None and (began < self._next_at or self._database.is_pinned()):
                 return False
             current = self._pass
-            if current is None or current.request is not request or self._disk_full > current.is_urgent:
+            if current is None or current.request is not request or self._is_overtaken(current):
                 current = self._pass = self._plan(request)
             if current is None:
                 return False
@@ -115,6 +116,12 @@ class Reclaimer:
                 return True
         self._next_at = began + (1 + PAUSE_FACTOR) * (time.monotonic() - began)
         return False
+
+    def _is_overtaken(self, current: _Pass) -> bool:
+        """On a full disk, known deletions go before a paced pass, and before a search of all files."""
+        if current.request is not None or not self._disk_full:
+            return False
+        return not current.is_urgent or current.freed.total() < NOTABLE_BYTES <= self.reclaimable_bytes
 
     def _plan(self, request: Future[None] | None) -> _Pass | None:
         with self._lock:
@@ -134,7 +141,11 @@ class Reclaimer:
         return _Pass(spans, freed, self._disk_full or request is not None, request)
 
     def _advance(self, current: _Pass) -> None:
-        if not self._database.can_compact(*current.spans[0]):
+        for _ in range(min(len(current.spans), SPANS_TRIED)):
+            if self._database.can_compact(*current.spans[0]):
+                break
+            current.spans.rotate(-len(current.spans) // SPANS_TRIED)  # another one may make space for it
+        else:
             raise StorageFull(
                 f"the disk of {self._database.path} has too little free space to rewrite the remaining data; "
                 "delete more keys or other files there, or enlarge it"
