@@ -166,9 +166,12 @@ async def test_a_host_that_may_be_out_of_reach_of_one_alone_is_not_replaced_at_o
 
 
 async def test_a_cluster_that_nobody_has_joined(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    """It says what to ask instead, and what would change that."""
+    """It has a status, but no settings."""
     async with store(tmp_path) as address:
         result = await run(capsys, "cluster", "status", "--host", address)
+        assert result.status == 0, result
+        assert "replicas  leading" in result.out
+        result = await run(capsys, "cluster", "pause", "--host", address)
         assert_one_clear_line(result, "--join", "`multiraft status`", status=1)
 
 

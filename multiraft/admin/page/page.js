@@ -429,7 +429,7 @@ function drawHottest() {
   if (!total) return set($("hottest"), "No range is busy.");
   const share = Math.round((100 * sums[place]) / total);
   const rate = counted(sums[place] / recent.length / SAMPLE_S, "operation");
-  const even = sums.length > 1 && sums[place] * sums.length < 3 * total;
+  const even = share < 75 && sums[place] * sums.length < 3 * total;
   mark.hidden = even;
   const scale = finest();
   const heights = heightsOf(samples.at(-1), scale);
