@@ -1,10 +1,11 @@
 """Does it pay that leaders follow their writers, and does it lower the peak of hosts that are short of CPU?
 
-    python bench/bench_writers.py [--percent 40] [--seconds 10] [--runs 1] [--record]
+    python bench/bench_writers.py [--percent 20] [--seconds 10] [--runs 1] [--record]
 
-Two stores of three hosts and 48 ranges take turns: one with the defaults, and one whose leaders stay evenly
+Two stores have three hosts and 48 ranges each: one with the defaults, and one whose leaders stay evenly
 spread (`balance_leaders = false`). A moderate load through the first host draws the leaders there. Then each
-host is limited to --percent of a core and saturated, through that host and then through all.
+host is limited to --percent of a core and saturated. The stores run side by side, because pauses would hide
+the overload from the planner.
 """
 
 from __future__ import annotations
@@ -32,7 +33,6 @@ RANGES, CLIENTS = 48, 63
 MODERATE_PAUSE_S = 0.1
 """All clients write together, this often."""
 FOLLOW_S = 35.0
-TURNS = 5
 
 
 def led_by_first(store: Servers) -> int:
@@ -80,12 +80,15 @@ async def once(options: Any) -> list[tuple[Row, Figures]]:
 
     async def compare(load: str, hosts: int, percent: float, pause_s: float = 0) -> None:
         figures: dict[str, float] = {}
-        for _ in range(TURNS):
-            for name, store in stores.items():
-                async with limited([each.pid for each in store.processes], percent):
-                    found = await measure(store, hosts, options.seconds / TURNS, pause_s)
-                for figure, value in found.items():
-                    figures[f"{name}_{figure}"] = figures.get(f"{name}_{figure}", 0) + value / TURNS
+
+        async def one(name: str) -> None:
+            found = await measure(stores[name], hosts, options.seconds, pause_s)
+            figures.update({f"{name}_{figure}": value for figure, value in found.items()})
+
+        pids = [each.pid for store in stores.values() for each in store.processes]
+        async with limited(pids, percent), trio.open_nursery() as nursery:
+            for name in stores:
+                nursery.start_soon(one, name)
         figures["ratio"] = figures["follow_per_second"] / figures["fixed_per_second"]
         rows.append(({"load": load}, figures))
 
@@ -97,18 +100,21 @@ async def once(options: Any) -> list[tuple[Row, Figures]]:
             for words in (["init"], ["set", "split_operations=0"]):
                 command = [sys.executable, "-m", "multiraft", "cluster", *words, "--host", store.addresses[0]]
                 await trio.run_process(command, capture_stdout=True)
-        await write(stores["follow"].addresses[:1], FOLLOW_S, MODERATE_PAUSE_S)
+        async with trio.open_nursery() as nursery:
+            for store in stores.values():
+                nursery.start_soon(write, store.addresses[:1], FOLLOW_S, MODERATE_PAUSE_S)
         await compare("moderate, through one host", 1, 0, MODERATE_PAUSE_S)
         peak = f"peak at {options.percent:g}% of a core, through"
         await compare(f"{peak} one host", 1, options.percent)
         await compare(f"{peak} all hosts", 3, options.percent)
-        await compare(f"{peak} all hosts, continued", 3, options.percent)
+        await compare(f"{peak} all hosts, later", 3, options.percent)
+        await compare(f"{peak} one host, later", 1, options.percent)
     return rows
 
 
 def main() -> None:
     parser = arguments(__doc__, runs=1, seconds=10)
-    parser.add_argument("--percent", type=float, default=40, help="of a core, for each host; default: 40")
+    parser.add_argument("--percent", type=float, default=20, help="of a core, for each host; default: 20")
     options = parser.parse_args()
     Bench("writers", options).measure_parts(lambda: trio.run(once, options))
 

@@ -54,7 +54,7 @@ LONG_PAUSE_GROWTH: Final = 0.25
 
 FREEZE_GROUPS: Final = 1000
 """A process with fewer groups freezes nothing."""
-UNFROZEN_OBJECTS: Final = 50_000
+UNFROZEN_OBJECTS: Final = 30_000
 """Survivors of a collection above this number are frozen. Visiting so many takes about 20 ms."""
 GROUP_BLOCKS: Final = 60
 """About how many memory blocks a group has."""
