@@ -100,6 +100,8 @@ class Model:
     def GET(self, key):
         return self.look(key)[0]
 
+    get = GET
+
     def MGET(self, *keys):
         return [*map(self.GET, keys)]
 

@@ -9,11 +9,9 @@ from multiraft.kv import types
 from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session
 from multiraft.ranges import function
-from multiraft.ranges.requests.proposer import Proposer
-from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions import coordinator
 from tests.ranges.simulated_cluster import simulated
-from tests.ranges.test_programs import FUNCTIONS, add, clock, lease, look, send, store
+from tests.ranges.test_programs import FUNCTIONS, add, clock, delay_requests, lease, look, send, store
 
 pytestmark = pytest.mark.slow
 
@@ -28,21 +26,9 @@ async def start(fleet):
     return (await fleet.start(1, (b"g", b"p"), functions=functions))[0].server
 
 
-def delay(monkeypatch, seconds):
+def delay(fleet, monkeypatch, seconds):
     """Hold back requests by `seconds`, and by twice that for the last range."""
-
-    async def slow_propose(self, entry, age=None):
-        await trio.sleep(seconds * (1 + (entry.key >= b"p")))
-        entry.now = entry.now and self.router.host.now_ms()  # as other clients' writes would advance it
-        return await propose(self, entry, age)
-
-    async def slow_request(*arguments, **options):
-        await trio.sleep(seconds)
-        return await request(*arguments, **options)
-
-    propose, request = Proposer.propose, Sender.request
-    monkeypatch.setattr(Proposer, "propose", slow_propose)
-    monkeypatch.setattr(Sender, "request", slow_request)
+    delay_requests(fleet, monkeypatch, lambda key: seconds * (1 + (key >= b"p")))
 
 
 async def read(tx, how, key):
@@ -120,7 +106,7 @@ async def test_a_transaction_finishes_while_its_items_keep_expiring(fleet, monke
     db, attempts = await start(fleet), count()
     keys = [b"%c%03d" % (b"ahz"[at % 3], at) for at in range(300)]
     await db.batch([(store, key, b"1", db.now_ms() + 10 * at) for at, key in enumerate(keys, 5)])
-    delay(monkeypatch, 0.03)
+    delay(fleet, monkeypatch, 0.03)
     calls = [(look, key) for key in keys] + [(add, b"b", 1)] * (how == "write")
     results = await (db.batch(calls) if how in ("read", "write") else db.transact(body))
     alive = [each[0] is not None for each in results[:300]]
@@ -161,7 +147,7 @@ async def test_writes_to_other_keys_do_not_repeat_a_transaction_that_uses_the_ti
 @simulated
 async def test_a_slow_multi_leaves_no_counter_without_its_expiry(fleet, monkeypatch, other):
     session = Session(Server(await start(fleet), fleet.nursery), 1)
-    delay(monkeypatch, 0.1)
+    delay(fleet, monkeypatch, 0.1)
     for command in ("MULTI", "SET z 10 PX 20 NX", "INCR z", "PTTL z", other):
         await send(session, *command.split())
     assert await send(session, "EXEC") == [b"OK", 11, 20, 1]

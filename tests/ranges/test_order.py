@@ -95,3 +95,22 @@ async def test_a_blocked_client_takes_from_its_first_key_that_has_elements(fleet
             for command in ("SET h string", "MULTI", "DEL z", f"RPUSH {high} 1", "RPUSH z 2", "EXEC"):
                 await send(other, *command.split())
     assert replies == [[high.encode(), b"1"]] * 10
+
+
+@simulated
+async def test_a_watch_notices_an_item_that_contending_transactions_create_and_delete(fleet):
+    async def toggle(tx):
+        if await tx.get(b"k") is None:
+            tx.put(b"k", b"1")
+        else:
+            tx.delete(b"k")
+
+    db = await start(fleet)
+    seen = await db.watch(b"k")
+    db._local.coordinator.convoys.contention.heat(b"k", trio.current_time())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(db.transact, toggle)
+        nursery.start_soon(db.transact, toggle)
+    assert await db.get(b"k") is None
+    with pytest.raises(WatchConflict):
+        await db.batch([(add, b"a", 1)], watch=[seen])

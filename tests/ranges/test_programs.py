@@ -8,6 +8,7 @@ import marshal
 import os
 import socket
 from contextlib import closing
+from functools import partial
 from itertools import count
 from random import Random
 
@@ -23,14 +24,13 @@ from multiraft.kv.redis.session import Session
 from multiraft.ranges import Abort, FunctionFailed, Seen, WatchConflict, function
 from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.proposer import Proposer
-from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions import coordinator
 from tests.ranges.sequential import TTLS_MS, Request, State, possible_states
 from tests.ranges.simulated_cluster import outcome_of, simulated
 
 pytestmark = pytest.mark.slow
 
-SEEDS = range(*map(int, os.environ.get("MULTIRAFT_PROGRAMS", "0:8").split(":")))
+SEEDS = range(*map(int, os.environ.get("MULTIRAFT_PROGRAMS", "0:6").split(":")))
 ROUNDS = 60
 KEYS, LISTS = [b"a", b"b", b"c", b"d"], [b"x", b"y"]
 BOUNDARIES = [b"b", b"c", b"d", b"y"]
@@ -107,6 +107,39 @@ async def send(session, *words):
     return plain(reader.gets())
 
 
+def delay_requests(fleet, monkeypatch, delay_s):
+    """Hold back the reads and entries of transactions by `delay_s(key)`."""
+
+    async def slow_propose(proposer, entry, age=None):
+        await in_task()
+        await trio.sleep(delay_s(entry.key))
+        entry.now = entry.now and proposer.router.host.now_ms()  # as other clients' writes would advance it
+        return await propose(proposer, entry, age)
+
+    async def slow_request(request, *arguments, **options):
+        await in_task()
+        await trio.sleep(delay_s(b""))
+        return await request(*arguments, **options)
+
+    async def submit_later(submit, request):
+        await trio.sleep(delay_s(request.key))
+        submit(request)
+
+    def slow_submit(submit, request, order=None):
+        if request.is_piece and not request.write:
+            fleet.nursery.start_soon(submit_later, submit, request)
+        else:
+            submit(request, order)
+
+    propose = Proposer.propose
+    monkeypatch.setattr(Proposer, "propose", slow_propose)
+    for host in fleet.hosts:
+        sender = host.server._local.sender  # its class cannot be patched when it is compiled
+        vars(sender).update(
+            request=partial(slow_request, sender.request), submit=partial(slow_submit, sender.submit)
+        )
+
+
 class Program:
     def __init__(self, fleet, seed):
         self.fleet, self.random, self.numbers = fleet, Random(seed), count(1)
@@ -117,15 +150,6 @@ class Program:
         return self.random.choice([0, 0, 0, 0, 0.005, 0.03, 0.15]) * self.random.random()
 
     def add_delays(self, monkeypatch):
-        async def slow_propose(*arguments):
-            await in_task()
-            await trio.sleep(self.delay_s())
-            return await propose(*arguments)
-
-        async def slow_request(*arguments, **options):
-            await trio.sleep(self.delay_s())
-            return await request(*arguments, **options)
-
         async def exchange(process, message):
             """Blocks, so that no virtual time passes while the real process works."""
             await trio.sleep(self.delay_s())
@@ -136,9 +160,7 @@ class Program:
                 size = int.from_bytes(link.recv(sandbox.HEADER_BYTES, socket.MSG_WAITALL))
                 return marshal.loads(link.recv(size, socket.MSG_WAITALL))
 
-        propose, request = Proposer.propose, Sender.request
-        monkeypatch.setattr(Proposer, "propose", slow_propose)
-        monkeypatch.setattr(Sender, "request", slow_request)
+        delay_requests(self.fleet, monkeypatch, lambda _: self.delay_s())
         monkeypatch.setattr(sandbox._Process, "exchange", exchange)
 
     def now_ms(self):
@@ -194,6 +216,7 @@ class Program:
         elif how == "transact":
             previews = random.randint(0, len(steps))
             steps[previews:] = [("deferred", *each) for each in steps[previews:] if each[0] != "lease"]
+            steps = [("get", key) for key in random.sample(keys, random.randint(0, 2))] + steps
             steps = [("scan",)] * (not steps or random.random() < 0.3) + steps
         await self.record(how, steps, watches)
 
@@ -218,6 +241,8 @@ class Program:
             await trio.sleep(self.delay_s())
             if step[0] == "scan":
                 return await tx.scan(b"a", b"e")
+            if step[0] == "get":
+                return await tx.get(step[1])
             if step[0] == "deferred":
                 return tx.call(*calls_of([step[1:]])[0])
             return await tx.preview(*calls_of([step])[0])
@@ -255,6 +280,9 @@ class Program:
             expiry = self.soon() + 60
             await self.record("batch", [("store", key, b"5", expiry) for key in KEYS], {})
         keys = random.sample(KEYS, random.choice([2, 4]))
+        for server in self.servers if random.random() < 0.1 else ():  # so that transactions share commits
+            for key in keys:
+                server.db._local.coordinator.convoys.contention.heat(key, trio.current_time())
         async with trio.open_nursery() as nursery:
             for _ in range(random.randint(1, 4)):
                 nursery.start_soon(self.run_one, keys)

@@ -39,6 +39,7 @@ from multiraft.ranges.model.commands import (
 )
 from multiraft.ranges.model.limits import SKEW_MS
 from multiraft.ranges.model.outcomes import AHEAD, REPLAYED, Rejected, code_of
+from multiraft.ranges.model.timing import Timing
 from multiraft.ranges.model.tokens import ClientToken, Token, replayed
 from multiraft.ranges.model.values import Refused, dumps, loads
 from multiraft.ranges.requests.counts import Counts
@@ -103,7 +104,7 @@ class Sender:
         self,
         calls: Sequence[Call],
         write: bool,
-        reads: Sequence[Read] = (),
+        reads: Sequence[Read | Timing] = (),
         token: Token | None = None,
         *,
         age: bytes = b"",

@@ -109,6 +109,13 @@ class Round:
             token and (token.anchor != self.attempt.anchor or token.key in self._tokens)
         ):
             raise Restart("it cannot share a commit")
+        for each in effects:
+            if (
+                each.value is None
+                and each.key in self.layers
+                and self.layers[each.key].last.value is not None
+            ):
+                raise Restart("a watch would miss an item that came and went within one commit")
         self.room -= size
         if token is not None:
             self._tokens[token.key] = token
