@@ -164,6 +164,7 @@ def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tm
         hosts.manage("check")
         stop.set()
         assert load is None or load.result() > 0
+        hosts.manage("check", "--no-repair")
         hosts.manage("backup", str(tmp_path / "after"))
         assert (tmp_path / "after/manifest.json").exists()
     finally:

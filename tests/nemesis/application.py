@@ -101,6 +101,9 @@ class Requests:
             waits.append(f"{locks} locks are held")
         return [(each.id, each.key_range.start, sorted(each.hosts)) for each in groups], waits
 
+    async def check(self, group):
+        return await self.db.cluster.host.check_group(group, repair=False)
+
     async def configure(self, settings):
         await self.db.cluster.configure(**settings)
 

@@ -52,6 +52,7 @@ class Run:
             nursery.start_soon(self.clients.run, self.options.rate, self._stop)
             nursery.start_soon(run_backups, cluster, self.clients, self._random("backups"), self._stop)
             nursery.start_soon(self._count_moves)
+            nursery.start_soon(self._keep_checking, self._random("checks"))
             for number in range(2):
                 nursery.start_soon(self._reshape, self._random(f"operator {number}"))
             await self._inject_faults(self._random("faults"))
@@ -122,6 +123,29 @@ class Run:
                     self.counts["moves"] += places.get(id_, hosts) != hosts
                     places[id_] = hosts
 
+    async def _check_replicas(self, host, group):
+        """Whether all replicas were compared."""
+        outcome, result = await host.ask("check", group)
+        verdict = result.verdict if outcome is Outcome.DONE else None
+        if verdict == "mismatch":
+            raise Violation(f"replicas differ: {result}")
+        self.counts["checks"] += verdict == "consistent"
+        return verdict == "consistent"
+
+    async def _keep_checking(self, random):
+        while not self._stop.is_set():
+            await trio.sleep(1)
+            with trio.move_on_after(CALM_S):
+                outcome, status = await (host := random.choice(self.cluster.hosts)).ask("status")
+                if outcome is Outcome.DONE and status[0]:
+                    await self._check_replicas(host, random.choice(status[0])[0])
+
+    async def _check_all_replicas(self):
+        host, passed = self.cluster.hosts[0], set()
+        with trio.fail_after(TIMEOUT_S):
+            while left := {each[0] for each in (await host.require("status"))[0]} - passed:
+                passed |= {group for group in left if await self._check_replicas(host, group)}
+
     def _unexplained(self, since=0):
         return [
             f"unknown outcome at connected host {host} after {ended - called:.1f} s: {error}"
@@ -140,6 +164,7 @@ class Run:
             raise Violation("the hosts read different final states")
         self.clients.check(final)
         await self._feed.check(final)
+        await self._check_all_replicas()
         say("the history is consistent; errors:", dict(self.clients.errors))
         found = self._unexplained() + self.cluster.overdue
         found += [f"{host.log} has a traceback" for host in hosts if "Traceback" in host.log.read_text()]

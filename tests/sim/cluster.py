@@ -17,6 +17,7 @@ from multiraft.testing.simulator.world import Violation, World
 from multiraft.types import GroupId, Member, MemberId, Role
 from tests.sim import state_rules
 from tests.sim.clients import Clients, Read
+from tests.sim.consistency import EngineCheck
 from tests.sim.faults import Faults
 from tests.sim.host import SimHost
 from tests.sim.invariants import Configuration, Invariants
@@ -161,6 +162,7 @@ class Cluster:
         for group in self.group_ids:
             last = self._members_of(group)[0].machines[group].state
             self.clients.recorder.check(group, self.invariants.groups[group], last)
+        self._require("the consistency check passes", 4 * bound, EngineCheck(self).passed)
         for group in self.merges.merged:
             history = self.invariants.groups[group]
             assert history.last_state is not None

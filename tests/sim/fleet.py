@@ -28,6 +28,7 @@ from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import Entry, GroupId, Member, MemberId
 from tests.sim import state_rules
 from tests.sim.cluster import STEPS_MAX, Cluster, Outcome, SimulationFailed
+from tests.sim.consistency import start_cluster_check
 from tests.sim.fleet_clients import FleetClients
 from tests.sim.fleet_faults import FleetFaults, Reaper, voters
 from tests.sim.fleet_host import FleetHost
@@ -201,6 +202,7 @@ class Fleet(Cluster):
             self._look()
             await self._pass(self.plan.fault_s)
             await self._settle()
+            await self._need("the consistency check passes", start_cluster_check(self).is_set)
             self.nursery.cancel_scope.cancel()
         return self._outcome()
 

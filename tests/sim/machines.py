@@ -185,6 +185,11 @@ class Chain(StateMachine):
             *([b"." * self._padding] if self._padding else []),
         ]
 
+    def canonical_state(self):
+        if self._drive is not None:
+            self._drive.check_closed("canonical_state")
+        return [cbor2.dumps([self.state.count, self.state.digest])]
+
     def restore(self, chunks: Iterable[bytes]) -> None:
         if self._drive is not None:
             self._drive.check_closed("restore")
