@@ -327,10 +327,11 @@ class _Planner:
         loads = {h: self.load[h] / hosts[h].capacity / self.load_mean for h in self.up}
         few, little = min(shares.values()), min(loads.values())
         balancing = [h for h in self.up if hosts[h].balances_leaders]
+        willing = {h for h, host in hosts.items() if host.balances_leaders and host.ready}
         for source in sorted(balancing, key=lambda h: -shares[h])[:FULLEST_MAX]:
             if shares[source] - few < LEADERS_BAND and loads[source] - little < LOAD_BAND:
                 continue
-            takers = {h for h in balancing if hosts[h].ready and not self.leaves_zones([source], [h])}
+            takers = willing & self.preferred if source in self.preferred else willing
             for group in self.some(len(self.up)):
                 row = self.groups[group]
                 if row.leader != source or not row.settled or group in self.followed:

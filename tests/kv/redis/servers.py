@@ -94,8 +94,13 @@ def wait_open(port: int, process: Command) -> None:
     while True:
         assert process.status is None, "the server has ended"
         assert time.monotonic() < end, "the server does not listen"
-        with suppress(OSError), socket.create_connection(("127.0.0.1", port), 5):
-            return
+        with suppress(OSError), socket.create_connection(("127.0.0.1", port), 5) as first:
+            # A starting host binds the port briefly to check it, and resets those who connect then.
+            first.settimeout(1)
+            try:
+                first.recv(1)
+            except TimeoutError:
+                return
         time.sleep(0.05)
 
 
