@@ -261,6 +261,7 @@ class StateMachine:
         """Release the machine's own files and connections.
 
         The last call that it gets: after `discard`, or when the host closes. An exception is only logged.
+        Not called for machines that share a store (`Machines.batch`).
         """
 
 

@@ -118,8 +118,9 @@ class MachineAccess:
     def opened(self, machine: StateMachine) -> None:
         """The factory has made this machine."""
         close = type(inner(machine)).close
-        # An async `close` is the application's own method, not the hook.
-        if close is not StateMachine.close and not iscoroutinefunction(close):
+        # Applications of earlier releases may have a `close` that is async, or that closes the shared store.
+        is_hook = not iscoroutinefunction(close) and not (self.shared and machine.shares_store)
+        if close is not StateMachine.close and is_hook:
             self._open[id(machine)] = machine
 
     def close(self, machine: StateMachine, then: Callable[[], None] = lambda: None) -> None:
