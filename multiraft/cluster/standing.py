@@ -9,10 +9,8 @@ from typing import Final, NamedTuple
 from multiraft.cluster.table import GroupRow
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
-from multiraft.messages import FOLLOWED, PLACED, PLANNED
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
-PLANNED_PROTOCOL: Final = 9
 GROUPS_NAMED_MAX: Final = 64
 TAGS: Final = 1 << 32
 """An epoch names its generation by the remainder of a division by this."""
@@ -164,7 +162,4 @@ def placed_by_hand(group: Group) -> list[GroupId]:
 
 async def hand_over(group: Group, to: MemberId, *, yields: bool = False) -> None:
     """`transfer_leadership` for the planner. `yields`: a leader that an operator has placed refuses."""
-    if yields and leads(group) and group.id in placed_by_hand(group):
-        return  # its own requests do not pass `gives_way`
-    context = FOLLOWED if yields else PLANNED
-    await group._transfer(to, context if group.older_host(PLANNED_PROTOCOL) is None else PLACED)
+    await group._planned_transfer(to, yields=yields)
