@@ -117,6 +117,9 @@ def test_a_write_is_applied_once_and_a_failed_one_never(host):
         assert client.ask(*clear) is None
         assert client.ask("write", [["add", b"a", 1]], [], client.stamp()) == [1]
         assert (client.ask(*clear), client.ask("count")) == (None, 1)
+        keep, stop = (("once", b"r", client.stamp(), ["retain", b"r", b"s", seconds]) for seconds in (60, 0))
+        assert [client.ask(*each) for each in (keep, stop, keep)] == [None] * 3
+        assert client.ask("changes", b"feed", b"r", b"s", None, False) == "ValueError"
 
 
 def test_late_copies_of_steps_commit_nothing(host):

@@ -36,7 +36,7 @@ class Blocked:
     pop: _Pop | None = None
     """The pop in flight."""
 
-    def keys_before(self, key: bytes) -> list[bytes]:
+    def keys_before(self, key: bytes) -> Sequence[bytes]:
         return self.plan.keys[: self.plan.keys.index(key)]
 
     def unblock(self, outcome: Reply = NULL_ARRAY) -> None:

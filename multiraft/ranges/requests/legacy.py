@@ -36,7 +36,7 @@ from multiraft.ranges.model.outcomes import BARRED, Rejected
 from multiraft.ranges.model.spans import lower
 from multiraft.ranges.model.values import Refused, copied
 from multiraft.ranges.requests.peers import Peers
-from multiraft.ranges.requests.request import Request
+from multiraft.ranges.requests.request import Read, Request
 from multiraft.ranges.state.rows import HASH, SUM_BYTES
 
 WRITE, READ, ASK, SCAN, NAMES, COUNT = "kv-write", "kv-read", "kv-ask", "kv-scan", "kv-names", "kv-count"
@@ -255,7 +255,7 @@ def _read_plan(request: Request) -> list[Call]:
     reads = (
         map(_operation, request.calls) if _is_known(request) else (("contents", k) for k in _keys(request))
     )
-    return [*reads, *(("version", each.key) for each in request.reads)]
+    return [*reads, *(("version", each.key) for each in request.reads if isinstance(each, Read))]
 
 
 def _item(key: bytes, now: int, contents: Any) -> Item:
