@@ -9,7 +9,7 @@ Two single-host stores run beside it, one in cleartext and one with TLS on every
 connections of each kind open on each. They last long enough to reach the collector's oldest generation, and
 half of them end with a reset.
 
-The first third is warm-up, which takes 5 minutes. Flat means that the mean of the last third exceeds that
+The first third is warm-up, which takes 6 minutes. Flat means that the mean of the last third exceeds that
 of the second by at most 5% for memory and 10% for disk, and that no host has ever exceeded 512 MiB. Growth is
 the least-squares slope after the first third.
 """
@@ -46,6 +46,8 @@ from multiraft.transport.handshake import HELLO_PATH
 VALUE = bytes(50_000) + b"end of value"
 LIFETIME_S = (4.0, 12.0)
 TIMEOUT_S = 60
+LOG_BYTES = 384 << 20
+"""A busy log grows to its limit. At this load, the default of 1 GiB would take half of the run."""
 MEMORY_MIB_MAX = 512
 RISE_PERCENT_MAX = {"memory": 5, "disk": 10}
 
@@ -138,6 +140,7 @@ async def mixed(folder: str, seconds: float) -> Figures:
         f"{folder}/{n}.log": (
             *("env", f"MULTIRAFT_KV_BOUNDARIES={json.dumps(BOUNDARIES)}"),
             *(sys.executable, "-m", "multiraft", "serve", f"--data-dir={folder}/{n}"),
+            f"--set=max_log_bytes={LOG_BYTES}",
             *(
                 f"--listen={peers[n]}",
                 f"--http={https[n]}",

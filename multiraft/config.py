@@ -314,7 +314,8 @@ class HostConfig:
     """Bytes of entries between automatic snapshots; whichever interval ends first counts. At the default, it
     grows to the size of the previous snapshot file. Default: 64 MiB."""
     snapshot_keep_entries: int = attrs.field(default=1_000, validator=_at_least(0))
-    """Entries kept below a snapshot for slow followers. Default: 1,000."""
+    """Entries kept below a snapshot for slow followers. At the default, only 16 MiB of them are kept unless a
+    member is known to lack more. Default: 1,000."""
     max_snapshot_files: int = attrs.field(default=5, validator=_at_least(0))
     """Snapshot files of a group kept beyond the current one, not counting those that a durable machine only
     sent or received. Default: 5."""

@@ -11,6 +11,7 @@ that need one, and for programs that ask.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from functools import partial
 
@@ -60,6 +61,7 @@ ENTRY_OVERHEAD_BYTES = 32
 
 _DEFAULTS = attrs.fields(HostConfig)
 
+TAIL_BYTES = 16 << 20
 HELD_INTERVALS = 20
 """A leader keeps the entries behind a snapshot that a member is being sent, or it would need the next one as
 soon as it has this. It also keeps those that a member lacks before its own last proposal: a snapshot in their
@@ -397,7 +399,7 @@ class Snapshots:
         """Drop entries that nobody here needs: `point` is durable, and the machine has all up to `stands`."""
         # A tail stays for followers that are a little behind: entries are cheaper than a snapshot.
         kept = 0 if self._host.disk_full else group.limit("snapshot_keep_entries")
-        index = min(point.index - kept, stands)
+        index = min(_tail_start(group, point.index, kept), stands)
         index = min([index, *_held(group, point.index)])
         index = max(index, group.raft.first_index - 1)
         self._log.compact(group, point, index, partial(self._compacted, group))
@@ -405,6 +407,19 @@ class Snapshots:
     def _pruned(self, _: None, error: BaseException | None) -> None:
         if error is not None:
             self._host.fail(StorageFailed(f"deleting old snapshots failed: {error}"))
+
+
+def _tail_start(group: Group, point: Index, kept: int) -> Index:
+    """The default tail is also limited in bytes, unless a member is known to lack more."""
+    start, log = point - kept, group.log
+    if kept != _DEFAULTS.snapshot_keep_entries.default:
+        return start
+    limit = log.bytes_after(point) + TAIL_BYTES
+    if log.bytes_after(max(start, 0)) <= limit:
+        return start
+    fits = bisect_left(range(point), True, max(start, 0), key=lambda index: log.bytes_after(index) <= limit)
+    matched = [each.match for each in group.raft.progress.values()]
+    return max(start, min([fits, *matched]))
 
 
 def _held(group: Group, point: Index) -> Iterator[Index]:
