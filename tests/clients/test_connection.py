@@ -53,7 +53,7 @@ class Plain:
 
     def __init__(self, socket):
         self.socket, self._ids = socket, count(1)
-        self.hello = self.ask("ping")
+        self.hello = self.ask("hello")
 
     def send(self, *requests):
         self.socket.send(

@@ -88,7 +88,7 @@ class Proxy:
             while request := await read_message(stream):
                 if request.startswith(b"GET /db/v1"):
                     return
-                if request.endswith(b"ping"):
+                if request.endswith((b"ping", b"hello")):
                     await stream.send_all(await self.deliver(request))
                     continue
                 fault = self.script.pop(0) if self.script else self.rest

@@ -72,6 +72,7 @@ async def test_its_client_gets_the_same_replies(folder, then):
         error, result = cbor2.loads(reply)
         if error and error[0] != "Abort":
             del error[1]
+            error[1].pop("__notes__", None)  # a function's traceback
         return error, result[:-1] if method in ("changes", "scan", "tx-scan") and not error else result
 
     async with (

@@ -6,7 +6,7 @@ import math
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -151,7 +151,10 @@ class RemoteBackend:
 
     async def require_current(self, what: str) -> None:
         hosts = self._hosts()
-        if not hosts.remote.is_current and not (await hosts.repeat(["ping"]) or {}).get("current"):
+        if not hosts.remote.is_current:
+            with suppress(TypeError):  # an older host lacks the method
+                if (await hosts.repeat(["hello"]))["current"]:
+                    return
             raise UpgradeInProgress(f"{what} is not possible until every host is upgraded")
 
     def read(self, call: Call, stale: bool) -> Awaitable[Any]:

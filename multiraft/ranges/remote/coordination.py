@@ -89,7 +89,8 @@ class Coordination:
                 if session.has_read and not session.size:  # a copy of the previous attempt's end, then
                     session.scope.cancel()
                     raise OutcomeUnknown(ENDED)
-                return await self._end(session, tx, verdict, calls, result)
+                state, value = await self._end(session, tx, verdict, calls, result)
+                return [state, None if state == "again" else value]
         session.has_read = True
         return await self._read(session, tx, step)
 

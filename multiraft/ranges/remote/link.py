@@ -253,13 +253,13 @@ class Link:
             if self.hello is None:  # as long as the callers would wait for their own requests
                 waits = [each.timeout_s for each in self._lanes[CALLS].queue]
                 timeout_s = max([timeout_s, *waits]) - self._now
-            self._ping, self._pinged_at = Request(["ping"], ENDS, timeout_s), self._now
+            self._ping, self._pinged_at = Request(["hello"], ENDS, timeout_s), self._now
             self._send(self._ping)
             self._flush_soon()
 
     def _pinged(self, ping: Request) -> None:
         remote, error, self._ping = self._remote, ping.error, None
-        if error is not None:
+        if error is not None and not isinstance(error, TypeError):  # an older host lacks the method
             failure = error if isinstance(error, Failed) else broken(self.host, error)
             if self.hello is None or (failure.timed_out and self._heard_at <= self._pinged_at):
                 self._broke(failure)

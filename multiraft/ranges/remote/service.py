@@ -103,6 +103,8 @@ class Service:
             case ["tx-hold", str(owner), bytes(name)]:
                 return await self._hold(owner, name)
             case ["ping"]:
+                return None
+            case ["hello"]:
                 return await self._hello()
             case ["read", [call], [], True]:
                 return await self._backend.read(self._reads([call])[0], True)
