@@ -13,6 +13,11 @@ PAGE = (ROOT / "docs" / "invariants.md").read_text(encoding="utf-8")
 HEAD = "| First | Then | Otherwise | Where |"
 
 CAUGHT_BY: dict[str, str] = {
+    "Check a call's guards": "test_a_wrong_variant_is_caught",
+    "Sync a range's switch": "test_functions_may_change_only_once_every_replica_has_switched_durably",
+    "Repeat a deferred Redis read": "test_a_large_result_is_not_logged_and_sees_no_later_write",
+    "Check that a compaction's output fits": "test_a_compaction_starts_only_if_the_remaining_rows_fit",
+    "Commit a convoy": "test_no_rider_reports_anything_before_the_commit_is_known",
     "Update a moved host's address": "test_a_new_host_comes_to_an_address_that_another_has_left",
     "Listen for an existing cluster": "who_begins_alone_does_not_listen",
     "Persist a split-off state": "a_new_half_is_in_the_log_before_its_state",

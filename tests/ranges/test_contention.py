@@ -148,6 +148,16 @@ async def test_idempotency_keys_in_a_shared_commit_apply_once(fleet):
 
 
 @simulated
+async def test_a_feed_shows_each_of_the_contending_writes(fleet):
+    db = await hot_database(fleet)
+    await db.retain_changes(b"a", b"b", 60)
+    cursor = [page async for page in db.changes(b"a", b"b", follow=False)][-1].cursor
+    await together(*(db.transact(bump) for _ in range(6)))
+    pages = [page async for page in db.changes(b"a", b"b", after=cursor, follow=False)]
+    assert [int(change.value) for page in pages for change in page.changes] == [*range(1, 7)]
+
+
+@simulated
 async def test_a_full_convoy_refuses_at_once(fleet, monkeypatch):
     monkeypatch.setattr(convoy, "WAITING_MAX", 5)
     db = await hot_database(fleet)

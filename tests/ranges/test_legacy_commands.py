@@ -107,8 +107,8 @@ def test_what_is_no_command_is_refused_when_applied(command: object) -> None:
 @pytest.mark.parametrize(
     ("command", "what"),
     [
-        ([3, b"k", b"\0v"], "format 3"),
-        ([3], "format 3"),
+        ([4, b"k", b"\0v"], "format 4"),
+        ([4], "format 4"),
         ([300, {"any": "thing"}], "format 300"),
         ([1, b"k", b"\x08"], "kind 8"),
         ([1, b"k", b"\4" + cbor2.dumps([1, [], [["polish", b"k"]]])], "operation 'polish'"),

@@ -1,6 +1,5 @@
 """Wrong variants of the commit protocol, which the simulated database must expose."""
 
-from dataclasses import replace
 from functools import partial
 
 import attrs
@@ -272,11 +271,7 @@ def read_only_transactions_do_not_validate(patch):
 
 @without("PipelineOrder", scenes.pipeline_meets_a_lock)  # not in the model
 def requests_overtake_a_blocked_one_of_their_pipeline(patch):
-    patch.setitem(
-        apply.KINDS,
-        Write,
-        lambda machine, pending, entry: apply.write(machine, pending, replace(entry, streams=None)),
-    )
+    wrap(patch, Proposer, "write_entry", lambda real, *arguments, **options: real(*arguments[:6], **options))
 
 
 @found_by("crowd")
@@ -307,7 +302,7 @@ def a_backup_ignores_intents(patch):
 
 @without("Recheck", scenes.writes_between_the_pins_of_two_hosts)
 def a_backup_does_not_compare_marks(patch):
-    wrap(patch, cut, "is_cut", lambda real, _, found: real(found, found))
+    wrap(patch, cut, "is_cut", lambda real, earlier, found: earlier and real(found, found))
 
 
 @without("WholeRound", scenes.writes_between_the_pins_of_two_hosts)

@@ -10,9 +10,10 @@ from multiraft.ranges.model.commands import PREPARE, RESOLVE, WRITE
 from multiraft.ranges.requests.housekeeping import ABANDONED_S, INTERVAL_S
 from multiraft.ranges.requests.queue import ABORT_S
 from multiraft.ranges.transactions import coordinator
+from multiraft.ranges.transactions.attempt import Work
 from tests.sim.database_backups import backups
 from tests.sim.database_clients import add
-from tests.sim.database_stage import Held, expect
+from tests.sim.database_stage import expect
 
 A, B = b"\x70", b"\xd0"
 """`split` and `merge` give A to another range. B is always in a different one."""
@@ -243,18 +244,15 @@ async def item_evades_an_audit(stage):
         await move(A, B)
         return found
 
-    def validates_b(_calls, _write, reads=(), *_):
-        return [read.key for read in reads] == [B]
+    async def read_ranges(sender, work, *arguments, **options):
+        for read in work.reads:  # as if B's range were slower
+            if read.key == B:
+                await move(B, A)
+            await real(sender, Work(reads=[read]), *arguments, **options)
 
-    validation, result = (
-        Held(stage.patch, db._local.sender, "request", validates_b),
-        stage.start(db.transact, audit),
-    )
-    await validation.reached.wait()
-    await trio.sleep(0.5)
-    await move(B, A)
-    validation.release()
-    expect("the audit", await result, {None, b"1"})
+    real = coordinator.read_ranges
+    stage.patch.setattr(coordinator, "read_ranges", read_ranges)
+    expect("the audit", await db.transact(audit), {None, b"1"})
 
 
 # --- backups --------------------------------------------------------------------------------------

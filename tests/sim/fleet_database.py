@@ -149,5 +149,7 @@ def simulate_database(seed, *, sink=None, lines=60, workloads=WORKLOADS, **chang
     with pytest.MonkeyPatch.context() as patch:
         fleet = DatabaseFleet(attrs.evolve(plan, **changes), sink, patch)
         with_backups = workloads is WORKLOADS and seed % 6 == 0  # their pauses thin out the other workloads
+        if workloads is WORKLOADS and seed % 4 == 1:  # a feed keeps transactions from sharing commits
+            workloads = tuple(each for each in workloads if each != "feed")
         fleet.clients.workloads = (*workloads * 3, "backup") if with_backups else workloads
         return run_fleet(fleet, lines)

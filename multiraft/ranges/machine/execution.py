@@ -12,7 +12,7 @@ from multiraft.ranges.machine.runner import Runner, describe
 from multiraft.ranges.model.commands import Call, Check
 from multiraft.ranges.model.effects import is_packed, pack
 from multiraft.ranges.model.errors import Abort
-from multiraft.ranges.model.functions import BUILT_IN_NAMES, EFFECT, VERSION, AnyFunction
+from multiraft.ranges.model.functions import BUILT_IN_NAMES, EFFECT, UNRETAINED, VERSION, AnyFunction
 from multiraft.ranges.model.item import Effect, Item, OverLimit
 from multiraft.ranges.model.outcomes import (
     ABORTED,
@@ -105,6 +105,11 @@ def run_calls(
             item = items[key] = keys.load(key, now)
         if time is not None:
             item._now_ms = time
+        if name == UNRETAINED:
+            if keys.history is not None and keys.history.retained.get(key) is not None:
+                raise Rejected(CHANGED, key)
+            results.append(None)
+            continue
         if name == VERSION:
             version = item.version or (arguments and keys.version_since(key, arguments[0]))
             results.append(version or -1 - item.mark)

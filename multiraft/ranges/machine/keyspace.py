@@ -210,6 +210,8 @@ class Keyspace:
     def head(self, key: bytes) -> Head | None:
         """The item's row, even if it has expired."""
         row = self.rows.find((self.space or self.parts.of(key)).keys + key)
+        if row is not None and row[0] == STRING:  # the usual kind, in a fifth of the time
+            return tuple.__new__(Head, (NUMBER.unpack_from(row, 1)[0], 0, STRING, row[HEAD_BYTES:], b"", 0))
         return None if row is None else Head.decode(row)
 
     def has_expired(self, key: bytes, expires: int, now: int = 0) -> bool:

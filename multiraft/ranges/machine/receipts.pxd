@@ -7,7 +7,7 @@ cdef class Receipt:
 
 cdef class Pending:
     cdef public SharedState _state
-    cdef public dict receipts
+    cdef public dict receipts, _by_id
     cdef public list _free
     cdef public object _prefix, horizon, uuid_horizon, torn, clients, locks, _slots
 

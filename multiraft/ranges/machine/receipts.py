@@ -51,6 +51,7 @@ class Pending:
     """
 
     __slots__ = (
+        "_by_id",
         "_free",
         "_prefix",
         "_slots",
@@ -72,6 +73,7 @@ class Pending:
         self.receipts: dict[bytes, Receipt] = {}
         self.locks: ConflictIndex[Lock] | None = None
         self.clients: Clients | None = None
+        self._by_id: dict[bytes, list[Lock]] = {}
         used = {HORIZONS_SLOT}
         for row, value in rows:
             slot = NUMBER.unpack(row[-NUMBER.size :])[0]
@@ -157,6 +159,7 @@ class Pending:
         if self.locks is None:
             self.locks = ConflictIndex()
         self.locks.add(lock)
+        self._by_id.setdefault(lock.id, []).append(lock)
 
     def add_lock(self, lock: Lock) -> None:
         if lock.footprint:
@@ -167,21 +170,28 @@ class Pending:
         assert self.locks is not None
         self._erase(lock.slot)
         self.locks.remove(lock)
+        self._by_id[lock.id].remove(lock)
+        if not self._by_id[lock.id]:
+            del self._by_id[lock.id]
         self.locks = self.locks or None
         self._state.unlocked.notify(lock.id)
 
     def locks_of(self, id_: bytes) -> list[Lock]:
-        return [each for each in self.locks or () if each.id == id_]
+        return [*self._by_id.get(id_, ())]
 
     def intents_of(self, id_: bytes) -> dict[bytes, Effect]:
         # After a merge marks can be equal, and a restart reorders the locks. The order of the intents
         # numbers their changes and field rows, so it must be the same on every replica.
-        locks = sorted(self.locks_of(id_), key=lambda each: (each.mark, each.footprint.hull()[0]))
+        locks = self.locks_of(id_)
+        if len(locks) > 1:
+            locks.sort(key=lambda each: (each.mark, each.footprint.hull()[0]))
         return {effect.key: effect for lock in locks for effect in lock.intents}
 
     def intent_marks(self, id_: bytes) -> dict[bytes, int]:
         """For each key, the mark of the attempt's latest intent."""
-        locks = sorted(self.locks_of(id_), key=lambda each: each.mark)
+        if id_ not in self._by_id:
+            return {}
+        locks = sorted(self._by_id[id_], key=lambda each: each.mark)
         return {effect.key: lock.mark for lock in locks for effect in lock.intents}
 
     def release(self, id_: bytes) -> None:

@@ -22,8 +22,9 @@ PUT: Final = ".put"
 VERSION: Final = ".version"
 STAGED: Final = ".staged"
 EFFECT: Final = ".effect"
+UNRETAINED: Final = ".unretained"
 """Names of the built-in functions. Names that start with a dot are reserved."""
-BUILT_IN_NAMES: Final = frozenset({GET, PUT, VERSION, STAGED, EFFECT})
+BUILT_IN_NAMES: Final = frozenset({GET, PUT, VERSION, STAGED, EFFECT, UNRETAINED})
 TIMEOUT_S: Final = 5.0
 
 
@@ -125,6 +126,7 @@ def _put(item: Item, value: bytes | None) -> None:
 BUILT_IN: Final[tuple[AnyFunction, ...]] = (
     Function(GET, _get, read_only=True),
     Function(VERSION, _version, read_only=True),
+    Function(UNRETAINED, _get),  # `run_calls` refuses the request if the key has a change feed
     Function(PUT, _put),
     Function(EFFECT, redo),
     Function(STAGED, _put),  # declares a write; the staged call replaces it before it runs
@@ -155,6 +157,8 @@ def frees_space(call: Sequence[Any], functions: Mapping[str, AnyFunction]) -> bo
     name = call[0]
     if name == PUT:
         return call[2] is None
+    if name == UNRETAINED:
+        return True
     if name in (EFFECT, STAGED):
         return bool(call[2]) if name == EFFECT else any(call[4:])
     return name in functions and (functions[name].read_only or functions[name].frees_space)

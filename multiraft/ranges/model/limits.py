@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, cast
 
 KEY_BYTES_MAX: Final = 4096
 """The longest key. Percent-encoded, it still fits the request line that HTTP servers accept."""
@@ -41,7 +41,7 @@ def check_bytes(value: bytes, what: str) -> None:
 
 
 def checked_keys(keys: Iterable[bytes]) -> list[bytes]:
-    if type(keys) in (bytes, str):
+    if isinstance(cast("object", keys), (bytes, str)):
         raise TypeError("expected several keys, such as a list, not one")
     keys = [*keys]
     for key in keys:

@@ -32,6 +32,7 @@ async def gather(run: Callable[[A], Awaitable[R]], arguments: Sequence[A]) -> li
     results: dict[int, R] = {}
     errors: list[Exception] = []
     todo = enumerate(arguments)
+    workers, jobs, finished = min(len(arguments), PARALLEL_MAX), eager.current.jobs, Later()
 
     async def work() -> None:
         while not errors and (each := next(todo, None)) is not None:
@@ -46,7 +47,6 @@ async def gather(run: Callable[[A], Awaitable[R]], arguments: Sequence[A]) -> li
         if not (workers := workers - 1):
             finished.resolve(None)
 
-    workers, jobs, finished = min(len(arguments), PARALLEL_MAX), eager.current.jobs, Later()
     if jobs is None:
         async with trio.open_nursery() as nursery:
             for _ in range(workers):

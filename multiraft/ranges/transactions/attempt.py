@@ -31,7 +31,7 @@ from multiraft.ranges.model.errors import (
     TransactionTooLarge,
     UpgradeInProgress,
 )
-from multiraft.ranges.model.functions import EFFECT, PUT, STAGED, frees_space
+from multiraft.ranges.model.functions import EFFECT, PUT, STAGED, UNRETAINED, frees_space
 from multiraft.ranges.model.limits import BYTES_MAX, TIME_MAX
 from multiraft.ranges.model.outcomes import BARRED_NOW, REPLAYED, code_of, error_of
 from multiraft.ranges.model.spans import Span
@@ -108,7 +108,7 @@ class Work:
     def used(self) -> list[bytes | Span]:
         """The keys and spans whose contents matter to it."""
         return [
-            *(call[1] for call in self.calls.values() if call[0] not in (PUT, EFFECT, STAGED)),
+            *(call[1] for call in self.calls.values() if call[0] not in (PUT, EFFECT, STAGED, UNRETAINED)),
             *((read.key, read.end) if isinstance(read, SeenSpan) else read.key for read in self.reads),
             *self.locks,
         ]

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 HOT_S: Final = 1.0
+EXEMPT_S: Final = 60.0
 KEYS_KEPT: Final = 1024
 KEYS_NOTED: Final = 8
 """Of one request."""
@@ -16,6 +17,7 @@ class Contention:
         self.hot: dict[bytes, float] = {}
         """Until when the transactions that read a key share their commits (convoy.py)."""
         self._conflicts: dict[bytes, tuple[bytes, float]] = {}
+        self._exempt: dict[bytes, float] = {}
         self._uses: dict[bytes, int] = {}
 
     def anchor_among(self, keys: Sequence[bytes]) -> bytes:
@@ -37,7 +39,16 @@ class Contention:
                 self.heat(key, now)
             self._conflicts[key] = age, now
 
+    def exempt(self, key: bytes, now: float) -> None:
+        """The transactions on this key cannot share commits."""
+        if len(self._exempt) > KEYS_KEPT:
+            self._exempt.clear()
+        self._exempt[key] = now + EXEMPT_S
+        self.hot.pop(key, None)
+
     def heat(self, key: bytes, now: float) -> None:
+        if self._exempt.get(key, now) > now:
+            return
         self.hot.pop(key, None)
         self.hot[key] = now + HOT_S
         if len(self.hot) > KEYS_KEPT:

@@ -18,8 +18,8 @@ from multiraft.host.calls import Later
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer, field_bytes, pack, put_effect, unpack
-from multiraft.ranges.model.errors import Conflict
-from multiraft.ranges.model.functions import EFFECT, GET, PUT, frees_space
+from multiraft.ranges.model.errors import Conflict, WatchConflict
+from multiraft.ranges.model.functions import EFFECT, GET, PUT, UNRETAINED, frees_space
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.model.locks import Footprint
@@ -60,6 +60,8 @@ class Round:
         self._sender, self.attempt = sender, attempt
         self.layers: dict[bytes, Layer] = {}
         self._values: dict[bytes, bytes | None] = {}
+        self._combined: dict[bytes, None] = {}
+        """Keys that several riders have written. They must have no change feed, which shows each write."""
         self._tokens: dict[bytes, Token] = {}
         self._expiry, self._frees_space, self._time = TIME_MAX, True, 0
         self._most = self.room = min(ROUND_BYTES, sender.small_bytes)
@@ -117,6 +119,7 @@ class Round:
             ):
                 raise Restart("a watch would miss an item that came and went within one commit")
         self.room -= size
+        self._combined |= {each.key: None for each in effects if each.key in self.layers}
         if token is not None:
             self._tokens[token.key] = token
         for call, effect in zip(calls, effects, strict=True):
@@ -131,6 +134,7 @@ class Round:
         calls = [
             [EFFECT, key, self._frees_space, *pack(each.total())[1:]] for key, each in self.layers.items()
         ]
+        calls += [[UNRETAINED, key] for key in self._combined]
         token = bundle([*self._tokens.values()]) if self._tokens else None
         if isinstance(await self.attempt.commit(calls, (), token), Replayed):
             raise Restart("one of the transactions is a repeat")
@@ -171,6 +175,9 @@ class Convoys:
                 try:
                     await self._round(key, waiting, riders)
                 except MultiraftError as error:
+                    if isinstance(error, WatchConflict):
+                        self.contention.exempt(key, trio.current_time())
+                        _turn_away(waiting, Restart("its writes have a change feed"))
                     if not riders:  # the lock was refused
                         _turn_away(
                             waiting, Restart(str(error)) if isinstance(error, OutcomeUnknown) else error

@@ -78,7 +78,7 @@ def _evaluate(host: BufferedRWPair, request: list[Any]) -> Any:
         lua = _interpreter()
         from multiraft.kv.redis.lua.libraries import FUNCTIONS
     except ImportError:
-        return b"-ERR scripts need Lua on the hosts: pip install 'multiraft[scripts]'\r\n"
+        return b"-ERR scripts need Lua on the hosts: install multiraft[scripts] there\r\n"
     functions: dict[bytes, Callable[..., list[object]]] = {
         b"command": partial(_command, host),
         b"sha1": _sha1,
