@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 HOT_S: Final = 1.0
-EXEMPT_S: Final = 60.0
+EXEMPT_S: Final = 10.0
 KEYS_KEPT: Final = 1024
 KEYS_NOTED: Final = 8
 """Of one request."""

@@ -164,6 +164,15 @@ class Convoys:
         self._waiting[key][seat := Seat(key, age)] = None
         return seat
 
+    def check_apart(self, seat: Seat, keys: Sequence[bytes]) -> None:
+        """Two convoys that lock each other's keys abort each other, so one of them is dissolved."""
+        if any(key != seat.key and self._waiting.get(key) for key in keys):
+            self._dissolve(seat.key)
+
+    def _dissolve(self, key: bytes) -> None:
+        self.contention.exempt(key, trio.current_time())
+        _turn_away(self._waiting.get(key, {}), Restart("the transactions on its key cannot share commits"))
+
     def leave(self, seat: Seat) -> None:
         self._waiting.get(seat.key, {}).pop(seat, None)
         seat.ran.set()
@@ -176,8 +185,7 @@ class Convoys:
                     await self._round(key, waiting, riders)
                 except MultiraftError as error:
                     if isinstance(error, WatchConflict):
-                        self.contention.exempt(key, trio.current_time())
-                        _turn_away(waiting, Restart("its writes have a change feed"))
+                        self._dissolve(key)
                     if not riders:  # the lock was refused
                         _turn_away(
                             waiting, Restart(str(error)) if isinstance(error, OutcomeUnknown) else error

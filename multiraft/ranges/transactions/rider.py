@@ -65,6 +65,7 @@ class Rider(HostTransaction):
             try:
                 if self._round is None and not seat.ran.is_set():
                     self._round = await seat.turn
+                self._convoys.check_apart(seat, keys)
                 await self._checked_round().lock(keys)
             finally:
                 self._reading.release()
