@@ -23,7 +23,6 @@ from multiraft.threads import run_in_thread
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.listening import listen_on
 from multiraft.transport.tls import CertificateWatch, load_tls
-from multiraft.transport.visits import connections_max
 
 CONNECTIONS_MAX: Final = 4096
 PROBE_CONNECTIONS_MAX: Final = 32
@@ -57,11 +56,6 @@ class Door:
         listeners = await listen_on(normalize_address(address, "http"), "http", shared=True)
         self.listeners.extend(listeners)
         self.server.serve_also(listeners)
-
-
-def clients_max(wanted: int) -> int:
-    """How many connections a further port may have, so that HTTP, the log and RocksDB still get files."""
-    return min(wanted, 2 * connections_max(wanted))
 
 
 def address_of(listener: trio.SocketListener) -> str:

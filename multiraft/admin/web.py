@@ -23,7 +23,7 @@ from multiraft.admin.memory import BUSY, DECODED_FACTOR, SMALL_BYTES, MemoryBudg
 from multiraft.admin.upgrade import serve_handshake
 from multiraft.admin.uploads import Upload
 from multiraft.errors import ProposalDropped
-from multiraft.transport.visits import kept, lasting, present
+from multiraft.transport.visits import connections_max, kept, lasting, present
 
 CHUNK_BYTES: Final = 256 << 10
 """The HTTP server copies what it is given several times, so it gets a reply in pieces."""
@@ -227,6 +227,11 @@ class HttpApp(QuartTrio):
                 return _busy(BUSY, "no" if request.method == "GET" else "maybe")
             exchange.stay.callback(self.memory.drop, size)
         return answer
+
+
+def clients_max(wanted: int) -> int:
+    """How many connections a further port may have, so that HTTP, the log and RocksDB still get files."""
+    return min(wanted, 2 * connections_max(wanted))
 
 
 def _busy(reason: str, applied: str) -> Response:

@@ -124,6 +124,7 @@ class DiskWatch:
             host.proposal_credit = host.append_credit = None
         else:
             store = host.stalls.store
+            free -= getattr(store, "reserved_bytes", 0)
             if store is not None and store.pending_write() is not None:  # applied, but not on disk yet
                 free -= int(store.metrics().get("memtable_bytes", 0))
             # Each byte goes to the state and to the log, where large entries can leave segments half empty.

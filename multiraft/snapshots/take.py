@@ -418,7 +418,8 @@ def _tail_start(group: Group, point: Index, kept: int) -> Index:
     if log.bytes_after(max(start, 0)) <= limit:
         return start
     fits = bisect_left(range(point), True, max(start, 0), key=lambda index: log.bytes_after(index) <= limit)
-    matched = [each.match for each in group.raft.progress.values()]
+    leads = group.leader is not None and group.leader.id == group.member_id
+    matched = [each.match for each in group.raft.progress.values()] if leads else []
     return max(start, min([fits, *matched]))
 
 

@@ -91,6 +91,14 @@ def test_a_compaction_starts_only_if_the_remaining_rows_fit(database, monkeypatc
     assert (done.result(0), stored_mib(database)) == (None, 3)
 
 
+def test_writes_cannot_count_on_the_space_of_a_running_compaction(database, monkeypatch):
+    monkeypatch.setattr(rocks, "_free", lambda _: 200 * MIB)
+    during = []
+    monkeypatch.setattr(database, "compact", lambda *_, **__: during.append(database.reserved_bytes() // MIB))
+    assert database.try_compact(SPACE.start, SPACE.end)
+    assert (during, database.reserved_bytes()) == ([10], 0)
+
+
 def test_level_0_is_kept_small_when_space_is_short(database, monkeypatch):
     monkeypatch.setattr(rocks, "_free", lambda _: 128 * MIB)
     assert database.watch_room()

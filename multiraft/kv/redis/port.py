@@ -22,7 +22,7 @@ import trio
 from multiraft import system
 from multiraft.admin.guard import is_loopback
 from multiraft.admin.memory import MemoryBudget
-from multiraft.admin.serve import clients_max
+from multiraft.admin.web import clients_max
 from multiraft.compiled import task_entry
 from multiraft.kv.redis.budget import Shares
 from multiraft.kv.redis.connection import Broken, Connection, has_hung_up

@@ -142,7 +142,7 @@ class Reclaimer:
 
     def _advance(self, current: _Pass) -> None:
         for _ in range(min(len(current.spans), SPANS_TRIED)):
-            if self._database.can_compact(*current.spans[0]):
+            if self._database.try_compact(*current.spans[0], thorough=current.request is not None):
                 break
             current.spans.rotate(-len(current.spans) // SPANS_TRIED)  # another one may make space for it
         else:
@@ -150,7 +150,7 @@ class Reclaimer:
                 f"the disk of {self._database.path} has too little free space to rewrite the remaining data; "
                 "delete more keys or other files there, or enlarge it"
             )
-        self._database.compact(*current.spans.popleft(), thorough=current.request is not None)
+        current.spans.popleft()
         if current.spans:
             return
         with self._lock:

@@ -15,7 +15,7 @@ disk, is synced for every write before it gets here. `flush` and `compact` let g
 
 **RocksDB should not find out that a disk is full.** When a table in memory finds no room, all writes fail.
 The host refuses writes before (storage/reserve.py), so there is room for tables. Merges need as much as they
-write for a while, and only begin where there is room for that: see `watch_room` and `can_compact`. When
+write for a while, and only begin where there is room for that: see `watch_room` and `try_compact`. When
 space gets short, the upper levels are kept small, so that each merge still fits a full disk. What others
 write meanwhile may still leave a table without room, until the merge has failed as well and its files are
 gone. RocksDB looks for room every 5 s and then goes on, so writes wait for that, up to ROOM_S.
@@ -88,6 +88,9 @@ BASE_LEVEL_BYTES: Final = 256 << 20
 SHORT_BYTES: Final = 2 << 30
 SHORT_FILES: Final = 2
 """With less than `SHORT_BYTES` free, level 0 and the base level each keep only this many files."""
+BURST_BYTES: Final = 48 << 20
+"""What writes in flight may still add to the disk after a compaction has started."""
+SETTLE_S: Final = 0.3
 PINNED_S: Final = 3
 ALL_ROWS: Final = (b"\0", b"\xff" * 9)
 SST_BLOCK_BYTES: Final = 16 << 10
@@ -188,6 +191,7 @@ class Database:
             options.set_target_file_size_base(self._file_bytes)
             options.set_max_compaction_bytes(COMPACTION_FILES * self._file_bytes)
             self._is_short = False
+            self._automatic_bytes = self._manual_bytes = 0
             self._merging = _free(path) >= MERGE_BYTES
             options.set_disable_auto_compactions(not self._merging)
             # By name, or a folder that was there before goes on with its own options, which lack the filters.
@@ -272,11 +276,13 @@ class Database:
         """Fit RocksDB's own compactions to the free space; return whether that is short. Call it often."""
         with storage_errors(self.path):
             is_short = _free(self.path) < SHORT_BYTES + self._is_short * MERGE_BYTES
+            size = 0
             if not (merging := self.can_merge(MERGE_BYTES)):
                 files, usual = self.files(), COMPACTION_FILES * self._file_bytes
                 size = max(top_bytes(files, self._property("base-level")), deep_bytes(files, usual))
                 # Level 0 grows until the next call, and others write while a long compaction runs.
-                merging = self.can_merge(max(size, 2 * size - usual) + self._table_bytes)
+                merging = self.can_merge(max(size, 2 * size - usual) + BURST_BYTES)
+            self._automatic_bytes = size
             if (merging, is_short) == (self._merging, self._is_short):
                 return is_short
             options = {
@@ -297,25 +303,53 @@ class Database:
         """Whether there is room for a merge that leaves `size` bytes, and for a table beside it."""
         return _free(self.path) >= min(size + self._table_bytes, MERGE_BYTES)
 
-    def can_compact(self, start: bytes, end: bytes) -> bool:
-        """Whether `compact` fits the disk. If its inputs would not, this reads the rows that it keeps."""
+    def reserved_bytes(self) -> int:
+        """Disk space that running compactions may still need, so that new writes must not count on it."""
+        is_running = self._automatic_bytes and self._property("num-running-compactions")
+        return self._manual_bytes or (self._automatic_bytes if is_running else 0)
+
+    def try_compact(self, start: bytes, end: bytes, *, thorough: bool = False) -> bool:
+        """`compact`, unless its output might not fit the disk. For one thread at a time."""
+        try:
+            if not self._reserve_output(start, end):
+                return False
+            self.compact(start, end, thorough=thorough)
+            return True
+        finally:
+            self._manual_bytes = 0
+
+    def _reserve_output(self, start: bytes, end: bytes) -> bool:
         with storage_errors(self.path):
             if _free(self.path) >= SHORT_BYTES:
                 return True
-            self.flush()
-            room = _free(self.path) - 2 * self._table_bytes
+            before = None
+            while True:
+                self.flush()
+                room = _free(self.path) - 2 * self._table_bytes
+                if (size := self._output_bytes(start, end, room)) > room:
+                    return False
+                self._manual_bytes = size + 2 * self._table_bytes
+                # With little to spare, wait for the writes that were accepted before this reservation.
+                if room - size >= 2 * BURST_BYTES or (before is not None and before - room < TABLE_BYTES_MIN):
+                    return True
+                before = room
+                time.sleep(SETTLE_S)
+
+    def _output_bytes(self, start: bytes, end: bytes, room: int) -> int:
+        """The most space that `compact` needs at a time. If its inputs exceed `room`, this reads the rows."""
         files = self.files()
-        if top_bytes(files, self._property("base-level")) > room:
-            start, end = ALL_ROWS
+        if (top := top_bytes(files, self._property("base-level"))) > room:
+            (start, end), size, top = ALL_ROWS, top, 0
         else:
             inputs: list[File] = []
             for level in sorted({each.level for each in files} - {0}):
                 inputs += overlapping((each for each in files if each.level == level), [(start, end)])
                 start = min([start, *(each.first for each in inputs)])
                 end = max([end, *(each.last + b"\0" for each in inputs)])
-            if deep_bytes(inputs, COMPACTION_FILES * self._file_bytes) <= room:
-                return True
-        return not self.is_pinned() and self.live_bytes(start, end, room) <= room
+            # Level 0 moves down with them.
+            limit = min(COMPACTION_FILES * self._file_bytes, top + sum(each.size for each in inputs))
+            size = max(top, limit, deep_bytes(inputs, limit))
+        return size if size <= room or self.is_pinned() else max(top, self.live_bytes(start, end, room))
 
     def is_pinned(self) -> bool:
         """Whether a long-lived view, such as a backup's, keeps compactions from freeing anything."""

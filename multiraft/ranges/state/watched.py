@@ -19,6 +19,11 @@ class WatchedStore:
     def pending_write(self) -> object:
         return self._database.pending_write()
 
+    @property
+    def reserved_bytes(self) -> int:
+        """Disk space for compactions, and for applied rows that RocksDB does not have yet."""
+        return self._database.reserved_bytes() + self._state._staged_bytes
+
     def metrics(self) -> dict[str, int]:
         found = self._database.metrics()
         deleted = self._cleaner.reclaimer.reclaimable_bytes
