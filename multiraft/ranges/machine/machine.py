@@ -194,7 +194,7 @@ class RangeMachine(Divisible):
     def _register(self) -> None:
         """Tell the housekeeping about a state that did not come from `apply`."""
         keys = self.keys
-        if not keys.switched and keys.parts is not NO_PARTS:
+        if not keys.switched and (keys.time or keys.pending is not None):
             self.machines.unswitched[self.group] = self
         if not keys.counted:
             self.machines.uncounted[self.group] = self
@@ -518,7 +518,7 @@ def _apply_all(machine: RangeMachine, entries: Sequence[Entry]) -> list[object]:
         machine.machines.expiring[machine.group] = machine
     if machine._leader_hook.until <= machine.seen:
         machine._leader_hook.forecast = None
-    if not keys.switched:
+    if not keys.switched and (keys.time or keys.pending is not None):  # otherwise it has had no call
         machine.machines.unswitched[machine.group] = machine
     return results
 
