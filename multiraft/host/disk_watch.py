@@ -99,8 +99,10 @@ class DiskWatch:
             host.fail(error)
             return
         host.disk_free_bytes = free
-        host.disk_spent = not reserve.held and free < reserve.last
-        self._grant(free)
+        # On a small disk, `last` is less than one more entry can take in a new segment and in the store.
+        usable = free if reserve.held else free - getattr(host.stalls.store, "headroom_bytes", 0)
+        host.disk_spent = not reserve.held and usable < reserve.last
+        self._grant(usable)
         if host.disk_full is not None and not self._gives_way:
             self._gives_way = True
             self._nursery.start_soon(self._give_way)

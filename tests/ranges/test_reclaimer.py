@@ -79,7 +79,7 @@ def test_a_full_disk_finds_what_was_never_counted(database):
 
 
 def test_a_compaction_starts_only_if_the_remaining_rows_fit(database, monkeypatch):
-    monkeypatch.setattr(rocks, "_free", lambda _: 6 * MIB)
+    monkeypatch.setattr(rocks, "_free", lambda _: database._spare_bytes + 4 * MIB)
     worker = Reclaimer(database)
     worker.freed(SPACE, 100 * MIB)  # a wrong estimate must not fill the disk
     refused = worker.request()

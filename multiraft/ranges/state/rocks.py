@@ -90,6 +90,8 @@ SHORT_FILES: Final = 2
 """With less than `SHORT_BYTES` free, level 0 and the base level each keep only this many files."""
 BURST_BYTES: Final = 48 << 20
 """What writes in flight may still add to the disk after a compaction has started."""
+SPARE_BYTES: Final = 20 << 20
+"""A compaction leaves this and a memtable free. With less, the host would refuse even deletes."""
 SETTLE_S: Final = 0.3
 PINNED_S: Final = 3
 ALL_ROWS: Final = (b"\0", b"\xff" * 9)
@@ -190,6 +192,7 @@ class Database:
             options = _options(cache_bytes, self._table_bytes)
             options.set_target_file_size_base(self._file_bytes)
             options.set_max_compaction_bytes(COMPACTION_FILES * self._file_bytes)
+            self._spare_bytes = max(2 * self._table_bytes, min(total // 16, SPARE_BYTES + self._table_bytes))
             self._is_short = False
             self._automatic_bytes = self._manual_bytes = 0
             self._merging = _free(path) >= MERGE_BYTES
@@ -325,7 +328,7 @@ class Database:
             before = None
             while True:
                 self.flush()
-                room = _free(self.path) - 2 * self._table_bytes
+                room = _free(self.path) - self._spare_bytes
                 if (size := self._output_bytes(start, end, room)) > room:
                     return False
                 self._manual_bytes = size + 2 * self._table_bytes

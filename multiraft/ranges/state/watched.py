@@ -7,10 +7,14 @@ from concurrent.futures import Future
 from multiraft.errors import StorageFailed
 from multiraft.ranges.state.shared import SharedState
 
+HEADROOM_BYTES_MAX = 12 << 20
+
 
 class WatchedStore:
     def __init__(self, state: SharedState) -> None:
         self._state, self._database, self._cleaner = state, state.database, state.cleaner
+        self.headroom_bytes = min(4 * state.database._table_bytes, HEADROOM_BYTES_MAX)
+        """What must stay free on a full disk, so that the last accepted rows can be flushed."""
 
     @property
     def damage(self) -> StorageFailed | None:
