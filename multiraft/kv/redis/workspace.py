@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+SHARED_KEYS_MAX: Final = 5
 COPY_FIELDS: Final = 16
 FIELD_BYTES: Final = 256
 """An item is copied if it has up to `COPY_FIELDS` fields of this size for each time that it was used."""
@@ -122,8 +123,8 @@ async def transact(
         workspace.now_ms = server.db.now_ms()  # the read may have been the first contact with a peer
         return await body(workspace), workspace.messages
 
-    # Without locks in the database, as during an upgrade, scripts on one key would keep conflicting.
-    async with turn_for(server, [] if server.db.upgraded else names):
+    # Those with many keys cannot share a commit, nor can any during an upgrade. They would keep conflicting.
+    async with turn_for(server, [] if server.db.upgraded and len(set(names)) <= SHARED_KEYS_MAX else names):
         result, messages = await server.db.transact(attempt)
     for words in messages:
         await server.broker.publish(words)

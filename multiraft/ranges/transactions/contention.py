@@ -6,6 +6,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 HOT_S: Final = 1.0
+HOT_CONFLICTS: Final = 3
+"""So many transactions that conflict within `HOT_S` make a key hot."""
 EXEMPT_S: Final = 10.0
 KEYS_KEPT: Final = 1024
 KEYS_NOTED: Final = 8
@@ -16,7 +18,7 @@ class Contention:
     def __init__(self) -> None:
         self.hot: dict[bytes, float] = {}
         """Until when the transactions that read a key share their commits (convoy.py)."""
-        self._conflicts: dict[bytes, tuple[bytes, float]] = {}
+        self._conflicts: dict[bytes, tuple[set[bytes], float]] = {}
         self._exempt: dict[bytes, float] = {}
         self._uses: dict[bytes, int] = {}
 
@@ -30,14 +32,16 @@ class Contention:
         return max(keys, key=uses.__getitem__)
 
     def conflicted(self, age: bytes, keys: Iterable[bytes], now: float) -> None:
-        """A transaction that reads and writes these keys did not commit. The second one makes a key hot."""
+        """A transaction that reads and writes these keys did not commit."""
         if len(self._conflicts) > KEYS_KEPT:
             self._conflicts.clear()
         for key in keys:
-            other, when = self._conflicts.get(key, (age, now))
-            if other != age and now < when + HOT_S:
+            if key not in self._conflicts or now > self._conflicts[key][1]:
+                self._conflicts[key] = set(), now + HOT_S
+            self._conflicts[key][0].add(age)
+            if len(self._conflicts[key][0]) >= HOT_CONFLICTS:
+                del self._conflicts[key]
                 self.heat(key, now)
-            self._conflicts[key] = age, now
 
     def exempt(self, key: bytes, now: float) -> None:
         """The transactions on this key cannot share commits."""

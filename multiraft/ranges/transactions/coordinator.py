@@ -129,16 +129,17 @@ class Coordinator:
         async def attempt(number: int) -> list[Any]:
             nonlocal contended, has_ridden
             if (
-                number < OPTIMISTIC_ATTEMPTS and late < LATE_TO_LOCK and not has_ridden
+                number < OPTIMISTIC_ATTEMPTS and late < LATE_TO_LOCK and not (has_ridden and has_written)
             ) or not self._sender.peers.upgraded:
                 tx = Rider(
                     self._sender, age, self.convoys, None if token is None else token.anchor, contended
                 )
+                tx._may_join = not has_ridden
                 tx._may_lag = not number and self._sender.peers.current
                 try:
                     return await run(tx)
                 except (Restart, trio.Cancelled):
-                    has_ridden = tx._seat is not None
+                    has_ridden |= tx._seat is not None
                     contended = [
                         *islice((each.key for each in tx._versions if each.key in tx._written), KEYS_NOTED)
                     ]
@@ -149,7 +150,7 @@ class Coordinator:
             await self._unpaused(token, lambda: [*last_keys, *last_spans])
             with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
                 # Readers with exclusive locks would run one at a time, and writers queue behind them all.
-                locking.shared, locking.slow = not (has_written or has_ridden), slow
+                locking.shared, locking.slow = not has_written, slow
                 await locking.lock_first(first)
                 return await run(HostTransaction(self._sender, age, locking))
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import trio
 
@@ -22,6 +22,9 @@ from multiraft.ranges.transactions.convoy import Convoys, Round, Seat
 from multiraft.ranges.transactions.transaction import HostTransaction
 
 T = TypeVar("T")
+
+LOCKS_MAX: Final = 4
+"""Keys that one rider may add to its round. They are locked exclusively, while all other riders wait."""
 
 
 class Rider(HostTransaction):
@@ -43,13 +46,13 @@ class Rider(HostTransaction):
     def _rides(self, keys: Sequence[bytes]) -> bool:
         if self._may_join:
             self._may_join, contention = False, self._convoys.contention
-            if contention.hot and self._sender.peers.current:
+            if contention.hot and len(keys) <= LOCKS_MAX + 1 and self._sender.peers.current:
                 allowed = [key for key in (*keys, *self._contended) if self._anchor in (None, key)]
                 if (key := contention.first_hot(allowed, trio.current_time())) is not None:
                     self._seat = self._convoys.join(key, self._age)
                     self._round: Round | None = None
                     self._error: MultiraftError | None = None
-                    self._reading, self._time = trio.Lock(), 0
+                    self._reading, self._time, self._locked = trio.Lock(), 0, 0
                     self._own: dict[bytes, tuple[bytes | None, Layer]] = {}
         return self._seat is not None
 
@@ -65,6 +68,10 @@ class Rider(HostTransaction):
             try:
                 if self._round is None and not seat.ran.is_set():
                     self._round = await seat.turn
+                holds = self._checked_round().attempt.window.holds
+                self._locked += sum(not holds(key) for key in keys)
+                if self._locked > LOCKS_MAX:
+                    raise Restart("it needs too many other keys to share a commit")
                 self._convoys.check_apart(seat, keys)
                 await self._checked_round().lock(keys)
             finally:
