@@ -40,7 +40,7 @@ def test_a_machine_that_shares_no_store_says_so_behind_it() -> None:
 def test_every_method_is_passed_on() -> None:
     """One that the contract gets later, and that is forgotten here, would have its default for everybody."""
     methods = {name for name, each in vars(StateMachine).items() if inspect.isfunction(each)}
-    known = {*vars(Guarded), *vars(Guarded(Deleting()))}
+    known = {*vars(Guarded), *vars(Guarded(Deleting())), "canonical_state"}  # called on the inner machine
     assert {name for name in methods if not name.startswith("_")} - known == set()
 
 

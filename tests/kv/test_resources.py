@@ -165,6 +165,7 @@ async def test_status_shows_deleted_bytes_and_compact_returns_them(tmp_path, cap
         assert await in_thread(client.lpop, "kept") == VALUE
 
 
+@pytest.mark.plain
 async def test_collections_are_copied_up_to_the_documented_size(tmp_path, monkeypatch):
     members = [b"user:%07d" % number for number in range(6000)]
 

@@ -177,7 +177,7 @@ async def test_reads_of_a_group_that_stopped_where_it_could_be_led_say_why(tmp_p
         with trio.fail_after(30):
             await (await second.host.wait_group(1)).wait_leader()
             with pytest.raises(StateMachineFailed):
-                await first.host.group(1).propose(cbor2.dumps([3, b"a", b"\0later"]))
+                await first.host.group(1).propose(cbor2.dumps([4, b"a", b"\0later"]))
         for served in (first, second):
             for path in ("/kv/a", "/kv?start=a"):
                 with trio.fail_after(served.host.config.leader_wait_s / 2):

@@ -147,6 +147,7 @@ def eager(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("reads", [False, True])
 async def test_one_hot_hash_is_reported_and_divides_nothing(tmp_path: Path, reads: bool) -> None:
     async with light_keys(tmp_path) as (group, _):
+        group.machine.written.clear()  # on a slow machine, filling it counts as load
         with capture_logs() as logs:
             while not any(each.get("key") == b"k03000x" for each in logs):
                 if reads:

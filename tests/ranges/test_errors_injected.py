@@ -368,6 +368,7 @@ def test_no_error_of_settle_makes_an_unknown_outcome_definite(name):
         stage.patch.setattr(Proposer, "settle", settle)
         for error in DEFINITE:
             await write.reset(stage.db)
+            await trio.sleep(DROPPED_S)  # so that no cleanup takes the Commit's place
             injector.arm(2 if name == "three ranges" else 0, ("after", UNKNOWN), None)
             assert isinstance(await outcome_of(write.run(stage.db)), OutcomeUnknown), error
             injector.arm(None, None, None)
@@ -382,6 +383,9 @@ async def test_a_write_that_is_applied_while_the_database_closes_is_unknown(tmp_
         start, applied, waiters = Group.start_proposal, Later(), []
 
         def withhold_reply(group, data, waiter):
+            if isinstance(commands.decode(data), commands.Prepare):
+                start(group, data, waiter)
+                return
             waiters.append(waiter)
             start(group, data, applied if len(waiters) == 1 else Later())
 
