@@ -134,29 +134,6 @@ def idle() -> Any:
     return figure
 
 
-def latency() -> Any:
-    """A bar from p50 to p99 for each row of the table."""
-    lines = newest("throughput")[::-1]  # the first row of the table on top
-    figure, axes = plt.subplots(figsize=(7.6, 0.8 + 0.36 * len(lines)), layout="constrained")
-    labels = []
-    for place, each in enumerate(lines):
-        p50, p99 = each["figures"]["p50_ms"]["median"], each["figures"]["p99_ms"]["median"]
-        axes.plot([p50, p99], [place, place], color=OURS, linewidth=2, alpha=0.45)
-        axes.plot(p50, place, "o", color=OURS, label="p50" if place == 0 else None)
-        axes.plot(
-            p99, place, "|", color=OURS, markersize=12, markeredgewidth=2, label="p99" if place == 0 else None
-        )
-        row = each["row"]
-        size = "" if row["payload"] == 16 else f", {row['payload']} B"
-        labels.append(f"{row['mode']}, {row['groups']:,} x {row['inflight']:,}{size}")
-    axes.set(xscale="log", xlabel="milliseconds", title="Latency, by groups x operations in flight")
-    axes.set_yticks(range(len(labels)), labels)
-    round_ticks(axes.xaxis, full)
-    axes.grid(axis="y", visible=False)
-    figure.legend(fontsize=8.5, loc="outside lower center", ncols=3)
-    return figure
-
-
 def rate() -> Any:
     """Latency and CPU over the rate of writes that come at random, beside those of closed loops."""
     lines = newest("rate")
@@ -164,15 +141,14 @@ def rate() -> Any:
     figure, (left, right) = plt.subplots(1, 2, figsize=(9, 3.8), layout="constrained")
     for forwarded, color, name in ((False, OURS, "on the leader"), (True, THIRD, "forwarded")):
         rows = [each for each in lines if each["row"].get("forwarded") is forwarded and "part" in each["row"]]
-        for axes, wanted, style in ((left, "p50_ms", "-"), (left, "p99_ms", ":"), (right, "cpu_us", "-")):
+        for axes, wanted in ((left, "p50_ms"), (right, "cpu_us")):
             found = sorted(
                 (each["figures"]["per_second"]["median"], each["figures"][wanted]) for each in rows
             )
-            label = f"{wanted[:3]}, {name}" if axes is left else name
-            line(axes, found, label, color, linestyle=style, linewidth=1.8)
+            line(axes, found, name, color, linewidth=1.8)
     if loops is not None:
         right.axhline(loops["cpu_us"]["median"], color=BARE, linewidth=1, label="64 closed loops")
-    left.set(title="Write latency, open loop", ylabel="milliseconds", yscale="log")
+    left.set(title="Median write latency, open loop", ylabel="milliseconds", yscale="log")
     right.set(title="CPU time per write", ylabel="µs, all hosts together", yscale="log")
     for axes in (left, right):
         axes.set(xlabel="writes per second")
@@ -235,7 +211,6 @@ def peers() -> Any:
 
 
 DRAWN: dict[str, tuple[str, Callable[[], Any]]] = {
-    "latency": ("throughput", latency),
     "rate": ("rate", rate),
     "idle": ("idle", idle),
     "peers": ("peers", peers),

@@ -103,11 +103,10 @@ def throughput(lines: Sequence[Line]) -> str:
                 f"{what}, {row['groups']:,} x {row['inflight']:,}",
                 spread(line, "per_second"),
                 cell(line, "p50_ms", " ms"),
-                cell(line, "p99_ms", " ms"),
                 cell(line, "cpu_us"),
             ]
         )
-    head = ["groups x in flight", "operations/s", "p50", "p99", "CPU-µs, all hosts"]
+    head = ["groups x in flight", "operations/s", "p50", "CPU-µs, all hosts"]
     return table(head, rows)
 
 
@@ -176,7 +175,7 @@ def many(lines: Sequence[Line]) -> str:
     rows = [
         ["create and elect", cell(line, "create_led_s", " s")],
         ["one write to each", cell(line, "writes_s", " s")],
-        ["p50 / p99", f"{cell(line, 'p50_ms')} / {cell(line, 'p99_ms')} ms"],
+        ["p50", cell(line, "p50_ms", " ms")],
         ["followers apply after", cell(line, "applied_s", " s")],
         ["idle CPU per host", cell(line, "idle_cpu_percent", " %")],
         ["memory per host", cell(line, "rss_mib", " MiB")],
@@ -209,14 +208,13 @@ def fairness(lines: Sequence[Line]) -> str:
     rows = [
         [
             f"{line['row']['groups']:,} groups, {line['row']['hot']:,} in flight on one",
-            f"{cell(line, 'alone_p50_ms')} / {cell(line, 'alone_p99_ms')} ms",
-            f"{cell(line, 'beside_p50_ms')} / {cell(line, 'beside_p99_ms')} ms",
-            cell(line, "p99_times"),
+            cell(line, "alone_p50_ms", " ms"),
+            cell(line, "beside_p50_ms", " ms"),
             cell(line, "hot_per_second"),
         ]
         for line in lines
     ]
-    head = ["", "quiet groups alone, p50 / p99", "with the busy group", "p99 ratio"]
+    head = ["", "quiet groups alone, p50", "with the busy group"]
     return table([*head, "busy writes/s"], rows)
 
 
@@ -230,12 +228,11 @@ def rate(lines: Sequence[Line]) -> str:
                 row["load"] + where,
                 cell(line, "per_second"),
                 cell(line, "p50_ms", " ms"),
-                cell(line, "p99_ms", " ms"),
                 cell(line, "cpu_us"),
                 cell(line, "syncs_per_write"),
             ]
         )
-    head = ["load", "writes/s", "p50", "p99", "CPU-µs, all hosts", "syncs per write"]
+    head = ["load", "writes/s", "p50", "CPU-µs, all hosts", "syncs per write"]
     return table(head, rows)
 
 
@@ -250,15 +247,10 @@ def ycsb(lines: Sequence[Line]) -> str:
     rows = []
     for line in lines:
         workload = line["row"]["workload"]
-        times = [
-            f"{cell(line, f'{kind}_p50_ms')} / {cell(line, f'{kind}_p99_ms')} ms"
-            if f"{kind}_p50_ms" in line["figures"]
-            else ""
-            for kind in ("read", "write")
-        ]
+        times = [cell(line, f"{kind}_p50_ms", " ms") for kind in ("read", "write")]
         about = f"{workload}: {WORKLOADS[workload].about}"
         rows.append([about, spread(line, "per_second"), *times, cell(line, "cpu_us")])
-    head = ["workload", "operations/s", "reads or scans, p50 / p99", "writes, p50 / p99"]
+    head = ["workload", "operations/s", "reads or scans, p50", "writes, p50"]
     return table([*head, "CPU-µs, all hosts"], rows)
 
 
@@ -282,12 +274,11 @@ def peers(lines: Sequence[Line]) -> str:
                 f"{row['load']}, {row['outstanding']:,}: {row['system']}{groups}",
                 spread(line, "per_second"),
                 cell(line, "p50_ms", " ms"),
-                cell(line, "p99_ms", " ms"),
                 cell(line, "server_cpu_us"),
                 cell(line, "generator_cpu_us"),
             ]
         )
-    head = ["load, in flight: system", "writes/s", "p50", "p99", "CPU-µs of the servers"]
+    head = ["load, in flight: system", "writes/s", "p50", "CPU-µs of the servers"]
     return table([*head, "CPU-µs of the load"], rows)
 
 

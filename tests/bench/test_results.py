@@ -113,6 +113,12 @@ def test_every_recorded_line_names_its_machine(question: str) -> None:
         assert line["machine"].keys() >= MACHINE.keys(), json.dumps(line)
 
 
+@pytest.mark.parametrize("question", sorted(TABLES.keys() - {"transactions"}))
+def test_short_runs_publish_no_p99(question: str) -> None:
+    """Only the runs of transactions always last 10 s."""
+    assert "p99" not in TABLES[question](newest(question))
+
+
 def test_a_run_that_gives_all_rows_is_made_as_often_as_asked(bench: Bench) -> None:
     runs = [[({"part": "one"}, {"us": us}), ({"part": "other"}, {"us": 10 * us})] for us in (3, 1, 2)]
     bench.measure_parts(runs.pop)
