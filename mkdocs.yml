@@ -71,7 +71,6 @@ nav:
       - Build on the database: ranges.md
       - Use locks and snapshots: everyday.md
       - asyncio, threads and clients: clients.md
-      - Client protocol: client-protocol.md
       - Change feeds: feeds.md
       - Test your application: testing-applications.md
       - Deploy: deploy.md
@@ -109,6 +108,7 @@ nav:
       - Admin API reference: openapi.md
       - Metrics: metrics.md
       - Storage format: wal-format.md
+      - Client protocol: client-protocol.md
       - Wire format: wire-format.md
       - Features and their tests: features.md
       - Changelog: changelog.md
