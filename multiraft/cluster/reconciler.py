@@ -275,6 +275,8 @@ class Reconciler:
         else:
             self._router.leaving.add(group_id)
         if group is None or is_blank(group):
+            if group is not None and group.removed and row is not None and not row.has(group.member_id):
+                return lambda: self._give_up(group)  # a removed member can never join again
             if row is not None and (wanted or self._router.table.lists(row, own)):
                 return lambda: self._join(row)
             # One that is listed may be a voter that missed a split: a majority may need it.

@@ -42,7 +42,7 @@ def test_transactions_are_serializable_and_applied_once_under_faults():
 def test_backups_restore_one_moment_under_faults():
     seen = Counter()
     for seed in (6, 18, 24):
-        seen.update(simulate_database(seed, **BUSY).calls)
+        seen.update(simulate_database(seed, workloads=(*WORKLOADS, "backup"), **BUSY).calls)
     assert seen["restored"] > 10
     assert (+seen).keys() >= {"split", "merged", "transfer"}
 
