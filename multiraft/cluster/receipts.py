@@ -160,5 +160,7 @@ def apply_once(machine: StateMachine, memory: MemoryReceipts, entries: Sequence[
                     continue
             ids.add(entry.token.id)
         batch.append(entry)
+        if ids and not stores_receipts(machine):
+            flush()  # encode the result now: it may be state that later entries mutate
     flush()
     return results

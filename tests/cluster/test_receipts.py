@@ -94,3 +94,24 @@ def test_stored_formats():
 def test_a_wrong_range_mode_is_refused(options):
     with pytest.raises(ConfigError, match="explicit"):
         ClusterConfig(host=HostConfig(data_dir="unused", listen="127.0.0.1:0"), **options)
+
+
+def test_stored_format_of_leader_zones():
+    table = Table()
+    table.configure({"leader_zones": ["eu-1a", "eu-1b"]})
+    stored = bytes.fromhex(
+        "8505008080ab66636f70696573036c676f6e655f61667465725f73fb4072c000000000006d72656164795f6166746572"
+        "5f73fb403e0000000000006c6172726976696e675f6d61781864687370726561645f73fb40468000000000006b73706c"
+        "69745f62797465731a040000007073706c69745f6f7065726174696f6e73fb407f4000000000006d73706c69745f6166"
+        "7465725f73fb402e0000000000006d6d657267655f61667465725f73fb4082c000000000006c6c65616465725f7a6f6e"
+        "6573826565752d31616565752d316266706175736564f4"
+    )
+    assert table.encode() == stored
+    assert Table.decode(stored).settings.leader_zones == ("eu-1a", "eu-1b")
+
+
+def test_a_receipt_keeps_a_result_that_later_entries_of_the_batch_mutate():
+    machine, state = Guarded(Lists()), []
+    machine.machine.apply = lambda entries: [state.append(each.index) or state for each in entries]
+    results = machine.apply([keyed(2, b"a", 0), keyed(3, b"b", 0)])
+    assert [each.result_for(b"k:1") for each in results] == [[2], [2, 3]]
