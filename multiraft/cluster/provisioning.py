@@ -148,6 +148,8 @@ class Provisioning:
             try:
                 if not force or row is None:
                     row = GroupRow.decoded(await router.at_key(start, SEAL, start, again=True))
+                else:
+                    row = await self._seal_if_possible(row, start)
             except NoSuchRange:
                 pass
             except NoLeader:
@@ -167,6 +169,15 @@ class Provisioning:
             async with trio.open_nursery() as nursery:
                 for member in row.members:
                     nursery.start_soon(self._ask_deleted, member.address, row.id)
+
+    async def _seal_if_possible(self, row: GroupRow, start: bytes) -> GroupRow:
+        """For a forced drop. The table's row may predate a split, whose other half must survive."""
+        with trio.move_on_after(self._host.config.leader_wait_s), suppress(MultiraftError):
+            return GroupRow.decoded(await self._router.at_key(start, SEAL, start, again=True))
+        keys = row.key_range
+        starts = (each.key_range.start for each in self._router.table.in_order())
+        end = next((each for each in starts if each > keys.start and each in keys), keys.end)
+        return GroupRow(row.id, KeyRange(keys.start, end), row.stamp, row.members)
 
     def _check_versions(self) -> None:
         if (older := self._host.group(DIRECTORY).older_host(PROTOCOL)) is not None:

@@ -129,13 +129,14 @@ async def test_broken_ranges_can_be_dropped(fleet):
     await until(lambda: ("discard", group) in c.calls)
 
 
+@pytest.mark.parametrize("force", [False, True])
 @simulated
-async def test_drops_follow_unreported_splits_and_merges(fleet):
+async def test_drops_follow_unreported_splits_and_merges(fleet, force):
     a, *_ = await start(fleet, 3)
     await a.node.create_range(b"a", b"z")
     await a.node.propose(b"p", b"p:1")
     await a.node.split(b"m")
-    await a.node.drop_range(b"a")
+    await a.node.drop_range(b"a", force=force)
     assert await a.node.propose(b"p", b"p:2") == 2
     await a.node.create_range(b"a", b"m")
     await reshape(a.node.merge, b"m")
