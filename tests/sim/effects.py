@@ -29,7 +29,14 @@ class Inexact(AssertionError):
 @function("step")
 def step(item, how, number):
     fields, name = item.fields, b"%d" % (number % 7)
-    seen = [item.value, item.mark, item.now_ms, item.expires_ms, len(fields), fields.get(name)]
+    seen = [
+        item.value,
+        item._version and item.mark,
+        item.now_ms,
+        item.expires_ms,
+        len(fields),
+        fields.get(name),
+    ]
     seen += fields.scan(), fields.scan(b"2", b"6", limit=2, reverse=True)
     if how == "fail":
         raise Abort(seen)
