@@ -35,6 +35,7 @@ from multiraft.ranges.model.commands import (
     footprint_of,
     logged_footprint,
     requests_in,
+    used_keys,
     with_locks,
 )
 from multiraft.ranges.model.functions import PUT, STAGED, AnyFunction
@@ -155,15 +156,12 @@ def _footprint(machine: RangeMachine, body: Body) -> Footprint:
 
 def _is_plainly_admitted(machine: RangeMachine, pending: Pending, body: Body) -> bool:
     """A shortcut for `_admit` in the usual case, without a footprint."""
-    if body.checks or pending.locks is not None:
+    used = used_keys(body) if machine.keys.switched else None
+    if used is None:
         return False
-    start, end = machine.span.start, machine.span.end
-    if body.evaluation is None:
-        if len(body.calls) != 1 or body.calls[0][0] != PUT:
-            return False
-        return bool(start <= body.calls[0][1] and (end is None or body.calls[0][1] < end))
-    for guard in body.evaluation.guards:
-        if guard[0] < start or (end is not None and guard[0] >= end):
+    start, end, locks = machine.span.start, machine.span.end, pending.locks
+    for key in used:
+        if key < start or (end is not None and key >= end) or (locks is not None and locks.covers(key)):
             return False
     return True
 
@@ -213,7 +211,7 @@ def _commit(
         results, effects = dumps([None] * len(calls)), []
         for key, value in puts.items():
             keys.put(key, value)
-    if pending.locks is not None:
+    if pending.locks is not None and pending.locks_of(id_):
         effects = [*(pending.intents_of(id_) | {each.key: each for each in effects}).values()]
         pending.release(id_)
     for effect in effects:
@@ -286,7 +284,8 @@ def prepare(machine: RangeMachine, pending: Pending, entry: Prepare) -> list[Any
         return [[AHEAD, keys.time]]
     timing = timing_in(body.checks)
     try:
-        _admit(machine, pending, footprint, id_, timing)
+        if entry.locks or not _is_plainly_admitted(machine, pending, body):
+            _admit(machine, pending, footprint, id_, timing)
         # A locked item does not expire, so one that already has must go before the lock would revive it.
         if keys.mixed:
             for key in footprint.points:

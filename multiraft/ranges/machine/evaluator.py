@@ -28,6 +28,7 @@ from multiraft.ranges.model.commands import (
     has_functions,
     logged_footprint,
     may_have_functions,
+    used_keys,
 )
 from multiraft.ranges.model.effects import SPLICE_BYTES, splice, unpack
 from multiraft.ranges.model.item import Effect, Item
@@ -199,7 +200,11 @@ class Evaluator:
             if function is None or not function.read_only:
                 guards[key][2] = True
         pending = forecast.keys.pending
-        if pending is not None and pending.locks is not None:
+        if (
+            pending is not None
+            and pending.locks is not None
+            and ((used := used_keys(body)) is None or any(map(pending.locks.covers, used)))
+        ):
             footprint = logged_footprint(body)
             for key, guard in guards.items():
                 footprint.points[key] = guard[2]

@@ -276,6 +276,21 @@ def logged_footprint(body: Body) -> Footprint:
     return footprint
 
 
+def used_keys(body: Body) -> list[bytes] | None:
+    """The keys of `logged_footprint`, which costs more. None if it has a span."""
+    used = (
+        [call[1] for call in body.calls]
+        if body.evaluation is None
+        else [each[0] for each in body.evaluation.guards]
+    )
+    for check in body.checks:
+        if len(check) > 3:
+            return None
+        if len(check) > 1:
+            used.append(check[0])
+    return used
+
+
 def are_built_in(calls: Sequence[Call]) -> bool:
     for call in calls:  # noqa: SIM110 - a generator would keep it from being compiled
         if call[0] not in BUILT_IN_NAMES:

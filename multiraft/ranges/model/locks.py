@@ -99,7 +99,9 @@ class ConflictIndex(Generic[T]):
                 del self._by_key[key]
 
     def covers(self, key: bytes) -> bool:
-        return key in self._by_key or any(key in each.footprint for each in self._spanning)
+        return key in self._by_key or (
+            bool(self._spanning) and any(key in each.footprint for each in self._spanning)
+        )
 
     def conflicts(self, wanted: Footprint) -> list[T]:
         """The members that share a key with `wanted`, where at least one side is exclusive."""

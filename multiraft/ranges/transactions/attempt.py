@@ -22,6 +22,7 @@ from multiraft.ranges.model.commands import (
     body_of,
     chunk_of,
     logged_footprint,
+    used_keys,
     with_locks,
 )
 from multiraft.ranges.model.errors import (
@@ -300,6 +301,8 @@ class Attempt:
         pending = None if machine is None else machine.keys.pending
         if self._retry.queued or pending is None or pending.locks is None:
             return self._retry.queued
+        if (used := used_keys(request)) is not None and not any(map(pending.locks.covers, used)):
+            return False
         return bool(pending.blocking_write(logged_footprint(request), self.id))
 
     def _timing(self, work: Work) -> Timing | None:

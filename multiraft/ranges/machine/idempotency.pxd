@@ -1,0 +1,1 @@
+cpdef _row(keys, anchor, key)

@@ -1,0 +1,1 @@
+cpdef timing_in(checks)

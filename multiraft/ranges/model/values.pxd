@@ -1,0 +1,2 @@
+cpdef loads(data)
+cpdef copied(value)
