@@ -13,6 +13,7 @@ import trio
 
 from multiraft import interfaces
 from multiraft.cluster.pace import PLANS_KEPT, Planned
+from multiraft.cluster.pages import read_page
 from multiraft.cluster.receipts import KeyedEntry, MemoryReceipts, Token, apply_once, find
 from multiraft.cluster.table import LIST, GroupRow, HostState, Refusal, Table
 from multiraft.errors import LaterVersion, ProposalDropped, SnapshotInvalid
@@ -195,6 +196,9 @@ class Guarded(Divisible):
     The check stands here, behind the log, because only there all members decide alike. The sender may have
     gone by an old table.
     """
+
+    _read_log_page = staticmethod(read_page)
+    """For `Group.entries`."""
 
     def __init__(self, machine: StateMachine) -> None:
         self.machine = self.__wrapped__ = machine  # the engine looks there for what cannot work

@@ -143,4 +143,8 @@ class GroupEntries(EntryReader[Entry]):
     async def _read(self) -> tuple[list[Entry], Index]:
         tail = Tail.of(self._group)
         await tail.wait(self._after)
-        return await tail.read(self._after)
+        # A cluster wraps proposals in an envelope, which its wrapper of the machine removes.
+        if (read_page := getattr(self._group.machine, "_read_log_page", None)) is None:
+            return await tail.read(self._after)
+        rows, reached = await read_page(self._group, tail, self._after)
+        return [Entry(index, term, data) for index, term, data, _ in rows], reached

@@ -252,6 +252,7 @@ async def test_entries_resume_anywhere_and_leave_out_repeats(fleet):
                 nursery.start_soon(once, host, b"k", item)
     applied = await a.node.query(b"k", b"k")
     assert len(applied) == 3 < applied[-1][0] - applied[0][0], "repeats are in the log"
+    assert await take(a.node.host.group(group).entries(), 3) == applied
     await fleet.place(group, b, c, d)  # the log of `d` starts at a snapshot
     for host in hosts:
         for seen, after in enumerate([0, applied[0][0], applied[1][0]]):

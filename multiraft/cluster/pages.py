@@ -1,0 +1,72 @@
+"""Reads from a range's log the proposals that the application's machine was given."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import cbor2
+
+from multiraft.cluster.receipts import Token
+from multiraft.cluster.standing import key_range
+from multiraft.errors import EntriesCompacted, RangeChanged
+from multiraft.groups.group import Group
+from multiraft.groups.halves import Split
+from multiraft.groups.tail import Tail
+from multiraft.groups.unions import Unite
+from multiraft.types import Entry, Index, KeyRange
+
+
+def _keys_after(group: Group, tail: Tail, index: Index) -> KeyRange:
+    """Bounds the keys that the group owned after this index. Splits and merges only move the end."""
+    end = None
+    for at, mark in tail.marks.items():
+        if isinstance(mark, Split):
+            if at > index:
+                return KeyRange(end=end)
+            end = mark.at
+        elif isinstance(mark, Unite) and mark.keys is not None:
+            if at > index:
+                return KeyRange(end=mark.keys.start)
+            end = mark.keys.end
+    return key_range(group) or KeyRange()
+
+
+def _owned(entries: list[Entry], keys: KeyRange) -> Iterator[tuple[Entry, bytes, Token | None]]:
+    for entry in entries:
+        _, key, data, *token = cbor2.loads(entry.data)
+        if key in keys:
+            yield Entry(entry.index, entry.term, data), key, Token(*token) if token else None
+
+
+async def read_page(
+    group: Group, tail: Tail, after: Index
+) -> tuple[list[tuple[Index, int, bytes, bytes]], Index]:
+    entries, reached = await tail.read(after)
+    page = [*_owned(entries, _keys_after(group, tail, after))]
+    seen: dict[bytes, Index] = {}
+    expiries: dict[bytes, int] = {}
+
+    def is_repeat(token: Token | None, index: Index) -> bool:
+        if token is None:
+            return False
+        if seen.get(token.id, 0) > token.checked and expiries[token.id] > token.time_ms:
+            return True
+        seen[token.id], expiries[token.id] = index, token.expires_ms
+        return False
+
+    # The original of a repeat comes after the index that its proposer checked, perhaps before this page.
+    at = min((token.checked for _, _, token in page if token), default=after)
+    while at < after:
+        try:
+            entries, until = await tail.read(at)
+        except RangeChanged:
+            entries, until = [], at + 1
+        except EntriesCompacted as error:
+            unsure = [entry.index for entry, _, token in page if token and token.checked < error.index]
+            raise EntriesCompacted(group.id, max([error.index, *unsure])) from None
+        for entry, _, token in _owned([e for e in entries if e.index <= after], _keys_after(group, tail, at)):
+            is_repeat(token, entry.index)
+        at = until
+    return [
+        (e.index, e.term, e.data, key) for e, key, token in page if not is_repeat(token, e.index)
+    ], reached
