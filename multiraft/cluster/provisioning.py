@@ -147,7 +147,7 @@ class Provisioning:
             row = router.table.find(start)
             try:
                 if not force or row is None:
-                    row = GroupRow.decoded(await router.at_key(start, SEAL, start, again=True))
+                    row = await self._seal_owner(start)
                 else:
                     row = await self._seal_if_possible(row, start)
             except NoSuchRange:
@@ -170,10 +170,17 @@ class Provisioning:
                 for member in row.members:
                     nursery.start_soon(self._ask_deleted, member.address, row.id)
 
+    async def _seal_owner(self, start: bytes) -> GroupRow:
+        """Find the group, then seal it by id: a retry by key could seal a range that was created since."""
+        row = GroupRow.decoded(await self._router.at_key(start, SEAL, (start, None), again=True))
+        with suppress(NoSuchRange):  # its replicas have completed the drop
+            row = GroupRow.decoded(await self._router.at_group(row.id, SEAL, (start, row.id), again=True))
+        return row
+
     async def _seal_if_possible(self, row: GroupRow, start: bytes) -> GroupRow:
         """For a forced drop. The table's row may predate a split, whose other half must survive."""
         with trio.move_on_after(self._host.config.leader_wait_s), suppress(MultiraftError):
-            return GroupRow.decoded(await self._router.at_key(start, SEAL, start, again=True))
+            return await self._seal_owner(start)
         keys = row.key_range
         starts = (each.key_range.start for each in self._router.table.in_order())
         end = next((each for each in starts if each > keys.start and each in keys), keys.end)
@@ -254,14 +261,19 @@ def _check_start(keys: KeyRange, start: bytes) -> None:
         raise MembershipRejected(f"no range starts at {start!r}: that key is in the one from {keys.start!r}")
 
 
-async def _seal(group: Group, start: bytes) -> object:
+async def _seal(group: Group, request: tuple[bytes, GroupId | None]) -> object:
+    """Return the row of the range from `start`. Without an expected group, nothing is sealed."""
+    start, expected = request
     await group.read_barrier()
     keys = key_range(group)
     if keys is None or start not in keys:
         return NOT_MINE
     _check_start(keys, start)
+    if expected not in (None, group.id):
+        return NOT_MINE
     try:
-        await group.seal()
+        if expected is not None:
+            await group.seal()
     except OutcomeUnknown:
         return NOT_MINE  # the router repeats it
     return GroupRow(group.id, key_range(group) or keys, (0, 0), present(group)).encoded()

@@ -112,6 +112,25 @@ async def test_a_wiped_host_never_reuses_its_initial_member(fleet):
     assert await c.node.propose(b"k", b"k:2") == 2
 
 
+@pytest.mark.parametrize("force", [False, True])
+@simulated
+async def test_a_repeated_seal_spares_a_range_that_was_created_again(fleet, monkeypatch, force):
+    a, *_, d = await start(fleet, 4)
+    old, seal, created = await a.node.create_range(b"k", b"m"), Group.seal, []
+
+    async def lose_reply(group):
+        await seal(group)
+        if group.id == old:
+            await until(lambda: a.node.router.table.is_dropped(old))
+            created.append(await a.node.create_range(b"k", b"m"))
+            raise OutcomeUnknown("the reply was lost")
+
+    monkeypatch.setattr(Group, "seal", lose_reply)
+    await d.node.drop_range(b"k", force=force)
+    assert created
+    assert await d.node.propose(b"k", b"k:1") == 1
+
+
 @simulated
 async def test_broken_ranges_can_be_dropped(fleet):
     a, _, c = await start(fleet, 3)
