@@ -7,7 +7,7 @@ import cbor2
 import pytest
 import trio
 
-from multiraft import OutcomeUnknown
+from multiraft import NoLeader, OutcomeUnknown
 from multiraft.cluster.range_list import HOT
 from multiraft.ranges import (
     LockLost,
@@ -211,6 +211,22 @@ async def test_a_caller_that_stalls_after_taking_a_lock_does_not_adopt_the_next_
             pytest.fail("two holders")
     second.stop(power_lost=False)
     assert others
+
+
+@simulated
+async def test_a_lock_is_released_if_reading_its_fence_fails(fleet, monkeypatch):
+    async def failing(*arguments):
+        sent.append(arguments)
+        if len(sent) == 3:
+            raise NoLeader("after the write")
+        return await request(*arguments)
+
+    db = (await spread(fleet))[0].server
+    request, sent = db._backend.request, []
+    monkeypatch.setattr(db._backend, "request", failing)
+    with pytest.raises(NoLeader, match="after the write"):
+        await db.lock(b"h", ttl=1000).__aenter__()
+    assert await pairs(db.scan()) == []
 
 
 @simulated

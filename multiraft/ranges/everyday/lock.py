@@ -10,8 +10,10 @@ import os
 import random
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
+from multiraft.errors import MultiraftError
 from multiraft.ranges import keys
 from multiraft.ranges.backend import Backend
 from multiraft.ranges.everyday.lease import Lease
@@ -92,6 +94,15 @@ class Lock(Lease):
     async def _take(self) -> bool:
         if not await self._extend([(PUT, self._key, self._holder)], self._free):
             return False
+        try:
+            return await self._read_fence()
+        except MultiraftError:
+            with suppress(MultiraftError):  # if this fails too, the lease expires
+                if await self._read_fence():
+                    await self._release()
+            raise
+
+    async def _read_fence(self) -> bool:
         # One read gives both: after a pause here, the version alone could be the next holder's.
         holder, fence, _ = await self._read()
         if holder != self._holder:
