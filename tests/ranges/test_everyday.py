@@ -19,6 +19,7 @@ from multiraft.ranges import (
 )
 from multiraft.ranges.backup import pins, snapshots
 from multiraft.ranges.everyday import bulk
+from multiraft.ranges.model.standard import ttl_ms
 from multiraft.ranges.transactions import reads
 from tests.ranges.hosts import FUNCTIONS, add, listed, push, reshape, until
 from tests.ranges.simulated_cluster import outcome_of, simulated
@@ -302,3 +303,8 @@ async def test_get_many_limits_the_total_of_all_ranges(fleet, monkeypatch):
     monkeypatch.setattr(reads, "RESULT_BYTES_MAX", 100)
     assert await db.get_many([b"a", b"y"]) == [bytes(60), None]
     assert isinstance(await outcome_of(db.get_many([b"a", b"z"])), TransactionTooLarge)
+
+
+def test_the_error_for_a_huge_ttl_names_the_limit():
+    with pytest.raises(ValueError, match="below 4,611,686,018,427,387 seconds"):
+        ttl_ms(1e30)

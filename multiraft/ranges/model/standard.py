@@ -24,7 +24,7 @@ def ttl_ms(ttl: float) -> int:
     if isinstance(ttl, bool) or not isinstance(ttl, (int, float)):
         raise TypeError(f"ttl must be a number of seconds, not {type(ttl).__name__}")
     if not 0 < ttl < TIME_MAX // 2000:
-        raise ValueError(f"ttl must be a positive, finite number of seconds, not {ttl!r}")
+        raise ValueError(f"ttl must be positive and below {TIME_MAX // 2000:,} seconds, not {ttl!r}")
     return math.ceil(ttl * 1000)
 
 
