@@ -250,3 +250,20 @@ async def test_a_move_does_not_wait_again_for_a_host_that_has_long_been_unreacha
     row, group = router.table.groups[GROUP], router.host.groups[GROUP]
     busy = Reconciler(router, lambda _: None)._busy_at(row, group, Step(remove=(3,)), {})
     assert (busy is not None) == waits
+
+
+@pytest.mark.parametrize(
+    ("removed", "member", "expected"), [(True, 9, "give up"), (None, 9, "join"), (True, 1, "join")]
+)
+async def test_a_blank_replica_is_given_up_once_removed_and_unlisted(
+    removed: bool | None, member: int, expected: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    router = first_host("AAAA")
+    group = router.host.groups[GROUP]
+    group.members.clear()
+    group.leader, group.removed, group.member_id = None, removed, member
+    monkeypatch.setattr(Reconciler, "_give_up", lambda *_: Later.of("give up"))
+    monkeypatch.setattr(Reconciler, "_join", lambda *_: Later.of("join"))
+    job = Reconciler(router, lambda _: None)._job(GROUP)
+    assert job is not None
+    assert await job() == expected
