@@ -34,7 +34,7 @@ class _Copy:
 
     def __init__(self, db: Database, saved: SavedItems, *, overwrite: bool, dry_run: bool) -> None:
         self._db, self._saved, self._overwrite, self._dry_run = db, saved, overwrite, dry_run
-        self.restored = self.existing = self.expired = 0
+        self.restored = self.existing = self.expired = self.lock_keys = 0
         self.first: list[str] = []
         self._calls: list[tuple[Any, ...]] = []
         self._load = 0.0
@@ -42,8 +42,10 @@ class _Copy:
         self._now_ms = db.now_ms()
 
     def add(self, key: bytes, head: Head) -> None:
-        is_lock = head.value.startswith(HOLDER) or (head.expires and key.endswith(LEASE))
-        if is_lock or 0 < head.expires <= self._now_ms:
+        if head.value.startswith(HOLDER) or (head.expires and key.endswith(LEASE)):
+            self.lock_keys += 1
+            return
+        if 0 < head.expires <= self._now_ms:
             self.expired += 1
             return
         for arguments, size in self._saved.parts(key, head, overwrite=self._overwrite):
@@ -119,10 +121,11 @@ def _report(copy: _Copy, *, dry_run: bool, as_json: bool) -> None:
                 "restored": copy.restored,
                 "existing": copy.existing,
                 "expired": copy.expired,
+                "lock_keys": copy.lock_keys,
             }
         )
         return
-    if not (copy.restored or copy.existing or copy.expired):
+    if not (copy.restored or copy.existing or copy.expired or copy.lock_keys):
         print("the backup has no such keys")
         return
     print(f"{'would restore' if dry_run else 'restored'} {count(copy.restored, 'key')}")
@@ -132,5 +135,7 @@ def _report(copy: _Copy, *, dry_run: bool, as_json: bool) -> None:
         print(f"  and {copy.restored - NAMED_MAX:,} more")
     if copy.existing:
         print(f"skipped {count(copy.existing, 'existing key')}; --overwrite replaces those")
+    if copy.lock_keys:
+        print(f"skipped {count(copy.lock_keys, 'lock key')}; locks are not restored")
     if copy.expired:
         print(f"skipped {count(copy.expired, 'expired key')}")

@@ -93,6 +93,7 @@ def test_a_live_restore_brings_back_only_what_is_missing(store, cli, tmp_path):
 
     def restore(*options):
         found = json.loads(cli("restore", tmp_path / "next", "--live", "--prefix", "u/", "--json", *options))
+        assert (found["expired"], found["lock_keys"]) == (0, 2)
         return found["restored"], found["existing"]
 
     db, client, *_ = store
@@ -102,7 +103,8 @@ def test_a_live_restore_brings_back_only_what_is_missing(store, cli, tmp_path):
     db.delete(b"u/deleted")
     db.call(lease, b"u/lease", b"x", 10**9)
     client.zadd("u/list\0", {"a": 1})
-    cli("backup", tmp_path / "next", "--base", tmp_path / "full", token="admin")
+    with db.lock(b"u/lock", ttl=1000):
+        cli("backup", tmp_path / "next", "--base", tmp_path / "full", token="admin")
     before = state()
     db.clear()
     db.put_many({b"u/kept": b"new", b"u/list": LOADING})
