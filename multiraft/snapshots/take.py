@@ -141,6 +141,8 @@ class Snapshots:
                 self._enqueue(group)
             if durable:
                 return  # only a sync says where it stands on disk, and so how much of the tail may go
+        if durable and id(group.machine) in self._host.pool.queues:
+            return  # `applied_index` might wait for the machine's current call; a later tick tries again
         if group.raft.first_index <= group.snapshot_index and group not in self._writing:
             point = group.log.snapshot_point
             stands = group.machine.applied_index if durable else point.index

@@ -104,6 +104,30 @@ async def test_calls_of_one_group_never_overlap(tmp_path):
         assert all("sync" in group.machine.calls for group in groups)
 
 
+async def test_a_full_disk_does_not_read_applied_index_during_a_query(tmp_path):
+    class Durable(Watched):
+        snapshot_on_demand = True
+
+        @property
+        def applied_index(self):
+            self.calls.append("applied_index")
+            return 0
+
+    gate = threading.Event()
+    async with open_host(config(tmp_path, 2), lambda _: Durable()) as host:
+        group, snapshots = await host.create_group(1), host._scheduler._snapshots
+        await group.propose(b"x")
+        await group.snapshot()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(group.query, gate)
+            await until(lambda: "query" in group.machine.calls and not snapshots.busy)
+            snapshots.make_room(group)
+            gate.set()
+        assert group.machine.calls[-1] == "query"
+        snapshots.make_room(group)
+        assert group.machine.calls[-1] == "applied_index"
+
+
 async def test_machines_of_a_shared_store_stay_on_one_thread(tmp_path):
     class Store:
         batch = nullcontext
