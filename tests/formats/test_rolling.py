@@ -18,7 +18,6 @@ import redis
 
 from multiraft import sync
 from multiraft.cli.ports import free_ports
-from multiraft.kv.types import strings
 from tests.formats.test_releases import WITH_CLUSTERS, WITH_DATABASE
 
 pytestmark = pytest.mark.slow
@@ -38,6 +37,13 @@ def source(tmp_path, release):
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(tmp_path / "old")
     return tmp_path / "old"
+
+
+def increment(tx):
+    totals = [int(tx.get(key)) + 1 for key in COUNTERS]
+    for key, total in zip(COUNTERS, totals, strict=True):
+        tx.put(key, b"%d" % total)
+    return totals
 
 
 def eventually(attempt):
@@ -104,7 +110,7 @@ class Hosts:
         with sync.connect(self.http) as db:
             while not stop.wait(0.01):
                 total += 1
-                assert db.batch([(strings.add, key, 1) for key in COUNTERS]) == [total, total]
+                assert db.transact(increment) == [total, total]
         return total
 
     def use_database(self, n):

@@ -4,6 +4,7 @@ import json
 import threading
 import traceback
 import uuid
+from contextlib import suppress
 from email.mime.text import MIMEText
 from random import Random
 
@@ -13,6 +14,7 @@ import trio
 from multiraft import StorageFailed
 from multiraft.admin import metrics
 from multiraft.ranges import Abort, FunctionFailed, Item, TransactionTooLarge, function, open_database
+from multiraft.ranges.machine.keyspace import ReadFailed
 from multiraft.ranges.machine.watchdog import Interrupted, Watchdog
 from multiraft.ranges.model import commands, effects
 from multiraft.ranges.model.outcomes import Rejected
@@ -52,7 +54,13 @@ def spin(item):
         item.fields.scan(limit=1)
 
 
+def swallow_a_failed_read(_):
+    with suppress(BaseException):
+        raise ReadFailed(StorageFailed("a damaged file"))
+
+
 MISTAKES = {
+    "swallowed": swallow_a_failed_read,
     "recursion": lambda _: json.loads("[" * 200_000),
     "memory": lambda _: bytes(1 << 60),
     "exit": lambda _: throw(SystemExit()),
@@ -165,12 +173,12 @@ async def test_a_mistake_fails_only_its_own_call(tmp_path):
                     nursery.start_soon(db.call, add, b"y", 1)
                     error = await outcome_of(way(which))
                 assert isinstance(error, FunctionFailed), which
-                if which not in ("result", "private", "abort"):
+                if which not in ("result", "private", "abort", "swallowed"):
                     assert "in make_mistake" in "".join(traceback.format_exception(error)), which
         assert "timeout_s" in str(error)
-        assert await db.batch([(add, b"a", 0), (add, b"y", 0), (listed, b"z")]) == [0, 40, [b"kept"]]
+        assert await db.batch([(add, b"a", 0), (add, b"y", 0), (listed, b"z")]) == [0, 44, [b"kept"]]
         page = (await metrics.answer(db.cluster.host, ""))[0].decode()
-        assert 'multiraft_function_failures_total{function="wrong read"} 10.0' in page
+        assert 'multiraft_function_failures_total{function="wrong read"} 11.0' in page
         assert 'multiraft_function_failures_total{function="add"} 0.0' in page
 
 

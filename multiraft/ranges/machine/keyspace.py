@@ -71,6 +71,13 @@ class _PinnedRows:
 class ReadFailed(BaseException):
     """Carries a storage error through a function. If that caught it, this replica would diverge."""
 
+    count = 0
+    """Of this process, so that the runner notices one that a function has swallowed."""
+
+    def __init__(self, error: StorageFailed) -> None:
+        super().__init__(error)
+        ReadFailed.count += 1
+
 
 @attrs.define
 class _StoredFields:

@@ -16,6 +16,7 @@ from typing import Any, Final
 import attrs
 import trio
 
+from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import ReadFailed
 from multiraft.ranges.machine.watchdog import TICKS_MIN, Interrupted, Watchdog
 from multiraft.ranges.model.errors import TRACEBACK, Abort
@@ -85,7 +86,7 @@ class Runner:
         name, key, watchdog, began = function.name, item.key, self._watchdog, perf_counter()
         if self._slow_until and self._slow_until.get(name, 0.0) > began:
             raise Rejected(SLOW)
-        usage = self.usage[name]
+        usage, failed_reads = self.usage[name], ReadFailed.count
         usage.calls += 1
         try:
             try:
@@ -94,6 +95,8 @@ class Runner:
                 else:
                     limit_s = min(function.timeout_s, self.limit_s)
                     result = watchdog.run(function.run, item, arguments, limit_s)
+                if ReadFailed.count != failed_reads:
+                    raise StorageFailed("a read failed while the function ran")
                 if item._touched is not None:
                     item._touch(())  # the function may have swallowed `OverLimit`
                 if type(item._expires_ms) is not int or type(item._written_bytes) is not int:
