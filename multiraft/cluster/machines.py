@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
 from itertools import chain
 from typing import Any, Final, NamedTuple, cast
 
@@ -86,15 +85,18 @@ class NotMine:
 
 
 NOT_MINE: Final = NotMine()
+_KEYED_START: Final = bytes((LIST << 5 | 3 + len(Token._fields), FORMAT_KEYED))
 
 
-def check_format(data: bytes, newest: int = FORMAT) -> None:
+def check_format(data: bytes) -> None:
     """Raises: ProposalDropped: it is no list that begins with `FORMAT`, as all that a cluster proposes."""
-    if len(data) < 2 or data[0] >> 5 != LIST or not FORMAT <= data[1] <= newest:
+    if len(data) < 2 or data[0] >> 5 != LIST or data[1] != FORMAT:
         raise ProposalDropped("this group is managed by a cluster; use `Cluster.propose()`")
 
 
-_check_keyed: Final = partial(check_format, newest=FORMAT_KEYED)
+def _check_keyed(data: bytes) -> None:
+    if data[:2] != _KEYED_START:
+        check_format(data)
 
 
 class Directory(StateMachine):
