@@ -2,7 +2,7 @@ import cython
 
 @cython.final
 cdef class SharedState:
-    cdef public bint _in_batch, write_through
+    cdef public bint _in_batch, _is_long, write_through
     cdef public Py_ssize_t _staged_bytes
     cdef public dict writes, field_writes, _staged, _machines
     cdef public list abandoned, _after_write

@@ -130,6 +130,8 @@ class SharedState:
         self._staged_lock = threading.Lock()
         self._in_batch = self.write_through = False
         """`write_through`: nothing may stay staged at the end of this batch."""
+        self._is_long = False
+        """This batch has applied a large effect. Writing it takes as long again, so a later pass does."""
         self._failure: StorageFailed | None = None
         self._format_lock = threading.Lock()
         cleaner.resume()
@@ -164,7 +166,7 @@ class SharedState:
     def __enter__(self) -> None:
         """Begin a batch. Outside one, `stage` writes at once."""
         assert not self._in_batch, "batches do not nest"
-        self._in_batch = True
+        self._in_batch, self._is_long = True, False
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         self._in_batch = False
@@ -173,8 +175,9 @@ class SharedState:
         elif (
             self.write_through
             or self._failure is not None
-            or len(self._staged) >= BEHIND_ROWS
-            or self._staged_bytes >= BEHIND_BYTES
+            or (
+                not self._is_long and (len(self._staged) >= BEHIND_ROWS or self._staged_bytes >= BEHIND_BYTES)
+            )
         ):
             self.write_back()
 
@@ -187,6 +190,7 @@ class SharedState:
             self.writes |= rows
             self._after_write.append(delete)
             self.write_through = True
+        self._is_long = len(self.writes) > STAGED_ROWS_MAX >= len(self._staged)
         size = 0
         for row, value in self.writes.items():
             size += len(row) if value is None else len(row) + len(value)
@@ -197,7 +201,7 @@ class SharedState:
                 self._machines[machine] = machine.seen
         self.writes = {}
         self.field_writes.clear()
-        if not self._in_batch or len(self._staged) > STAGED_ROWS_MAX:
+        if not self._in_batch or (len(self._staged) > STAGED_ROWS_MAX and not self._is_long):
             self.write_back()
 
     def roll_back(self) -> None:
