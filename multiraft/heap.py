@@ -2,23 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import cache
+from typing import Any, Final
+
+KEPT_BYTES: Final = 2 << 20
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 
 
 @cache
-def _malloc_trim() -> Callable[[int], int] | None:
+def _glibc() -> Any:
     try:
         import ctypes
 
-        trim = ctypes.CDLL(None).malloc_trim
+        libc = ctypes.CDLL(None)
+        libc.malloc_trim.argtypes = [ctypes.c_size_t]
     except (ImportError, OSError, AttributeError):  # another C library
         return None
-    trim.argtypes = [ctypes.c_size_t]
-    return trim
+    return libc
+
+
+def fix_thresholds() -> None:
+    """Have larger blocks than `KEPT_BYTES` returned when they are freed.
+
+    By default glibc raises both limits with the largest block that it has seen. Each thread's arena then
+    keeps up to 64 MiB at its end, which `trim_heap` does not reach.
+    """
+    if (libc := _glibc()) is not None:
+        libc.mallopt(M_TRIM_THRESHOLD, KEPT_BYTES)
+        libc.mallopt(M_MMAP_THRESHOLD, KEPT_BYTES)
 
 
 def trim_heap() -> None:
     """Takes some milliseconds, without the GIL."""
-    if (trim := _malloc_trim()) is not None:
-        trim(0)
+    if (libc := _glibc()) is not None:
+        libc.malloc_trim(0)

@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from multiraft.heap import trim_heap
+from multiraft.heap import fix_thresholds, trim_heap
 from multiraft.system import resident_bytes
 
 GROWTH_BYTES: Final = 24 << 20
@@ -17,6 +17,7 @@ SETTLED_S: Final = 10.0
 
 async def trim_after_growth() -> None:
     """Trim the heap whenever the process has grown, and once more when it has stopped growing."""
+    fix_thresholds()
     lowest, grew_at = resident_bytes(), None
     while True:
         await trio.sleep(QUIET_S if grew_at is None else BUSY_S)
