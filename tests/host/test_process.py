@@ -200,6 +200,18 @@ def test_collections_skip_groups_and_their_state_but_free_closed_connections(man
     assert freed() is None
 
 
+def test_many_connections_are_frozen_only_if_they_last(many):
+    for looks, is_frozen in ((3, False), (3, False), (20, True)):
+        connections = [Node()]
+        connections[0].parts = [[] for _ in range(process.UNFROZEN_OBJECTS + 1)]
+        freed = weakref.ref(connections[0])
+        for _ in range(looks):
+            many.look()
+        connections.clear()
+        many.look()
+        assert (freed() is not None) == is_frozen
+
+
 def test_frozen_garbage_is_freed_when_the_heap_outgrows_the_groups(many):
     freed = weakref.ref(many.groups.pop())
     many.groups += [None] * 20_000
