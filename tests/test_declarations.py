@@ -34,6 +34,7 @@ COROUTINES = {
         "_end_holds",
         "_coordinate",
         "_route",
+        "_run_job",
         "_send_gated",
         "_settle",
         "request",

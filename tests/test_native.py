@@ -34,6 +34,18 @@ def test_cbor_round_trip(value):
     assert repr(native.loads(encoded)) == repr(plain.loads(encoded))
 
 
+@thorough
+@given(st.dictionaries(st.sampled_from([*EDGES, True, "a"]), values, max_size=3))
+@example({0: 5, 30: [None]})
+def test_maps_with_integer_keys(value):
+    encoded = plain.dumps(value)
+    assert native.dumps(value) == encoded
+    assert native.try_dumps(value) in (None, cbor2.dumps(value, canonical=True))
+    assert repr(native.try_loads(encoded, 8, True)) in ("None", repr(plain.loads(encoded)))
+    assert native.try_loads(encoded, 8) is None
+    assert all(native.try_loads(encoded[:at], 8, True) is None for at in range(len(encoded)))
+
+
 def test_values_around_the_ends_of_the_buffers():
     for size in (*range(2020, 2060), *range(119_970, 120_010)):
         value = [bytes(size), 2**64 - 1, "é"]

@@ -18,9 +18,14 @@ from websockets.sync.client import connect as websocket
 from multiraft import HostClosed, aio, sync
 from multiraft.admin import memory
 from multiraft.ranges import connect
+from multiraft.ranges.model.spans import EVERYTHING
 from multiraft.ranges.remote import frames
+from multiraft.ranges.transactions import coordinator
+from multiraft.ranges.transactions.attempt import Attempt
 from tests.clients.forms import server
 from tests.ranges.hosts import add, pending, until
+from tests.ranges.simulated_cluster import outcome_of
+from tests.ranges.test_contention import bump, together
 
 pytestmark = [pytest.mark.slow, pytest.mark.timing]
 
@@ -269,3 +274,67 @@ async def test_locks_end_with_their_client(tmp_path, monkeypatch, has_websocket)
         with suppress(HostClosed):
             await db.transact(body, count())
         assert (freed, await local.get(b"a")) == ([True], b"a conflict")
+
+
+async def test_the_gets_and_the_end_of_a_transaction_need_no_tasks(host, monkeypatch):
+    async with connect([host.address], attempt_s=600) as db:
+        await db.put(b"b", b"1")
+        await db.put(b"y", b"1")
+        monkeypatch.setattr(host.service, "run", None)
+        assert await db.transact(bump, (b"b", b"y")) == 2
+
+
+def test_a_stamp_can_name_the_anchor(host):
+    with plain(host) as client:
+        stamp, barred = [*client.stamp(), b"z"], [*client.stamp(), b"z"]
+        write = "write", [["add", b"a", 1], ["add", b"z", 2]], []
+        assert client.ask(*write, stamp) == client.ask(*write, stamp) == [1, 2]
+        assert client.ask("settle", b"a", stamp) == client.ask("settle", b"z", stamp[:2]) == [1, 2]
+        assert (client.ask("settle", b"a", barred), client.ask(*write, barred)) == ([], "OutcomeUnknown")
+        for rest, error in (([b""], "ValueError"), ([5], "TypeError"), ([b"z", b"z"], "ValueError")):
+            assert client.ask(*write, client.stamp() + rest) == error
+    assert host.call(host.db.get_many, [b"a", b"z"]) == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("form", ["batch", "transact", "locking"])
+async def test_a_busy_key_that_comes_second_becomes_the_anchor(host, monkeypatch, form):
+    async def commit(attempt, calls, reads, token):
+        anchors.append((attempt.anchor, token.anchor))
+        return await real(attempt, calls, reads, token)
+
+    async def body(tx, key):
+        await bump(tx, [key])
+        tx.call(add, b"z", 1)
+
+    anchors, real, keys = [], Attempt.commit, [b"c", b"d", b"e"]
+    monkeypatch.setattr(Attempt, "commit", commit)
+    monkeypatch.setattr(coordinator, "OPTIMISTIC_ATTEMPTS", 0 if form == "locking" else 3)
+    async with connect([host.address]) as db:
+        for key in keys:
+            await (db.batch([(add, key, 1), (add, b"z", 1)]) if form == "batch" else db.transact(body, key))
+            assert await db.get(b"z")
+        assert [await db.get(key) for key in (*keys, b"z")] == [b"1", b"1", b"1", b"3"]
+    assert anchors == [(key, key) for key in (keys if form == "locking" else [b"c", b"z", b"z"])]
+
+
+async def test_transactions_that_read_their_hot_key_second_share_commits(host):
+    before = (convoys := host.db._local.coordinator.convoys).shared
+    async with connect([host.address]) as db:
+        totals = await together(*(db.transact(bump, (b"f%d" % n, b"x")) for n in range(30)))
+    assert sorted(totals) == [*range(1, 31)]
+    assert convoys.shared > before
+
+
+@pytest.mark.parametrize("how", ["cancel", "disconnect"])
+async def test_a_batch_is_dropped_when_its_caller_has_gone(tmp_path, how):
+    async with server(tmp_path) as (address, local, _), connect([address]) as db:
+        await db.put(b"a", b"0")
+        (pause := local._local.sender.replicas.pause).begin(EVERYTHING)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(outcome_of, db.batch([(add, b"a", 1), (add, b"z", 1)]))
+            await until(lambda: pause.held)
+            (nursery.cancel_scope.cancel if how == "cancel" else db._backend._hosts().close)()
+        await until(lambda: not pause.held[0].args[-1].requests[0].waiter.listening)
+        pause.end(EVERYTHING)
+        await until(lambda: not local._local.sender.batcher.pending_bytes)
+        assert await local.get_many([b"a", b"z"]) == [b"0", None]

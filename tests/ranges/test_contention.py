@@ -4,10 +4,10 @@ import pytest
 import trio
 
 from multiraft import OutcomeUnknown
-from multiraft.ranges import Abort, Conflict, function
+from multiraft.ranges import Abort, Conflict, TransactionTooLarge, function
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.transactions import convoy
-from tests.ranges.hosts import FUNCTIONS, add, lease, listed, pending, push
+from tests.ranges.hosts import FUNCTIONS, add, lease, listed, misbehave, pending, push
 from tests.ranges.simulated_cluster import outcome_of, simulated
 
 pytestmark = pytest.mark.slow
@@ -214,3 +214,123 @@ async def test_a_queued_lock_is_dropped_when_its_caller_has_gone(fleet):
         await trio.sleep(0.1)
     await trio.sleep(0.3)
     assert not any(each.locks for each in pending(leader.server))
+
+
+async def later(seconds, job):
+    await trio.sleep(seconds)
+    return await job
+
+
+@simulated
+async def test_a_rider_can_leave_while_another_of_its_reads_waits_for_its_turn(fleet):
+    db = await hot_database(fleet)
+    with trio.fail_after(1):
+        found = await db.transact(lambda tx: together(tx.get(b"a"), later(1e-5, tx.scan(b"x", b"y"))))
+    assert found == [b"0", []]
+
+
+@simulated
+async def test_a_rider_that_has_left_does_not_deadlock_with_its_round(fleet):
+    db = await hot_database(fleet)
+
+    async def leaves(tx):
+        await tx.get(b"a")
+        await tx.scan(b"b", b"c")
+        await bump(tx)
+        tx.put(b"z", b"7")
+
+    async def stays(tx):
+        await bump(tx)
+        await later(0.08, tx.get(b"z"))
+
+    with trio.fail_after(1):
+        await together(db.transact(leaves), later(1e-4, db.transact(stays)), later(2e-4, db.transact(bump)))
+    assert await db.get(b"a") == b"3"
+
+
+@pytest.mark.parametrize("body_s", [0.06, 0.3])
+@simulated
+async def test_slow_readers_of_a_hot_key_do_not_run_one_at_a_time(fleet, body_s):
+    db = await hot_database(fleet)
+
+    async def read(tx):
+        await tx.get(b"a")
+        await trio.sleep(body_s)
+
+    with trio.fail_after(2):
+        assert await together(*(later(n / 125, db.transact(read)) for n in range(100))) == [None] * 100
+
+
+@simulated
+async def test_a_burst_of_slow_writers_waits_for_a_limited_time(fleet):
+    db = await hot_database(fleet)
+
+    async def write(tx):
+        await bump(tx)
+        await trio.sleep(0.1)
+
+    with trio.fail_after(3):
+        found = await together(*(db.transact(write) for _ in range(60)))
+    assert {*map(type, found)} == {Conflict, type(None)}
+    assert found.count(None) == int(await db.get(b"a"))
+
+
+@pytest.mark.parametrize("reads", [True, False])
+@simulated
+async def test_an_unavailable_range_does_not_stall_a_hot_key_of_another(fleet, reads):
+    near, far = await fleet.start(2, [b"m"], functions=FUNCTIONS)
+    await fleet.place(near.node.router.ranges.find(b"z").group, far)
+    await (db := near.server).put(b"z", b"0")
+    far.stop(power_lost=True)
+    await trio.sleep(5)
+
+    async def both(tx):
+        await bump(tx, (b"a", b"z") if reads else (b"a",))
+        tx.put(b"z", b"")
+
+    async def repeat(body):
+        while True:
+            await trio.sleep(0.05)
+            await outcome_of(db.transact(body))
+
+    with trio.move_on_after(7):
+        await together(*(repeat(bump) for _ in range(6)), later(0.3, repeat(both)), later(0.3, repeat(both)))
+    assert int(await db.get(b"a")) > 200
+
+
+@simulated
+async def test_too_large_is_not_reported_before_the_write_that_caused_it(fleet):
+    db = await hot_database(fleet)
+
+    async def large(tx):
+        if await tx.get(b"a") == b"1":
+            tx.call(misbehave, b"a", "large")
+
+    async def look():
+        return type(await outcome_of(db.transact(large))), await db.get(b"a")
+
+    async def lingers(tx):
+        await tx.get(b"a")
+        await trio.sleep(0.2)
+
+    found = await together(db.transact(bump), later(1e-4, look()), later(2e-4, db.transact(lingers)))
+    assert found[1] == (TransactionTooLarge, b"1")
+
+
+@simulated
+async def test_impatient_callers_that_retry_at_once_do_not_stop_the_commits(fleet):
+    db = (await fleet.start(2, [b"m"], functions=FUNCTIONS))[-1].server
+    fleet.latency_s = 0.01
+
+    async def caller():
+        while True:
+            with trio.move_on_after(0.3):
+                await outcome_of(db.transact(bump, (b"a", b"z")))
+
+    totals = []
+    for callers in (2, 60):
+        with trio.move_on_after(2):
+            await together(*(caller() for _ in range(callers)))
+        (total,) = {*await db.get_many([b"a", b"z"])}
+        totals.append(int(total))
+    assert totals[1] - totals[0] > totals[0] / 2 > 2

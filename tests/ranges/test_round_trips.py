@@ -1,13 +1,18 @@
 """What shares an entry or a pass: waves of writes, and reads between the writes of a Redis pipeline."""
 
+from itertools import permutations
+
 import pytest
 import trio
 
+from multiraft.host.calls import Later
 from multiraft.kv.redis import session as sessions
 from multiraft.kv.redis.server import Server
-from multiraft.kv.types import FUNCTIONS
+from multiraft.kv.types import FUNCTIONS, strings
+from multiraft.ranges.requests import entry_waves
 from multiraft.ranges.requests.waves import HOLD_S
 from tests.ranges.simulated_cluster import outcome_of, simulated
+from tests.ranges.test_contention import together
 
 pytestmark = pytest.mark.slow
 
@@ -108,3 +113,38 @@ async def test_a_stalled_range_delays_other_writes_once_and_reads_never(fleet):
             delays.append(await time_of(db.put(b"a", b"")) // HOLD_S)
         nursery.cancel_scope.cancel()
     assert delays == [1, 0, 0]
+
+
+@pytest.mark.parametrize("is_busy", [True, False])
+@simulated
+async def test_entries_of_transactions_wait_for_each_other_only_on_a_busy_host(fleet, monkeypatch, is_busy):
+    db = (await fleet.start(1, (b"m",), functions=FUNCTIONS))[0].server
+    await db.put(b"a", b"0")
+    if is_busy:
+        monkeypatch.setattr(entry_waves, "BUSY_LATE_S", 0)
+    waves = db._local.sender.proposer.waves
+
+    def transfer(n):
+        return db.batch([(strings.add, b"a%d" % n, 1), (strings.add, b"z%d" % n, -1)])
+
+    with trio.fail_after(entry_waves.HOLD_S):
+        assert await together(*map(transfer, range(100))) == [[1, -1]] * 100
+    await trio.sleep(1)
+    assert (waves._in_flight, waves._held) == (set(), [])
+    waves._in_flight.update(Later() for _ in range(entry_waves.IN_FLIGHT_MIN))  # as to a stalled range
+    assert round(await time_of(transfer(0)) / entry_waves.HOLD_S) == is_busy
+    assert await time_of(transfer(1)) < entry_waves.HOLD_S / 2
+
+
+@simulated
+async def test_a_read_of_two_ranges_takes_one_round_trip_and_is_never_behind(fleet):
+    hosts = await fleet.start(3, (b"m",), functions=FUNCTIONS)
+    for group in [*hosts[0].node.router.table.groups]:
+        await fleet.place(group, *hosts)
+    fleet.latency_s, fleet.jitter_s = TRIP_S / 2, 0.0
+    for writer, reader in permutations([each.server for each in hosts], 2):
+        await trio.sleep(1)
+        assert await time_of(reader.get_many([b"a", b"z"])) < 1.5 * TRIP_S
+        for value in (b"1", b"2", None):
+            await (writer.put(b"z", value) if value else writer.delete(b"z"))
+            assert await reader.get_many([b"a", b"z"]) == [None, value]

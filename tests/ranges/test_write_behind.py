@@ -11,6 +11,7 @@ from multiraft.errors import StorageFailed
 from multiraft.kv.types import FUNCTIONS
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.functions import by_name
+from multiraft.ranges.state import shared
 from multiraft.ranges.state.cleaner import Cleaner
 from multiraft.ranges.state.shared import BEHIND_BYTES, BEHIND_ROWS, SharedState
 from multiraft.testing.simulator.rows import RowDisk
@@ -142,3 +143,15 @@ async def test_acknowledged_writes_survive_power_cuts_around_compactions_splits_
     assert host._machines.state._staged
     await trio.sleep(5)
     assert not host._machines.state._staged, "an idle host writes back too"
+
+
+def test_cached_rows_follow_writes_of_any_size_and_are_bounded(machines, monkeypatch):
+    monkeypatch.setattr(shared, "HEADS_MAX", 3)
+    machine, random, values = machines(1), Random(1), {}
+    for _ in range(300):
+        key = random.choice([b"a", b"b", b"c", b"d", b"e"])
+        assert ask(machine, "get", key) == values.get(key)
+        values[key] = random.randbytes(random.choice([1, 2, shared.HEAD_BYTES_MAX]))
+        put(machine, key, values[key])
+        machines.write_back()
+        assert sum(map(len, machines.state._heads.values())) < 3 * 12

@@ -2,7 +2,6 @@
 
 from functools import partial
 
-import attrs
 import trio
 
 from multiraft.errors import OutcomeUnknown
@@ -216,7 +215,7 @@ def locking_reads_are_always_exclusive(patch):
 def prepare_takes_no_shared_locks(patch):
     def add_lock(real, pending, lock):
         points = {key: True for key, exclusive in lock.footprint.points.items() if exclusive}
-        real(pending, attrs.evolve(lock, footprint=Footprint(points, lock.footprint.spans)))
+        real(pending, lock.holding(Footprint(points, lock.footprint.spans), lock.intents))
 
     wrap(patch, Pending, "add_lock", add_lock)
 
@@ -225,7 +224,7 @@ def prepare_takes_no_shared_locks(patch):
 @without("GapLocks", scenes.write_skew, scan=True)
 def scans_lock_no_spans(patch):
     def add_lock(real, pending, lock):
-        real(pending, attrs.evolve(lock, footprint=Footprint(lock.footprint.points)))
+        real(pending, lock.holding(Footprint(lock.footprint.points), lock.intents))
 
     wrap(patch, Pending, "add_lock", add_lock)
 

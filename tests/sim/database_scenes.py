@@ -10,7 +10,7 @@ from multiraft.ranges.model.commands import PREPARE, RESOLVE, WRITE
 from multiraft.ranges.requests.housekeeping import ABANDONED_S, INTERVAL_S
 from multiraft.ranges.requests.queue import ABORT_S
 from multiraft.ranges.transactions import coordinator
-from multiraft.ranges.transactions.attempt import Work
+from multiraft.ranges.transactions.work import Work
 from tests.sim.database_backups import backups
 from tests.sim.database_clients import add
 from tests.sim.database_stage import expect

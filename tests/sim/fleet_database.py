@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from multiraft.errors import OutcomeUnknown
-from multiraft.ranges.requests import housekeeping, proposer
+from multiraft.ranges.requests import entry_waves, housekeeping, proposer
 from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.state.rows import KEY_AT
 from multiraft.ranges.transactions import coordinator, transaction
@@ -62,6 +62,9 @@ class DatabaseFleet(StoreFleet):
             patch.setattr(housekeeping, "ABANDONED_S", 0.3)
         if plan.seed % 4 == 2:  # all transactions start with shared locks, and writers upgrade them
             patch.setattr(coordinator, "OPTIMISTIC_ATTEMPTS", 0)
+        if plan.seed % 3 == 0:  # on virtual time no host is ever busy
+            patch.setattr(entry_waves, "BUSY_LATE_S", 0)
+            patch.setattr(entry_waves, "IN_FLIGHT_MIN", 1)
         self._disturb_proposals()
 
     def _disturb_proposals(self):

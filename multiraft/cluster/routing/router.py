@@ -55,6 +55,8 @@ PAUSE_S_MIN: Final = 0.02
 PAUSE_S_MAX: Final = 0.5
 """Between two rounds of asking, while nobody has the group."""
 
+_DEFAULTS: Final = Settings()
+
 
 class _InVain(Exception):
     """No host that was asked has the group, and nothing was done. `row`: where one of them sends us."""
@@ -109,7 +111,7 @@ class Router(Routes):
 
     @property
     def settings(self) -> Settings:
-        return self.table.settings or Settings()
+        return self.table.settings or _DEFAULTS
 
     async def locate(self, key: bytes) -> None:
         """Make sure that `ranges` knows some group for the key."""

@@ -38,6 +38,7 @@ from multiraft.ranges.model.commands import (
     used_keys,
     with_locks,
 )
+from multiraft.ranges.model.effects import put_effect
 from multiraft.ranges.model.functions import PUT, STAGED, AnyFunction
 from multiraft.ranges.model.functions import frees_space as call_frees_space
 from multiraft.ranges.model.item import Effect, Item
@@ -198,7 +199,7 @@ def _commit(
             machine.check_keys(Footprint({token.anchor: False}))
         idempotency.check_unused(keys, token)
         if type(token.results) is int:
-            token = token._replace(results=assemble(pending, id_, RESULTS, token.results))
+            token = token.with_results(assemble(pending, id_, RESULTS, token.results))
     if footprint is not None:
         _admit(machine, pending, footprint, id_)
     is_plain = (
@@ -207,7 +208,7 @@ def _commit(
     puts = _plain_puts(calls) if is_plain else None
     if puts is None:
         results, effects, _ = _run(machine, pending, id_, body, max_bytes, expected)
-    else:  # they cannot fail, and need not load what they replace
+    else:  # without effects, which also gives their changes a shorter row in the history
         results, effects = dumps([None] * len(calls)), []
         for key, value in puts.items():
             keys.put(key, value)
@@ -246,6 +247,14 @@ def _run(
         validate(keys, body.checks)
     if body.evaluation is not None:
         return recorded(keys, pending, id_, body.evaluation, expected)
+    intents = {} if pending.locks is None else pending.intents_of(id_)
+    puts = None if intents or len(body.data) > max_bytes else _plain_puts(calls)
+    if puts is not None:  # they cannot fail, and need not load what they replace
+        effects, size = [], 0
+        for key, value in puts.items():
+            effects.append(put_effect(key, value))
+            size += len(value)
+        return dumps([None] * len(calls)), effects, size
     items: dict[bytes, Item] = {}
     if STAGED in [call[0] for call in calls]:
         calls = [assemble_call(pending, id_, call) if call[0] == STAGED else call for call in calls]
@@ -254,7 +263,6 @@ def _run(
         footprint_of(calls, (), machine.functions)  # stops the replica at an unknown function
     elif keys.switched and not are_built_in(calls):
         raise Rejected(AGAIN, STALE)
-    intents = {} if pending.locks is None else pending.intents_of(id_)
     for call in calls if intents else ():
         if (key := call[1]) in intents and key not in items:
             items[key] = keys.load(key)
@@ -429,7 +437,7 @@ def frees_space(command: Command, functions: Mapping[str, AnyFunction]) -> bool:
             continue
         if type(request) is Body and request.chunk and not any(request.chunk[2:]):
             return False
-        for call in request.calls if type(request) is Body else [(PUT, *request)]:
+        for call in request.calls if isinstance(request, Body) else [(PUT, *request)]:
             if not call_frees_space(call, functions):
                 return False
     return True

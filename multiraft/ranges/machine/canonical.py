@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from typing import Any, Final
 
-import attrs
 import cbor2
 
 from multiraft import native
@@ -66,5 +65,5 @@ def _record(row: bytes) -> bytes:
         lock = Lock.decode(record, 0)
         footprint = Footprint(dict(sorted(lock.footprint.points.items())), lock.footprint.spans)
         intents = [each._replace(fields=dict(sorted(each.fields.items()))) for each in lock.intents]
-        record = attrs.evolve(lock, footprint=footprint, intents=intents).encode()
+        record = lock.holding(footprint, intents).encode()
     return cbor2.dumps([kind, *record])

@@ -203,7 +203,7 @@ class Evaluator:
         if (
             pending is not None
             and pending.locks is not None
-            and ((used := used_keys(body)) is None or any(map(pending.locks.covers, used)))
+            and ((used := used_keys(body)) is None or pending.locks.covers_any(used))
         ):
             footprint = logged_footprint(body)
             for key, guard in guards.items():

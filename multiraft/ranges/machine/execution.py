@@ -44,7 +44,7 @@ def validate(keys: Keyspace, checks: Sequence[Check], *, lock_free: bool = False
     """
     for check in checks:
         if len(check) == 1:
-            if 0 < Timing(*check[0]).deadline <= keys.time:
+            if 0 < tuple.__new__(Timing, check[0]).deadline <= keys.time:
                 raise Rejected(LATE)
             continue
         if len(check) == 2:

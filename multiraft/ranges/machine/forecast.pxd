@@ -1,6 +1,7 @@
 import cython
 
 from multiraft.ranges.machine.keyspace cimport Keyspace
+from multiraft.ranges.model.commands cimport Body, Write, requests_in
 from multiraft.ranges.model.effects cimport Layer, put_effect, unpack
 
 cpdef bint is_predictable(command)
@@ -20,5 +21,5 @@ cdef class Forecast:
     cpdef store(self, effect)
     cpdef bint begin(self, mark, command)
     cpdef bint has_locks(self)
-    cpdef bint refuses(self, body)
+    cpdef bint refuses(self, Body body)
     cpdef bint add(self, id_, request, expected)

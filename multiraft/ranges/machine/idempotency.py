@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 EXPIRED_MAX: Final = 500
 """Rows that one entry deletes."""
+_NONE: Final = dumps(None)
 
 
 def _row(keys: Keyspace, anchor: bytes, key: bytes) -> bytes:
@@ -52,7 +53,8 @@ def remember(keys: Keyspace, token: Token, results: bytes) -> None:
         return
     if not token.digest:
         assert keys.pending is not None
-        keys.pending.own_clients().remember(token.key, token.issued_ms, (dumps(token.results), results))
+        elsewhere = _NONE if token.results is None else dumps(token.results)
+        keys.pending.own_clients().remember(token.key, token.issued_ms, (elsewhere, results))
         return
     keys.allocate_side()
     record = cbor2.dumps((token.digest, token.issued_ms, dumps(token.results), results))

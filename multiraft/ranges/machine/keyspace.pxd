@@ -18,3 +18,4 @@ cdef class Keyspace:
     cpdef load(self, key, now=*)
     @cython.locals(state=SharedState)
     cpdef put(self, key, value, effect=*)
+    cpdef store(self, effect)

@@ -1,5 +1,6 @@
 import cython
 
+from multiraft.ranges.model.locks cimport ConflictIndex, Lock
 from multiraft.ranges.state.shared cimport SharedState
 
 cdef class Receipt:
@@ -9,7 +10,8 @@ cdef class Pending:
     cdef public SharedState _state
     cdef public dict receipts, _by_id
     cdef public list _free
-    cdef public object _prefix, horizon, uuid_horizon, torn, clients, locks, _slots
+    cdef public object _prefix, horizon, uuid_horizon, torn, clients, _slots
+    cdef public ConflictIndex locks
 
     cpdef _store(self, record)
     cpdef _erase(self, slot)
@@ -17,3 +19,11 @@ cdef class Pending:
     cpdef add_receipt(self, id_, anchor, mark, spans, outcomes)
     @cython.locals(receipt=Receipt)
     cpdef drop(self, id_)
+    cpdef own_clients(self)
+    cpdef _index(self, Lock lock)
+    cpdef add_lock(self, Lock lock)
+    cpdef _remove_lock(self, Lock lock)
+    cpdef list locks_of(self, id_)
+    cpdef dict intents_of(self, id_)
+    cpdef dict intent_marks(self, id_)
+    cpdef release(self, id_)

@@ -39,6 +39,10 @@ class Receipt:
     """Not empty in a commit record: where the transaction may still have locks."""
 
 
+def _lock_order(lock: Lock) -> tuple[int, bytes]:
+    return lock.mark, lock.footprint.hull()[0]
+
+
 class Pending:
     """The records of one range.
 
@@ -71,7 +75,7 @@ class Pending:
         self.uuid_horizon = 0
         self.torn: int | None = None
         self.receipts: dict[bytes, Receipt] = {}
-        self.locks: ConflictIndex[Lock] | None = None
+        self.locks: ConflictIndex | None = None
         self.clients: Clients | None = None
         self._by_id: dict[bytes, list[Lock]] = {}
         used = {HORIZONS_SLOT}
@@ -174,7 +178,8 @@ class Pending:
         if not self._by_id[lock.id]:
             del self._by_id[lock.id]
         self.locks = self.locks or None
-        self._state.unlocked.notify(lock.id)
+        if lock.id in self._state.unlocked:
+            self._state.unlocked.notify(lock.id)
 
     def locks_of(self, id_: bytes) -> list[Lock]:
         return [*self._by_id.get(id_, ())]
@@ -184,14 +189,14 @@ class Pending:
         # numbers their changes and field rows, so it must be the same on every replica.
         locks = self.locks_of(id_)
         if len(locks) > 1:
-            locks.sort(key=lambda each: (each.mark, each.footprint.hull()[0]))
+            locks.sort(key=_lock_order)
         return {effect.key: effect for lock in locks for effect in lock.intents}
 
     def intent_marks(self, id_: bytes) -> dict[bytes, int]:
         """For each key, the mark of the attempt's latest intent."""
         if id_ not in self._by_id:
             return {}
-        locks = sorted(self._by_id[id_], key=lambda each: each.mark)
+        locks = sorted(self._by_id[id_], key=_lock_order)
         return {effect.key: lock.mark for lock in locks for effect in lock.intents}
 
     def release(self, id_: bytes) -> None:

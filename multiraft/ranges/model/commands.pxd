@@ -1,6 +1,18 @@
 import cython
 
 from multiraft.ranges.model.effects cimport is_packed
+from multiraft.ranges.model.locks cimport Footprint
+from multiraft.ranges.model.values cimport loads
+
+@cython.final
+cdef class Body:
+    cdef public object data, calls, checks, token, max_bytes, chunk, evaluation
+
+@cython.final
+cdef class Prepare:
+    cdef public object key, now, id, anchor, coordinator, age
+    cdef public Body body
+    cdef public object locks, expected
 
 @cython.final
 cdef class Write:
@@ -11,7 +23,13 @@ cpdef requests_in(command)
 cpdef body_of(calls, checks=*, token=*, max_bytes=*)
 cpdef bint are_built_in(calls)
 cpdef bint has_functions(command)
-cpdef evaluated_body(body, guards, outcome, effects, size)
+@cython.locals(footprint=Footprint, points=dict)
+cpdef Footprint footprint_of(calls, checks, functions)
+@cython.locals(footprint=Footprint, points=dict)
+cpdef Footprint logged_footprint(Body body)
+cpdef list used_keys(Body body)
+cpdef Footprint with_locks(Footprint footprint, locks)
+cpdef evaluated_body(Body body, guards, outcome, effects, size)
 cpdef encode(command, format_=*)
 cpdef _encode_write(Write write, format_)
 cpdef decode(data)
@@ -22,6 +40,8 @@ cpdef _decode_evaluated(data, list fields, bint prepares)
 cpdef _require(bint is_valid)
 @cython.locals(write=Write)
 cpdef _decode_write(list entry, expected)
+@cython.locals(prepare=Prepare)
+cpdef _decode_prepare(list fields, expected)
 cpdef _decode_request(request)
 cpdef _decode_body(data, bint prepares)
 @cython.locals(at=Py_ssize_t)

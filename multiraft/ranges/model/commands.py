@@ -95,7 +95,8 @@ class Evaluation(NamedTuple):
     size: int
 
 
-class Body(NamedTuple):
+@dataclass
+class Body:
     """A request whose calls run atomically if its checks hold. Made by `body_of` or `chunk_of`.
 
     Attributes:
@@ -112,7 +113,7 @@ class Body(NamedTuple):
     token: Token | None
     max_bytes: int | None
     chunk: Sequence[Any]
-    evaluation: Evaluation | None = None
+    evaluation: Evaluation | None
 
 
 @dataclass
@@ -331,12 +332,12 @@ def body_of(
     fields: list[object] = [calls, checks, token and [*token]]
     if max_bytes is not None:
         fields.append(max_bytes)
-    return _make(Body, (dumps(fields), calls, checks, token, max_bytes, (), None))
+    return Body(dumps(fields), calls, checks, token, max_bytes, (), None)
 
 
 def chunk_of(position: int, data: bytes, frees_space: bool = False) -> Body:
     chunk = (position, data, True) if frees_space else (position, data)
-    return Body(dumps(((), (), chunk)), (), (), None, None, chunk)
+    return Body(dumps(((), (), chunk)), (), (), None, None, chunk, None)
 
 
 def evaluated_body(
@@ -344,8 +345,8 @@ def evaluated_body(
 ) -> Body:
     checks, token = body.checks, body.token
     data = dumps((checks, [*token] if token else body.chunk or None, guards, outcome, effects, size))
-    return _make(
-        Body, (data, (), checks, token, None, body.chunk, _make(Evaluation, (guards, outcome, effects, size)))
+    return Body(
+        data, (), checks, token, None, body.chunk, _make(Evaluation, (guards, outcome, effects, size))
     )
 
 
@@ -451,8 +452,10 @@ def _decode_write(entry: list[Any], expected: Expected | None) -> Write:
 
 
 def _decode_prepare(fields: list[Any], expected: Expected | None) -> Prepare:
-    _require(_has_shape(fields, _PREPARE))
+    _require(len(fields) == 8)
     key, now, id_, anchor, coordinator, age, body, locks = fields
+    _require(_is_time(now) and type(coordinator) is str and _are_all(locks, _is_lock))
+    _require(type(id_) is bytes and type(anchor) is bytes and type(age) is bytes and type(body) is bytes)
     prepare = Prepare(key, now, id_, anchor, coordinator, age, _decode_body(body, True), locks, expected)
     if not _are_all(prepare.body.checks, _is_check):
         raise MalformedCheck(prepare)
@@ -479,10 +482,10 @@ def _decode_body(data: bytes, prepares: bool) -> Body:
         return _decode_evaluated(data, fields, prepares)
     if prepares:
         if _has_shape(fields, _PREPARED_BODY):
-            return _make(Body, (data, fields[0], fields[1], None, None, fields[2] or (), None))
+            return Body(data, fields[0], fields[1], None, None, fields[2] or (), None)
     elif _has_shape(fields, _BODY) or _has_shape(fields, _COMMITTED_BODY):
         token, max_bytes = fields[2] and _make(Token, fields[2]), fields[3] if len(fields) > 3 else None
-        return _make(Body, (data, fields[0], fields[1], token, max_bytes, (), None))
+        return Body(data, fields[0], fields[1], token, max_bytes, (), None)
     raise Malformed("a field of a request is missing or has the wrong type")
 
 
@@ -501,9 +504,7 @@ def _decode_evaluated(data: bytes, fields: list[Any], prepares: bool) -> Body:
     for effect in effects:
         _require(is_packed(effect, True) and effect[0] in written)
     token, chunk = (None, extra or ()) if prepares else (extra and _make(Token, extra), ())
-    return _make(
-        Body, (data, (), checks, token, None, chunk, _make(Evaluation, (guards, outcome, effects, size)))
-    )
+    return Body(data, (), checks, token, None, chunk, _make(Evaluation, (guards, outcome, effects, size)))
 
 
 # --- shapes ---------------------------------------------------------------------------------------
@@ -521,7 +522,12 @@ def _has_shape(array: Any, shape: tuple[_Test, ...]) -> bool:
 
 
 def _are_all(array: Any, test: _Test) -> bool:
-    return type(array) is list and (not array or all(map(test, array)))
+    if type(array) is not list:
+        return False
+    for each in array:  # noqa: SIM110 - as above
+        if not test(each):
+            return False
+    return True
 
 
 def _array(*shape: _Test) -> _Test:
@@ -553,9 +559,7 @@ def _is_time(value: Any) -> bool:
     return type(value) is int and 0 <= value <= TIME_MAX
 
 
-_is_any, _is_bool, _is_bytes, _is_int, _is_list, _is_str = map(
-    _instance_of, (object, bool, bytes, int, list, str)
-)
+_is_any, _is_bool, _is_bytes, _is_int, _is_list = map(_instance_of, (object, bool, bytes, int, list))
 _is_timing = _array(_is_time, _is_time, _is_bool)
 _is_span = _array(_is_bytes, _is_optional_bytes)
 
@@ -574,12 +578,7 @@ def is_call(call: Any) -> bool:
 
 
 def _is_check(check: Any) -> bool:
-    return (
-        _has_shape(check, (_is_key, _is_int))
-        or _has_shape(check, (_is_key, _is_int, _is_int))
-        or _has_shape(check, (_is_bytes, _is_optional_bytes, _is_int, _is_int))
-        or _has_shape(check, (_is_timing,))
-    )
+    return type(check) is list and 0 < len(check) <= 4 and _has_shape(check, _CHECKS[len(check) - 1])
 
 
 def _is_chunk(chunk: Any) -> bool:
@@ -608,15 +607,11 @@ def _is_token(token: Any) -> bool:
 
 _BODY: Final = (_list_of(is_call), _is_list, _optional(_is_token))
 _COMMITTED_BODY: Final = (*_BODY, _is_int)
-_PREPARE: Final = (
-    _is_bytes,
-    _is_time,
-    _is_bytes,
-    _is_bytes,
-    _is_str,
-    _is_bytes,
-    _is_bytes,
-    _list_of(_is_lock),
+_CHECKS: Final = (
+    (_is_timing,),
+    (_is_key, _is_int),
+    (_is_key, _is_int, _is_int),
+    (_is_bytes, _is_optional_bytes, _is_int, _is_int),
 )
 _PREPARED_BODY: Final = (_list_of(is_call), _is_list, _optional(_is_chunk))
 

@@ -180,8 +180,9 @@ class Item:
             raise OverLimit
 
     def _effect(self, key: bytes) -> Effect:
-        return Effect(
-            key, self._value, self._tag, self._expires_ms, self._count, self._replaced, self._changes
+        return tuple.__new__(
+            Effect,
+            (key, self._value, self._tag, self._expires_ms, self._count, self._replaced, self._changes),
         )
 
     def _redo(self, effect: Effect) -> None:

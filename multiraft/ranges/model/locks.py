@@ -3,27 +3,32 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Generic, Protocol, TypeVar
-
-import attrs
+from typing import Any
 
 from multiraft.ranges.model.item import Effect
 from multiraft.ranges.model.spans import Span, lower, within
 from multiraft.types import KeyRange
 
 
-@attrs.define
 class Footprint:
     """The keys and spans that a request uses, and whether it needs each one exclusively."""
 
-    points: dict[bytes, bool] = attrs.Factory(dict)
-    spans: list[tuple[bytes, bytes | None, bool]] = attrs.Factory(list)
+    __slots__ = ("points", "spans")
+
+    def __init__(
+        self,
+        points: dict[bytes, bool] | None = None,
+        spans: list[tuple[bytes, bytes | None, bool]] | None = None,
+    ) -> None:
+        self.points, self.spans = {} if points is None else points, spans or []
 
     def __bool__(self) -> bool:
         return bool(self.points or self.spans)
 
     def __contains__(self, key: bytes) -> bool:
-        return key in self.points or any(within(key, start, end) for start, end, _ in self.spans)
+        return key in self.points or (
+            bool(self.spans) and any(within(key, start, end) for start, end, _ in self.spans)
+        )
 
     def hull(self) -> Span:
         """The smallest span that covers it."""
@@ -60,37 +65,31 @@ class Footprint:
         )
 
 
-class HasFootprint(Protocol):
-    footprint: Footprint
-
-
-T = TypeVar("T", bound=HasFootprint)
-
-
-class ConflictIndex(Generic[T]):
-    """Locks or waiting requests, indexed by key. Iteration is in the order of insertion."""
+class ConflictIndex:
+    """Locks or waiting requests, indexed by their `footprint`. Iteration is in the order of insertion."""
 
     __slots__ = ("_all", "_by_key", "_spanning")
 
     def __init__(self) -> None:
-        self._all: dict[T, None] = {}
-        self._by_key: dict[bytes, dict[T, bool]] = {}
-        self._spanning: dict[T, None] = {}
+        self._all: dict[Any, None] = {}
+        self._by_key: dict[bytes, dict[Any, bool]] = {}
+        self._spanning: dict[Any, None] = {}
 
     def __len__(self) -> int:
         return len(self._all)
 
-    def __iter__(self) -> Iterator[T]:
+    def __iter__(self) -> Iterator[Any]:
         return iter(self._all)
 
-    def add(self, member: T) -> None:
+    def add(self, member: Any) -> None:
         self._all[member] = None
-        for key, exclusive in member.footprint.points.items():
+        footprint = member.footprint
+        for key, exclusive in footprint.points.items():
             self._by_key.setdefault(key, {})[member] = exclusive
-        if member.footprint.spans:
+        if footprint.spans:
             self._spanning[member] = None
 
-    def remove(self, member: T) -> None:
+    def remove(self, member: Any) -> None:
         del self._all[member]
         self._spanning.pop(member, None)
         for key in member.footprint.points:
@@ -99,13 +98,20 @@ class ConflictIndex(Generic[T]):
                 del self._by_key[key]
 
     def covers(self, key: bytes) -> bool:
-        return key in self._by_key or (
-            bool(self._spanning) and any(key in each.footprint for each in self._spanning)
-        )
+        for each in self._spanning:
+            if key in each.footprint:
+                return True
+        return key in self._by_key
 
-    def conflicts(self, wanted: Footprint) -> list[T]:
+    def covers_any(self, keys: Sequence[bytes]) -> bool:
+        for key in keys:  # noqa: SIM110 - a generator would keep it from being compiled
+            if self.covers(key):
+                return True
+        return False
+
+    def conflicts(self, wanted: Footprint) -> list[Any]:
         """The members that share a key with `wanted`, where at least one side is exclusive."""
-        found: dict[T, None] = {}
+        found: dict[Any, None] = {}
         for key, exclusive in wanted.points.items():
             if key in self._by_key:
                 found |= {each: None for each, mode in self._by_key[key].items() if mode or exclusive}
@@ -117,23 +123,30 @@ class ConflictIndex(Generic[T]):
         return [*found]
 
 
-@attrs.define(eq=False)
 class Lock:
-    """What one Prepare left in a range. An attempt can have several."""
+    """What one Prepare left in a range. An attempt can have several.
 
-    id: bytes
-    anchor: bytes
-    """The key whose range has the commit record, if there is one."""
-    coordinator: str
-    age: bytes
-    """The id of the transaction's first attempt."""
-    mark: int
-    """An intent supersedes the same attempt's intents for that key with a lower mark."""
-    footprint: Footprint
-    intents: Sequence[Effect]
-    chunk: Sequence[Any] = ()
-    """A position in the request and some of its bytes (staging.py), or nothing."""
-    slot: int = 0
+    Attributes:
+        anchor: The key whose range has the commit record, if there is one.
+        age: The id of the transaction's first attempt.
+        mark: An intent supersedes the same attempt's intents for that key with a lower mark.
+        chunk: A position in the request and some of its bytes (staging.py), or nothing.
+    """
+
+    def __init__(
+        self,
+        id_: bytes,
+        anchor: bytes,
+        coordinator: str,
+        age: bytes,
+        mark: int,
+        footprint: Footprint,
+        intents: Sequence[Effect],
+        chunk: Sequence[Any] = (),
+        slot: int = 0,
+    ) -> None:
+        self.id, self.anchor, self.coordinator, self.age, self.mark = id_, anchor, coordinator, age, mark
+        self.footprint, self.intents, self.chunk, self.slot = footprint, intents, chunk, slot
 
     def encode(self) -> list[object]:
         # Pairs instead of maps, which the compiled encoder leaves to cbor2.
@@ -160,4 +173,17 @@ class Lock:
 
     def cut(self, keys: KeyRange) -> Lock:
         intents = [each for each in self.intents if each.key in keys]
-        return attrs.evolve(self, footprint=self.footprint.cut(keys), intents=intents)
+        return self.holding(self.footprint.cut(keys), intents)
+
+    def holding(self, footprint: Footprint, intents: Sequence[Effect]) -> Lock:
+        return Lock(
+            self.id,
+            self.anchor,
+            self.coordinator,
+            self.age,
+            self.mark,
+            footprint,
+            intents,
+            self.chunk,
+            self.slot,
+        )

@@ -35,7 +35,7 @@ class Timing(NamedTuple):
 
 
 def timing_in(checks: Sequence[Sequence[Any]]) -> Timing | None:
-    return Timing(*checks[-1][0]) if checks and len(checks[-1]) == 1 else None
+    return tuple.__new__(Timing, checks[-1][0]) if checks and len(checks[-1]) == 1 else None
 
 
 class Window:
@@ -74,6 +74,9 @@ class Window:
         start, end = lock
         return any(first <= start and lower(last, end) == end for first, last, _ in self._held.spans)
 
+    def holds_all(self, locks: Sequence[bytes | Span]) -> bool:
+        return all(map(self.holds, locks)) if self._held else not locks
+
     def entry_time(self) -> int:
         """`now` for the next entry: what has expired in one range must have in the next one too."""
         now = self._now_ms()
@@ -82,22 +85,22 @@ class Window:
     def _latest(self) -> int:
         return self.time or max(self.start, min(self._now_ms(), self.end - 1))
 
-    def for_entry(self, used: Iterable[bytes | Span]) -> Timing:
+    def for_entry(self, used: Sequence[bytes | Span]) -> Timing:
         """The timing of a Prepare or Commit that reads these keys. It fixes the time."""
         self.time = self._latest()
         self.narrow(self.time, TIME_MAX)
-        if all(map(self.holds, used)):
+        if self.holds_all(used):
             return Timing(self.time, 0, self.time >= self.start)
-        return Timing(self.time, self.end)
+        return tuple.__new__(Timing, (self.time, self.end, False))
 
     @contextmanager
-    def reading(self, used: Iterable[bytes | Span]) -> Iterator[Timing]:
+    def reading(self, used: Sequence[bytes | Span]) -> Iterator[Timing]:
         """The timing of a read. Concurrent ones are offered the same time, since any of them may fix it."""
         if not self._reads:
             self._offered = self._latest()
         self._reads += 1
         try:
-            yield Timing(self._offered, 0, self._offered >= self.start and all(map(self.holds, used)))
+            yield Timing(self._offered, 0, self._offered >= self.start and self.holds_all(used))
         finally:
             self._reads -= 1
 

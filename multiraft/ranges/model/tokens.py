@@ -42,6 +42,9 @@ class Token(NamedTuple):
     """The results that the committing range does not compute itself: those of prepared calls by position,
     or a list with the result of a transaction's function. A number is their size if they were staged."""
 
+    def with_results(self, results: object) -> Token:
+        return tuple.__new__(type(self), (*self[:-1], results))
+
 
 class ClientToken(Token):
     """Marks a connected client's write, which may be as large as an embedded one even in the store."""
@@ -51,7 +54,7 @@ class ClientToken(Token):
 
 def stamp_token(anchor: bytes, slot: bytes, time_us: int) -> Token:
     """For a write that its client has named (machine/clients.py). Only in entries of format 3."""
-    return ClientToken(anchor, slot, b"", time_us, 0)
+    return tuple.__new__(ClientToken, (anchor, slot, b"", time_us, 0, None))
 
 
 def make_token(

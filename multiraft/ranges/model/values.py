@@ -24,7 +24,7 @@ class Refused:
 def dumps(value: object, *, canonical: bool = False) -> bytes:
     """Encode a value. Raises: TypeError if CBOR cannot represent it."""
     if try_dumps is not None and (data := try_dumps(value)) is not None:
-        return data  # without maps and floats, it is canonical too
+        return data  # with sorted maps and no floats, it is canonical too
     try:
         return cbor2.dumps(value, default=_encode, canonical=canonical)
     except (cbor2.CBORError, ValueError) as error:
@@ -33,7 +33,7 @@ def dumps(value: object, *, canonical: bool = False) -> bytes:
 
 def loads(data: bytes) -> Any:
     """Decode what `dumps` made. Raises: TypeError, for example if it is nested too deeply."""
-    if try_loads is not None and (value := try_loads(data, 8)) is not None:
+    if try_loads is not None and (value := try_loads(data, 8, True)) is not None:
         return value
     try:
         return cbor2.loads(data, tag_hook=_decode)

@@ -232,7 +232,7 @@ async def _write(hosts: Hosts, calls: Sequence[Call], watched: Sequence[object])
     retry, remote = Retry(hosts), hosts.remote
     async with hosts.writes:
         while True:
-            name = hosts.stamps.take(remote.clock_offset_us) if remote.is_current else encode_key(None)
+            name = hosts.stamp(calls[0][1], calls) if remote.is_current else encode_key(None)
             try:
                 while True:
                     try:

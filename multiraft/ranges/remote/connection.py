@@ -58,6 +58,8 @@ class Connection:
                         self._nursery.start_soon(job)
         finally:
             self._scope.cancel()
+            for request in self._requests.values():
+                request.listening = False
             for session in self._sessions:
                 session.scope.cancel()
             self._drop(self._buffered)
@@ -149,7 +151,10 @@ class Connection:
             else:
                 request.message, size = wire.decode_request(body)
                 self._charge(request, size)
-                if not self._service.submit(request.message, request):
+                if not (
+                    self._service.submit(request.message, request)
+                    or self._service.submit_step(request.message, request, self._sessions)
+                ):
                     self._in_task(request)
         except wire.REPORTED as error:
             request.fail(error)
@@ -187,8 +192,10 @@ class Connection:
     async def _result(self, message: Any) -> Any:
         match message:
             case ["cancel", int(id_)]:
-                if id_ in self._requests and (scope := self._requests[id_].scope) is not None:
-                    scope.cancel()
+                if (request := self._requests.get(id_)) is not None:
+                    request.listening = False
+                    if request.scope is not None:
+                        request.scope.cancel()
                 return None
         return await self._service.run(message, self._sessions)
 
@@ -278,6 +285,7 @@ class _Request:
 
     message: Any = None
     size = 0
+    listening = True
     scope: trio.CancelScope | None = None
 
     def __init__(self, connection: Connection, id_: int) -> None:
@@ -294,4 +302,6 @@ class _Request:
             self._connection.reply_large(self, reply)
 
     def fail(self, error: Exception) -> None:
+        if not isinstance(error, wire.REPORTED):
+            log.error("a client's request failed", reason=repr(error))
         self._connection.reply(self, wire.encode_error(error))

@@ -26,10 +26,12 @@ from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.arguments import Arguments
 from multiraft.ranges.remote.once import Once, barred
 from multiraft.ranges.remote.sessions import Session, Sessions
+from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.previews import Preview
 from multiraft.ranges.requests.scans import check_span
 from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import ReadOnly
+from multiraft.ranges.transactions.rider import Rider
 from multiraft.ranges.transactions.transaction import Transaction
 
 READ_BYTES: Final = 256
@@ -49,10 +51,26 @@ class Coordination:
         self._once = Once(backend)
         self._ends: OrderedDict[bytes, bytes] = OrderedDict()
 
+    def get_now(self, name: bytes, attempt: object, calls: list[Any], owned: set[Session] | None) -> Any:
+        """The result of a "read" step that does not have to wait. Otherwise None, and `step` must run it."""
+        session, id_ = self._session(name, attempt, owned)
+        if (tx := session.steps.tx) is None or id_ != session.attempt or session.is_ending:
+            return None
+        try:
+            if (found := tx._get_now(self._arguments.calls(calls))) is None:
+                return None
+            self._record(session, tx, [calls[0][1]])
+        except wire.REPORTED as error:
+            return [id_, wire.describe(error), None]
+        return [id_, None, found]
+
     async def step(
         self, name: bytes, attempt: object, step: Sequence[Any], owned: set[Session] | None
     ) -> Any:
-        """`attempt` is an id, or a token until the client knows one. `owned` is as in `Session`."""
+        """`attempt` is an id, or a token until the client knows one. `owned` is as in `Session`.
+
+        An "end" needs no task (eager.py).
+        """
         match step:
             case ["cancel"]:
                 return self._sessions.cancel(name)
@@ -72,6 +90,7 @@ class Coordination:
                     raise
                 self._keep(which, dumps([None, reply]))
                 return reply
+        await in_task()
         session, tx = await self._attempt(name, attempt, owned)
         id_ = session.attempt
         try:
@@ -100,9 +119,7 @@ class Coordination:
             if len(self._ends) > ENDS_MAX:
                 self._ends.popitem(last=False)
 
-    async def _attempt(
-        self, name: bytes, attempt: object, owned: set[Session] | None
-    ) -> tuple[Session, Transaction]:
+    def _session(self, name: bytes, attempt: object, owned: set[Session] | None) -> tuple[Session, bytes]:
         if not isinstance(attempt, bytes) and name not in self._sessions.open:
             match attempt:
                 case [None, *rest]:  # only the anchor counts: the commit brings a stamp
@@ -111,7 +128,12 @@ class Coordination:
             transact = partial(self._backend.coordinator.transact, token=token)
             self._sessions.begin(name, token.anchor, transact, owned)
         session = self._sessions.use(name)
-        id_ = attempt if isinstance(attempt, bytes) else session.first_attempt
+        return session, attempt if isinstance(attempt, bytes) else session.first_attempt
+
+    async def _attempt(
+        self, name: bytes, attempt: object, owned: set[Session] | None
+    ) -> tuple[Session, Transaction]:
+        session, id_ = self._session(name, attempt, owned)
         tx = await session.steps.attempt() if id_ == session.attempt and not session.is_ending else None
         if tx is None or id_ != session.attempt or session.is_ending:
             raise OutcomeUnknown(ENDED)
@@ -161,7 +183,9 @@ class Coordination:
             return ["done", None]
         if (earlier := barred(token, [value])) is not None:
             raise earlier
-        return [state, value]
+        again = session.steps.tx
+        moved = again._move_anchor() if isinstance(again, Rider) else None
+        return [state, value] if moved is None else [state, value, moved]
 
     async def _end(
         self, session: Session, tx: Transaction, verdict: str, calls: list[Any], result: Token | object

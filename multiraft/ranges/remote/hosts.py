@@ -15,11 +15,13 @@ from multiraft.errors import (
     StorageFull,
     fresh,
 )
+from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.driver import Driver, Semaphore, sleep
 from multiraft.ranges.remote.failures import Failed, broken, uncertain
 from multiraft.ranges.remote.link import CALLS, POLLS, Link, Remote, Request
+from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.stamps import Stamps
 
 WRITES_MAX: Final = 1024
@@ -33,6 +35,7 @@ class Hosts:
     def __init__(self, remote: Remote, driver: Driver) -> None:
         self.remote, self.driver, self.stamps = remote, driver, Stamps()
         self.writes, self.transactions = Semaphore(driver, WRITES_MAX), Semaphore(driver, TRANSACTIONS_MAX)
+        self._contention = Contention()
         self._current: dict[str, Link] = {}
         self._links: list[Link] = []
         self._is_closed = False
@@ -40,6 +43,15 @@ class Hosts:
     def check_open(self) -> None:
         if self._is_closed:
             raise HostClosed("the connection to the database is closed")
+
+    def stamp(self, anchor: bytes, calls: Sequence[Call]) -> list[Any]:
+        """It names another anchor if one of the calls' keys is busier: the anchor's range takes no locks."""
+        stamp = self.stamps.take(self.remote.clock_offset_us)
+        if 0 < len(calls) <= KEYS_NOTED and (len(calls) > 1 or calls[0][1] != anchor):
+            keys = dict.fromkeys([anchor, *[call[1] for call in calls]])
+            if (busiest := self._contention.anchor_among([*keys])) != anchor:
+                stamp.append(busiest)
+        return stamp
 
     def link(self) -> Link:
         """The link to the best host."""

@@ -45,6 +45,8 @@ RECONNECT_S: Final = 1.0
 POST_S_MAX: Final = 600.0
 UPGRADE_S_MAX: Final = 60.0
 
+_WRITE: Final = dumps(["write", 0, 0, 0])[:-3]
+
 
 @dataclass
 class Remote:
@@ -136,7 +138,10 @@ class Link:
             self._flush_soon()
 
     def abandon(self, request: Request) -> None:
-        """Withdraw a request that is unsent, or a long poll. Its result is then None."""
+        """Withdraw a request that is unsent, or a long poll. Its result is then None.
+
+        The host hears of an abandoned small write too. It stops retrying, but still answers.
+        """
         if request in (queue := self._lanes[request.lane].queue):
             del queue[request]
             self._finish(request, None)
@@ -144,6 +149,13 @@ class Link:
             if request.connection is None:
                 self.start(Request(["cancel", request.id], ENDS, self._remote.attempt_s))
             self._finish(request, None)
+        elif (
+            request.id in self._sent
+            and request.connection is None
+            and request.body.startswith(_WRITE)
+            and len(request.body) <= wire.INLINE_BYTES_MAX
+        ):
+            self.start(Request(["cancel", request.id], ENDS, self._remote.attempt_s))
 
     def _flush_soon(self) -> None:
         if not self._is_flushing:

@@ -23,6 +23,7 @@ from multiraft.ranges.model.limits import TIME_MAX, check_key
 from multiraft.ranges.model.tokens import Replayed, Token
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
+from multiraft.ranges.requests.eager import in_task
 from multiraft.stamps import SLOT_BYTES
 
 DEPENDS_ON_DATA: Final = (Abort, Conflict, FunctionFailed, TransactionTooLarge)
@@ -35,8 +36,9 @@ class Once:
         self._backend = backend
 
     def token(self, anchor: bytes, stamp: Any) -> Token:
+        """`anchor` holds unless the stamp names one."""
+        slot, time_us, anchor = stamp if len(stamp) == 3 else (*stamp, anchor)
         check_key(anchor)
-        slot, time_us = stamp
         if not (
             type(slot) is bytes
             and len(slot) == SLOT_BYTES
@@ -48,7 +50,8 @@ class Once:
 
     async def store(self, token: Token, results: list[Any]) -> Sequence[Any]:
         """Store results unless the token has some, which are then returned as `Replayed`."""
-        return await self._backend.sender.request((), True, token=token._replace(results=results))
+        await in_task()
+        return await self._backend.sender.request((), True, token=token.with_results(results))
 
     async def settle(self, token: Token, error: Exception | None = None) -> list[Any]:
         """Return the write's results. If it has none, bar it and return []."""

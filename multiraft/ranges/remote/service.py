@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final, cast
@@ -13,6 +13,7 @@ import trio
 from multiraft.admin.memory import DECODED_FACTOR, MemoryBudget, Reservation
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import ClusterMismatch, HostUnreachable, MultiraftError, OutcomeUnknown
+from multiraft.groups.proposals import listens
 from multiraft.host.calls import Later
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.reader import Feed
@@ -89,6 +90,23 @@ class Service:
         else:
             return False
         return True
+
+    def submit_step(self, request: Any, waiter: Waiter, owned: set[Session]) -> bool:
+        """`submit` for a get or the end of a transaction that this host coordinates."""
+        if type(request) is not list or len(request) < 6 or request[0] != "tx":
+            return False
+        _, owner, name, attempt, *step = request
+        if owner != self._host.address or type(name) is not bytes or len(name) > 16:
+            return False
+        self._backend.tasks.check_open()
+        if step[0] == "end":
+            self._backend.tasks.jobs.start(_tell(self._transactions.step(name, attempt, step, owned), waiter))
+            return True
+        if step[0] != "read" or len(step) != 2 or type(step[1]) is not list or len(step[1]) != 1:
+            return False
+        if (result := self._transactions.get_now(name, attempt, step[1], owned)) is not None:
+            waiter.resolve(result)
+        return result is not None
 
     async def run(self, request: Any, owned: set[Session] | None = None) -> Any:
         """Return a request's result. A transaction that it begins is added to `owned`."""
@@ -278,6 +296,18 @@ class Service:
         return feed
 
 
+async def _tell(step: Awaitable[object], waiter: Waiter) -> None:
+    try:
+        result = await step
+    except Exception as error:
+        waiter.fail(error)
+    except BaseException:
+        waiter.fail(OutcomeUnknown("the host is closing"))
+        raise
+    else:
+        waiter.resolve(result)
+
+
 class _Stamped:
     """Waits for a write that has a stamp."""
 
@@ -285,6 +315,10 @@ class _Stamped:
 
     def __init__(self, once: Once, tasks: Tasks, token: Token, waiter: Waiter) -> None:
         self._once, self._tasks, self._token, self._waiter = once, tasks, token, waiter
+
+    @property
+    def listening(self) -> bool:
+        return listens(self._waiter)
 
     def resolve(self, results: object) -> None:
         if type(results) is Replayed and (error := barred(self._token, results)) is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from math import inf
 from typing import Any, Final
 
 import trio
@@ -12,6 +13,7 @@ import trio
 from multiraft.admin.memory import BUSY, MemoryBudget
 from multiraft.errors import OutcomeUnknown, ProposalDropped
 from multiraft.ranges.model.errors import TransactionTooLarge
+from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.steps import Steps
@@ -53,6 +55,7 @@ class Session:
     async def wait_for_reads(self) -> None:
         if self.reads:
             self._no_reads = trio.Event()
+            await eager.in_task()
             await self._no_reads.wait()
 
 
@@ -86,13 +89,16 @@ class Sessions:
         self._tasks.check_open()
         if len(self.open) >= SESSIONS_MAX:
             raise ProposalDropped(f"the host already has {SESSIONS_MAX} open transactions")
-        self.open[name] = Session(anchor, set() if owned is None else owned)
-        self._tasks.nursery.start_soon(self._run, name, self.use(name), transact)
+        session = self.open[name] = Session(anchor, set() if owned is None else owned)
+        # Its first attempt opens here, so that the first step does not have to wait for the task.
+        rest = eager.begun(session.steps.run(transact), self._tasks.jobs)
+        self._tasks.nursery.start_soon(self._run, name, self.use(name), rest)
 
-    async def _run(self, name: bytes, session: Session, transact: Callable[[Body], Awaitable[Any]]) -> None:
+    async def _run(self, name: bytes, session: Session, rest: Awaitable[None] | None) -> None:
         try:
             with session.scope:
-                await session.steps.run(transact)
+                if rest is not None:
+                    await rest
         finally:
             del self.open[name]
             session.is_open = False
@@ -113,7 +119,9 @@ class Sessions:
                 "balancer has moved an older client to another host"
             )
         session = self.open[name]
-        session.scope.deadline = trio.current_time() + IDLE_S
+        deadline = trio.current_time() + IDLE_S
+        if not deadline <= session.scope.deadline < inf:  # moving it is costly, so it has some slack
+            session.scope.deadline = deadline + IDLE_S / 100
         return session
 
     def charge(self, session: Session, size: int) -> None:

@@ -67,6 +67,8 @@ class _Session:
         self.result: Any = None
         self.stamp: list[Any] | None = None
         self.is_committing = self._has_sent = False
+        self._moved: list[bytes] | None = None
+        """The anchor that the host has named for this attempt, if any. None in the first attempt."""
         self.hosts, self._link, self._retry = hosts, link, retry
         self._token, self._has_key = token, token[0] is not None
         self._owner, self._name = (link.hello or {}).get("host"), os.urandom(16)
@@ -127,15 +129,20 @@ class _Session:
             self._link.failed()
             raise
 
-    async def _send(self, tx: _ClientTransaction, method: str, arguments: Sequence[object]) -> Any:
+    async def _send(self, tx: _ClientTransaction, method: str, arguments: Sequence[Any]) -> Any:
         link, hosts = self._link, self.hosts
         request = ["tx", self._owner, self._name, tx.attempt or self._token, method, *arguments]
         if method == "end":
             hosts.stamps.release(self.stamp)
             self.stamp = None
             if self.is_committing and not self._has_key:
-                self.stamp = hosts.stamps.take(hosts.remote.clock_offset_us)
-            return await link.call(Request([*request, self.stamp], ENDS, self._retry.attempt_s))
+                # A repeated attempt may have locks, which name an anchor, so only the host can change that.
+                calls = arguments[1] if self._moved is None else ()
+                self.stamp = hosts.stamp(self._token[1] or b"", calls) + (self._moved or [])
+            state, value, *self._moved = await link.call(
+                Request([*request, self.stamp], ENDS, self._retry.attempt_s)
+            )
+            return state, value
         attempt, error, result = await link.call(Request(request, READS, self._retry.attempt_s))
         # The commit names the attempt that has recorded every read that the body has seen.
         tx.attempt = tx.attempt or attempt

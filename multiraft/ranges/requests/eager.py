@@ -50,6 +50,19 @@ async def _continue(coroutine: Coroutine[Any, Any, None]) -> None:
     await _rest_of(coroutine)
 
 
+def begun(coroutine: Coroutine[Any, Any, None], jobs: Jobs) -> Awaitable[None] | None:
+    """Run a coroutine up to `in_task()`, which must be its first wait. Returns the rest, for a task."""
+    outer, current.jobs = current.jobs, jobs
+    try:
+        reason = coroutine.send(None)
+    except StopIteration:
+        return None
+    finally:
+        current.jobs = outer
+    assert reason is _TO_TASK
+    return _rest_of(coroutine)
+
+
 async def _raise(error: BaseException) -> None:
     raise error
 

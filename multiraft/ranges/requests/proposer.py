@@ -40,6 +40,7 @@ from multiraft.ranges.model.outcomes import AHEAD, BARRED, CHANGED, FORGOTTEN, M
 from multiraft.ranges.model.spans import Span, outside
 from multiraft.ranges.model.values import Refused
 from multiraft.ranges.requests import eager
+from multiraft.ranges.requests.entry_waves import EntryWaves
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.samples import Samples
@@ -65,7 +66,7 @@ class Proposer:
         self.router, self.peers = router, peers
         self._host = router.host
         self._number = 0
-        self.conflicts = Samples()
+        self.conflicts, self.waves = Samples(), EntryWaves()
         self.drops_max = min(DROPS_MAX, self._host.config.max_proposal_bytes // (8 * DROP_BYTES) + 1)
         self._process = random.SystemRandom().getrandbits(64).to_bytes(8)
         self._drops: dict[GroupId, list[bytes]] = {}
@@ -154,7 +155,7 @@ class Proposer:
                 if group is None:
                     router.start_at(range_.group, verb, arguments, later)
                 else:
-                    group.start_proposal(arguments[1], later)
+                    self.waves.propose(group, arguments[1], later)
                 outcome = await eager.wait(later)
             except (Elsewhere, MultiraftError) as error:
                 if not (
@@ -168,6 +169,8 @@ class Proposer:
                     raise OutcomeUnknown(outcome.reason)
                 if outcome is not NOT_MINE:
                     return outcome
+            finally:
+                self.waves.ended(later)
         await eager.in_task()
         return await router.at_key(key, verb, arguments, again=again)
 
@@ -226,10 +229,13 @@ class Proposer:
     async def resolve(self, id_: bytes, committed: bool, spans: Sequence[Span]) -> None:
         """Release an attempt's locks in these spans, with one entry for each range."""
 
-        async def resolve_all(rest: list[Span]) -> None:
+        async def resolve_all(rest: Sequence[Span]) -> None:
             while rest:
                 rest = outside(rest, *await self.repeatable(Resolve(rest[0][0], id_, committed)))
 
+        if len(spans) <= 1:
+            await resolve_all(spans)
+            return
         by_range: dict[Range, list[Span]] = {}
         for start, end in spans:
             by_range.setdefault(self.router.ranges.find(start), []).append((start, end))

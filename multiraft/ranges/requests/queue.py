@@ -58,7 +58,7 @@ class LockQueue:
         self._recovery = recovery
         self._timeout_s = timeout_s
         self.waits = Samples()
-        self._places = ConflictIndex[Place]()
+        self._places = ConflictIndex()
         self._first_seen = WeakKeyDictionary[Lock, float]()
         machines.jumps_queue = self._jumps
 
@@ -116,7 +116,7 @@ class LockQueue:
 
     def _ahead_of(self, place: Place) -> Place | None:
         """The nearest request that goes first. Two that take no locks do not hinder each other."""
-        ahead = [
+        ahead: list[Place] = [
             other
             for other in self._places.conflicts(place.footprint)
             if (other.admitted and other.takes_locks)

@@ -1,6 +1,10 @@
 import cython
 
 from multiraft.cluster.routing.batching cimport Routed
+from multiraft.ranges.model.commands cimport body_of
+from multiraft.ranges.model.locks cimport Footprint
+
+cpdef Footprint keys_of(calls, reads)
 
 @cython.final
 cdef class Request(Routed):

@@ -137,9 +137,13 @@ class Request(Routed):
 
 
 def keys_of(calls: Sequence[Call], reads: Sequence[Read | Timing]) -> Footprint:
-    points = [call[1] for call in calls] + [read.key for read in reads if isinstance(read, Seen)]
-    spans = [(read.key, read.end, False) for read in reads if isinstance(read, SeenSpan)]
-    return Footprint(dict.fromkeys(points, False), spans)
+    footprint = Footprint({call[1]: False for call in calls})
+    for read in reads:
+        if isinstance(read, Seen):
+            footprint.points[read.key] = False
+        elif isinstance(read, SeenSpan):
+            footprint.spans.append((read.key, read.end, False))
+    return footprint
 
 
 def check_key_count(count: int) -> None:

@@ -126,6 +126,7 @@ class Sender:
 
     async def run(self) -> None:
         self.tasks.nursery.start_soon(task_entry, self._end_holds)
+        self.tasks.nursery.start_soon(task_entry, self.proposer.waves.run)
         try:
             while True:
                 if self.flush():
@@ -207,26 +208,25 @@ class Sender:
 
     def in_task(self, batch: Batch, job: Callable[[], Awaitable[None]], *, is_eager: bool = False) -> None:
         """Run a job that either ends every request of the batch, or raises before it has ended any."""
-
-        def closed() -> None:
-            error = HostClosed("the database was closed with the request in progress")
-            self.fail(batch, outcome_unknown(error, str(error)) if batch.write else error)
-
-        async def run() -> None:
-            try:
-                await job()
-            except (MultiraftError, MemoryError, RecursionError) as error:
-                self.fail(batch, error)
-            except (trio.Cancelled, GeneratorExit):
-                closed()
-                raise
-
         if self.tasks.closed:
-            closed()
+            self._closed(batch)
         elif is_eager:
-            self.tasks.jobs.start(task_entry(run))
+            self.tasks.jobs.start(self._run_job(batch, job))
         else:
-            self.tasks.nursery.start_soon(task_entry, run)
+            self.tasks.nursery.start_soon(task_entry, self._run_job, batch, job)
+
+    async def _run_job(self, batch: Batch, job: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await job()
+        except (MultiraftError, MemoryError, RecursionError) as error:
+            self.fail(batch, error)
+        except (trio.Cancelled, GeneratorExit):
+            self._closed(batch)
+            raise
+
+    def _closed(self, batch: Batch) -> None:
+        error = HostClosed("the database was closed with the request in progress")
+        self.fail(batch, outcome_unknown(error, str(error)) if batch.write else error)
 
     # --- outcomes ---------------------------------------------------------------------------------
 

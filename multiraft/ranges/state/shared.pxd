@@ -4,7 +4,7 @@ import cython
 cdef class SharedState:
     cdef public bint _in_batch, _is_long, write_through
     cdef public Py_ssize_t _staged_bytes
-    cdef public dict writes, field_writes, _staged, _machines
+    cdef public dict writes, field_writes, _staged, _heads, _machines
     cdef public list abandoned, _after_write
     cdef public object format, database, cleaner, spaces, ordered, freed, orphans, _failure, _format_lock
     cdef public object written, unlocked, _staged_lock

@@ -30,6 +30,7 @@ from multiraft.ranges.state.rows import (
     FORMAT_RECEIPTS,
     FORMAT_ROW,
     FORMATS,
+    KEY_AT,
     NUMBER,
     SPACES_ROW,
     Row,
@@ -44,6 +45,10 @@ STAGED_ROWS_MAX: Final = 20_000
 """A larger batch is written within the pass. Each range's rows and applied index still go together."""
 ORDERED_MAX: Final = 1 << 17
 """Size of the `ordered` cache: about 15 MB."""
+HEADS_MAX: Final = 1 << 15
+HEAD_BYTES_MAX: Final = 256
+"""The cache of items' rows: at most 12 MB."""
+_HEAD: Final = ord("k")
 SAMPLE_ROWS: Final = 8
 _SAMPLED: Final = b"fy"
 _ABSENT: Final = b"compared by identity"
@@ -124,6 +129,8 @@ class SharedState:
         """Rows that the call in progress gives up."""
         self.written, self.unlocked = Signals(), Signals()
         self._staged: Changes = {}
+        self._heads: Changes = {}
+        """Rows of small items that `find` has read. Only `stage` changes those that a range can reach."""
         self._machines: dict[Staged, int] = {}
         self._after_write: list[Callable[[], None]] = []
         self._staged_bytes = 0
@@ -149,7 +156,15 @@ class SharedState:
         found = self.writes.get(row, _ABSENT)
         if found is _ABSENT:
             found = self._staged.get(row, _ABSENT)
-        return self.database.get(row) if found is _ABSENT else found
+        if found is _ABSENT:
+            found = self._heads.get(row, _ABSENT)
+        if found is _ABSENT:
+            found = self.database.get(row)
+            if found is not None and row[KEY_AT - 1] == _HEAD and len(row) + len(found) <= HEAD_BYTES_MAX:
+                if len(self._heads) >= HEADS_MAX:
+                    self._heads.clear()
+                self._heads[row] = found
+        return found
 
     def iterate(self, start: bytes, end: bytes) -> Iterator[Row]:
         """Rows in order, including `writes`: replicas cut the log into `apply` calls differently."""
@@ -193,7 +208,13 @@ class SharedState:
         self._is_long = len(self.writes) > STAGED_ROWS_MAX >= len(self._staged)
         size = 0
         for row, value in self.writes.items():
-            size += len(row) if value is None else len(row) + len(value)
+            row_bytes = len(row) if value is None else len(row) + len(value)
+            size += row_bytes
+            if row in self._heads:
+                if row_bytes <= HEAD_BYTES_MAX:
+                    self._heads[row] = value
+                else:
+                    del self._heads[row]
         with self._staged_lock:
             self._staged.update(self.writes)
             self._staged_bytes += size

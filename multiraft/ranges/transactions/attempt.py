@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-import attrs
 import trio
 
-from multiraft.cluster.routing.range_map import Range, RangeMap
+from multiraft.cluster.routing.range_map import Range
 from multiraft.cluster.standing import is_member, key_range
 from multiraft.errors import OutcomeUnknown
 from multiraft.ranges.machine.staging import RESULTS
@@ -19,11 +17,9 @@ from multiraft.ranges.model.commands import (
     Call,
     Prepare,
     are_built_in,
-    body_of,
     chunk_of,
     logged_footprint,
     used_keys,
-    with_locks,
 )
 from multiraft.ranges.model.errors import (
     Abort,
@@ -32,7 +28,7 @@ from multiraft.ranges.model.errors import (
     TransactionTooLarge,
     UpgradeInProgress,
 )
-from multiraft.ranges.model.functions import EFFECT, PUT, STAGED, UNRETAINED, frees_space
+from multiraft.ranges.model.functions import EFFECT, PUT, STAGED, frees_space
 from multiraft.ranges.model.limits import BYTES_MAX, TIME_MAX
 from multiraft.ranges.model.outcomes import BARRED_NOW, REPLAYED, code_of, error_of
 from multiraft.ranges.model.spans import Span
@@ -42,9 +38,10 @@ from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.previews import Preview, preview_ranges
 from multiraft.ranges.requests.proposer import DROP_BYTES, Proposer
 from multiraft.ranges.requests.recovery import Recovery
-from multiraft.ranges.requests.request import Read, SeenSpan, check_size, keys_of
+from multiraft.ranges.requests.request import Read, check_size
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.tasks import Tasks, gather
+from multiraft.ranges.transactions.work import Work
 
 HEADER_BYTES: Final = 128
 """An entry without its keys, addresses and requests."""
@@ -58,68 +55,6 @@ class Restart(Conflict):
 
 class Slow(Restart):
     """The leader cannot run a call while it appends. The next attempt has to be `slow`."""
-
-
-@attrs.define
-class Work:
-    """Calls by their position in the request, reads to validate, and keys and spans to lock."""
-
-    calls: dict[int, Call] = attrs.Factory(dict)
-    reads: list[Read] = attrs.Factory(list)
-    locks: list[bytes | Span] = attrs.Factory(list)
-
-    def __len__(self) -> int:
-        return len(self.calls) + len(self.reads) + len(self.locks)
-
-    def add(self, other: Work) -> None:
-        self.calls |= other.calls
-        self.reads += other.reads
-        self.locks += other.locks
-
-    def by_range(self, ranges: RangeMap) -> dict[Range, Work]:
-        parts: dict[Range, Work] = defaultdict(Work)
-        for at, call in sorted(self.calls.items()):
-            parts[ranges.find(call[1])].calls[at] = call
-        for read in self.reads:
-            if isinstance(read, SeenSpan):
-                for range_, start, end in ranges.cut(read.key, read.end):
-                    parts[range_].reads.append(read.cut(start, end))
-            else:
-                parts[ranges.find(read.key)].reads.append(read)
-        for lock in self.locks:
-            if isinstance(lock, bytes):
-                parts[ranges.find(lock)].locks.append(lock)
-            else:
-                for range_, start, end in ranges.cut(*lock):
-                    parts[range_].locks.append((start, end))
-        return parts
-
-    def split_off_half(self) -> Work:
-        """Remove the later half and return it."""
-        later, self.calls = Work(), dict(sorted(self.calls.items()))
-        for _ in range(len(self) // 2):
-            if self.calls:
-                later.calls.update([self.calls.popitem()])
-            elif self.reads:
-                later.reads.append(self.reads.pop())
-            else:
-                later.locks.append(self.locks.pop())
-        return later
-
-    def used(self) -> list[bytes | Span]:
-        """The keys and spans whose contents matter to it."""
-        return [
-            *(call[1] for call in self.calls.values() if call[0] not in (PUT, EFFECT, STAGED, UNRETAINED)),
-            *((read.key, read.end) if isinstance(read, SeenSpan) else read.key for read in self.reads),
-            *self.locks,
-        ]
-
-    def encode(self, timing: Timing | None, token: Token | None = None, max_bytes: int | None = None) -> Body:
-        checks = [read.encode() for read in self.reads] + ([] if timing is None else [timing.encode()])
-        return body_of([*self.calls.values()], checks, token, max_bytes)
-
-    def hull(self) -> Span:
-        return with_locks(keys_of([*self.calls.values()], self.reads), self.locks).hull()
 
 
 class Attempt:
@@ -222,7 +157,7 @@ class Attempt:
             return await self._commit(calls, reads, token)
         results, effects = await self._preview(calls, reads)
         if token is not None and token.results is None:
-            token = token._replace(results=results)
+            token = token.with_results(results)
         stored = await self._commit(effects, (), token)
         return stored if isinstance(stored, Replayed) else results
 
@@ -256,7 +191,7 @@ class Attempt:
         work = Work(dict(enumerate(calls)), [*reads])
         self._large_values |= type(token) is ClientToken
         if token is not None and token.results is None:
-            token = token._replace(results=self._results)
+            token = token.with_results(self._results)
         while True:
             self.window.check()
             home, parts = self._ranges.find(self.anchor), work.by_range(self._ranges)
@@ -273,7 +208,7 @@ class Attempt:
                 if own:
                     work = await self._prepare_all({home: own}, Work())
                 elif token and type(token.results) is not int and (self._large_values or self.slow):
-                    token = token._replace(results=await self._stage(self.anchor, RESULTS, token.results))
+                    token = token.with_results(await self._stage(self.anchor, RESULTS, token.results))
                 else:
                     raise TransactionTooLarge(
                         "the results that an idempotency key keeps must fit max_proposal_bytes"
@@ -284,7 +219,7 @@ class Attempt:
             )
             self._committed = None
             outcome, *rest = await self._proposer.write(
-                entry, self.age if self._must_wait(self.anchor, request) else None
+                entry, self.age if self._must_wait(home, request) else None
             )
             self._committed = code_of(outcome) is None
             if self._committed:
@@ -295,13 +230,13 @@ class Attempt:
                 return replayed(outcome[1])
             self._check_retry(self.anchor, outcome)
 
-    def _must_wait(self, key: bytes, request: Body) -> bool:
+    def _must_wait(self, range_: Range, request: Body) -> bool:
         """Whether to queue at the leader. A hint: the leader sends back a Prepare that jumps its queue."""
-        machine = self._proposer.local_machine(key)
+        machine = self._proposer.peers.machines.unresolved.get(range_.group)
         pending = None if machine is None else machine.keys.pending
         if self._retry.queued or pending is None or pending.locks is None:
             return self._retry.queued
-        if (used := used_keys(request)) is not None and not any(map(pending.locks.covers, used)):
+        if (used := used_keys(request)) is not None and not pending.locks.covers_any(used):
             return False
         return bool(pending.blocking_write(logged_footprint(request), self.id))
 
@@ -426,7 +361,7 @@ class Attempt:
             span[0], self.window.entry_time(), self.id, self.anchor, host.address, self.age, request, locks
         )
         try:
-            waits = locks or not self._proposer.peers.current or self._must_wait(span[0], request)
+            waits = locks or not self._proposer.peers.current or self._must_wait(range_, request)
             outcome, *rest = await self._proposer.propose(entry, self.age if waits else None)
         except (OutcomeUnknown, trio.Cancelled) as error:
             # It could arrive after the Resolve, and a commit record would then apply it a second time.
@@ -442,7 +377,7 @@ class Attempt:
         self._written_bytes += rest[0]
         if rest[1:]:
             # Items that were locked already have stayed as they were, however late the range's time is now.
-            is_held = all(map(self.window.holds, used))
+            is_held = self.window.holds_all(used)
             if self._catches_up or not is_held:
                 self.window.narrow(0 if is_held else rest[1], rest[2])
         return loads(outcome)

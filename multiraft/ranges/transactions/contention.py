@@ -9,6 +9,7 @@ HOT_S: Final = 1.0
 HOT_CONFLICTS: Final = 3
 """So many transactions that conflict within `HOT_S` make a key hot."""
 EXEMPT_S: Final = 10.0
+EXEMPT_FACTOR: Final = 10
 KEYS_KEPT: Final = 1024
 KEYS_NOTED: Final = 8
 """Of one request."""
@@ -43,11 +44,11 @@ class Contention:
                 del self._conflicts[key]
                 self.heat(key, now)
 
-    def exempt(self, key: bytes, now: float) -> None:
-        """The transactions on this key cannot share commits."""
+    def exempt(self, key: bytes, now: float, lost_s: float = 0.0) -> None:
+        """The transactions on this key cannot share commits. It took `lost_s` to find that out."""
         if len(self._exempt) > KEYS_KEPT:
             self._exempt.clear()
-        self._exempt[key] = now + EXEMPT_S
+        self._exempt[key] = now + max(EXEMPT_S, EXEMPT_FACTOR * lost_s)
         self.hot.pop(key, None)
 
     def heat(self, key: bytes, now: float) -> None:

@@ -26,14 +26,21 @@ from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.tokens import Replayed, Token, bundle
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.requests.sender import Sender
-from multiraft.ranges.transactions.attempt import Attempt, Restart, Work
+from multiraft.ranges.transactions.attempt import Attempt, Restart
 from multiraft.ranges.transactions.contention import Contention
 from multiraft.ranges.transactions.reads import read_ranges
+from multiraft.ranges.transactions.work import Work
 
 RIDERS_MAX: Final = 128
 WAITING_MAX: Final = 4096
 TURN_S: Final = 0.25
 """A rider whose body takes longer leaves. A round that has taken so long admits no further rider."""
+SLOW_S: Final = 0.01
+LOST_S_MAX: Final = 0.6
+"""A turn above `SLOW_S` that writes nothing is lost time for the others, and so is a failed commit. A convoy
+is dissolved when it has lost so much more time than it has used."""
+LOCK_FACTOR: Final = 8
+"""A rider may wait for further locks for `LOST_S_MAX`, plus this multiple of the first lock's time."""
 ROUND_BYTES: Final = 1 << 18
 
 
@@ -47,7 +54,7 @@ class Seat:
     """
 
     def __init__(self, key: bytes, age: bytes) -> None:
-        self.key, self.age = key, age
+        self.key, self.age, self.since = key, age, trio.current_time()
         self.turn, self.ended, self.ran = Later(), Later(), trio.Event()
         self.reads = 0
         self.is_aboard = self.writes = False
@@ -149,14 +156,15 @@ class Convoys:
         self._sender, self._new_attempt, self.contention = sender, new_attempt, contention
         self._waiting: dict[bytes, dict[Seat, None]] = {}
         self._rider_s: dict[bytes, float] = {}
-        """What a turn took in the key's last round."""
+        """What a writer's turn took in the key's last round."""
+        self._lost_s: dict[bytes, float] = {}
         self.shared = 0
 
     def join(self, key: bytes, age: bytes) -> Seat:
         """Raises: Conflict if its turn would not come in time."""
         self._sender.tasks.check_open()
         if key not in self._waiting:
-            self._waiting[key], self._rider_s[key] = {}, 0.0
+            self._waiting[key], self._rider_s[key], self._lost_s[key] = {}, 0.0, 0.0
             self._sender.tasks.try_soon(self._drive, key)
         ahead = len(self._waiting[key])
         if ahead >= WAITING_MAX or ahead * self._rider_s[key] > self._sender.host.config.leader_wait_s:
@@ -170,11 +178,13 @@ class Convoys:
             self._dissolve(seat.key)
 
     def _dissolve(self, key: bytes) -> None:
-        self.contention.exempt(key, trio.current_time())
+        self.contention.exempt(key, trio.current_time(), self._lost_s.get(key, 0.0))
         _turn_away(self._waiting.get(key, {}), Restart("the transactions on its key cannot share commits"))
 
     def leave(self, seat: Seat) -> None:
         self._waiting.get(seat.key, {}).pop(seat, None)
+        if not seat.turn.is_known:  # another of its reads may be waiting for that
+            seat.turn.fail(Restart("it has left the convoy"))
         seat.ran.set()
 
     async def _drive(self, key: bytes) -> None:
@@ -196,16 +206,31 @@ class Convoys:
                         self.shared += writers
                         self.contention.heat(key, trio.current_time())
                     _end(riders, None)
+                self._shed(key, waiting)
         finally:
-            del self._waiting[key], self._rider_s[key]
+            del self._waiting[key], self._rider_s[key], self._lost_s[key]
             _turn_away(waiting, HostClosed("the database is closed"))
             _end(riders, outcome_unknown(HostClosed(), "the transaction was interrupted"))
 
+    def _shed(self, key: bytes, waiting: dict[Seat, None]) -> None:
+        if self._lost_s[key] > LOST_S_MAX:
+            self._dissolve(key)
+        limit_s = self._sender.host.config.leader_wait_s
+        while waiting and (seat := next(iter(waiting))).since + limit_s < trio.current_time():
+            del waiting[seat]
+            seat.turn.fail(Conflict(f"waited {limit_s:g} s for other transactions on key {key!r}"))
+
+    def _count_time(self, key: bytes, began: float, is_used: bool) -> float:
+        took_s = trio.current_time() - began
+        self._lost_s[key] = max(0.0, self._lost_s[key] + (-took_s if is_used or took_s < SLOW_S else took_s))
+        return took_s
+
     async def _round(self, key: bytes, waiting: dict[Seat, None], riders: list[Seat]) -> None:
-        age = min(seat.age for seat in waiting)
+        # Not the same age: if that rider leaves and meets this round's locks, one of them must be the older.
+        age = min(seat.age for seat in waiting) + b"\0"
         await self._sender.replicas.pause.wait([key])
         with self._new_attempt(age) as attempt:
-            round_ = Round(self._sender, attempt)
+            round_, asked = Round(self._sender, attempt), trio.current_time()
             await round_.lock([key])
             began, turns = trio.current_time(), list[float]()
             while waiting and len(riders) < RIDERS_MAX and not attempt.failed:
@@ -215,19 +240,24 @@ class Convoys:
                 riders.append(seat := next(iter(waiting)))
                 del waiting[seat]
                 seat.turn.resolve(round_)
-                await _wait_for_body(seat)
+                await _wait_for_body(seat, now + LOST_S_MAX + LOCK_FACTOR * (began - asked))
                 attempt.failed |= seat.reads > 0  # it could take a lock that the Commit does not name
-                turns.append(trio.current_time() - now)
+                turns += [self._count_time(key, now, seat.writes)] * seat.writes
             self._rider_s[key] = min(turns[1:], default=0.0)
             if any(seat.is_aboard for seat in riders):
-                await round_.commit()
+                now = trio.current_time()
+                try:
+                    await round_.commit()
+                except MultiraftError as error:
+                    self._count_time(key, now, isinstance(error, Restart))
+                    raise
 
 
-async def _wait_for_body(seat: Seat) -> None:
+async def _wait_for_body(seat: Seat, deadline: float) -> None:
     while not seat.ran.is_set():
         with trio.move_on_after(TURN_S):
             await seat.ran.wait()
-        if not seat.reads:
+        if not seat.reads or trio.current_time() > deadline:
             seat.ran.set()
 
 

@@ -12,7 +12,7 @@ import trio
 
 from multiraft.errors import HostClosed, OutcomeUnknown
 from multiraft.ranges.model.commands import Call, are_built_in
-from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, WatchConflict
+from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict
 from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY, KEYS_MAX
 from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.timing import Late, Timing
@@ -22,12 +22,13 @@ from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, check_size
 from multiraft.ranges.requests.sender import Sender, SpansRanges
-from multiraft.ranges.transactions.attempt import Attempt, Restart, Slow, Work
+from multiraft.ranges.transactions.attempt import Attempt, Restart, Slow
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.ranges.transactions.convoy import Convoys
 from multiraft.ranges.transactions.reads import read_ranges
 from multiraft.ranges.transactions.rider import Rider
 from multiraft.ranges.transactions.transaction import HostTransaction, Transaction
+from multiraft.ranges.transactions.work import Work
 
 ATTEMPTS_MAX: Final = 100
 OPTIMISTIC_ATTEMPTS: Final = 3
@@ -51,7 +52,7 @@ class Coordinator:
     """
 
     def __init__(self, sender: Sender, recovery: Recovery) -> None:
-        self._sender = sender
+        self._sender, self._pause = sender, sender.replicas.pause
         self._new_attempt = partial(Attempt, sender.proposer, recovery, sender.tasks)
         self._contention = Contention()
         self.convoys = Convoys(sender, self._new_attempt, self._contention)
@@ -61,13 +62,15 @@ class Coordinator:
         """Run a batch that does not fit one entry of one range."""
         if not request.write:
             return await self.transact(partial(_read_batch, request), None)
-        limit = max(BYTES_MAX, self._sender.host.config.max_proposal_bytes)
-        # A client's stamp, and the framing that a plain put would not need, do not count.
-        extra = len(dumps([*request.token])) + 2 * OVERHEAD_BYTES if type(request.token) is ClientToken else 0
-        check_size(request.size - extra - min(len(request.calls), KEYS_MAX) * OVERHEAD_BYTES, limit)
         token, age = request.token, request.age or self._sender.proposer.new_id()
+        if request.size > BYTES_MAX:
+            limit = max(BYTES_MAX, self._sender.host.config.max_proposal_bytes)
+            # A client's stamp, and the framing that a plain put would not need, do not count.
+            extra = len(dumps([*token])) + 2 * OVERHEAD_BYTES if type(token) is ClientToken else 0
+            check_size(request.size - extra - min(len(request.calls), KEYS_MAX) * OVERHEAD_BYTES, limit)
         slow = request.retry is not None and request.retry.slow
-        seen, first = [each for each in request.reads if isinstance(each, Seen)], list[bytes | Span]()
+        seen = [each for each in request.reads if isinstance(each, Seen)]
+        first: list[bytes | Span] = []
 
         async def attempt(_: int) -> list[Any]:
             if not getattr(request.waiter, "listening", True):
@@ -91,23 +94,28 @@ class Coordinator:
         time: int = 0,
         first: Sequence[bytes | Span] = (),
     ) -> list[Any]:
-        await self._unpaused(token, lambda: Work(dict(enumerate(calls)), [*reads]).used())
+        if self._pause.held is not None:
+            await self._unpaused(token, Work(dict(enumerate(calls)), [*reads]).used())
         anchor = b"" if token is None else token.anchor
         if not anchor and 0 < len(calls) <= KEYS_NOTED:
             anchor = self._contention.anchor_among([call[1] for call in calls])
-        with self._new_attempt(age, anchor, time) as attempt, suppress(Slow):
-            attempt.slow = slow
-            await attempt.lock_first(first)
-            return await attempt.commit(calls, reads, token)
-        assert not slow, "built-in calls are never slow"
+        try:
+            with self._new_attempt(age, anchor, time) as attempt:
+                attempt.slow = slow
+                if first:
+                    await attempt.lock_first(first)
+                return await attempt.commit(calls, reads, token)
+        except Slow:
+            assert not slow, "built-in calls are never slow"
         return await self._commit(calls, reads, token, age, slow=True, time=time, first=first)
 
     async def transact(self, body: Body, token: Token | None) -> Any:
         age, has_written, slow = self._sender.proposer.new_id(), False, False
-        late, first = 0, list[bytes | Span]()
+        late, has_ridden = 0, False
+        first: list[bytes | Span] = []
         last_keys: Iterable[bytes] = ()
         last_spans: Iterable[Span] = ()
-        contended, has_ridden = list[bytes](), False
+        contended: list[bytes] = []
 
         async def run(tx: HostTransaction) -> list[Any]:
             nonlocal has_written, slow, late, first, last_keys, last_spans
@@ -147,7 +155,8 @@ class Coordinator:
                     raise
                 finally:
                     tx._leave()
-            await self._unpaused(token, lambda: [*last_keys, *last_spans])
+            await in_task()
+            await self._unpaused(token, [*last_keys, *last_spans])
             with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
                 # Readers with exclusive locks would run one at a time, and writers queue behind them all.
                 locking.shared, locking.slow = not has_written, slow
@@ -156,9 +165,9 @@ class Coordinator:
 
         return (await self._repeat(attempt, token))[0]
 
-    async def _unpaused(self, token: Token | None, used: Callable[[], list[bytes | Span]]) -> None:
-        if (pause := self._sender.replicas.pause).held is not None:
-            await pause.wait(used() if token is None else [token.anchor, *used()])
+    async def _unpaused(self, token: Token | None, used: list[bytes | Span]) -> None:
+        if self._pause.held is not None:
+            await self._pause.wait(used if token is None else [token.anchor, *used])
 
     def _ranges_of(self, locks: list[bytes | Span]) -> list[bytes | Span]:
         ranges = Work(locks=locks).by_range(self._sender.router.ranges)
@@ -205,13 +214,17 @@ class Coordinator:
             token, result = result, None
         if token is not None:
             result = copied(result)
-            token = token._replace(results=[result])
+            token = token.with_results([result])
         try:
             results = await self._finish(tx, token)
         except WatchConflict as error:
             raise Restart(str(error)) from None
         except (Abort, FunctionFailed):
             await self._check_consistent(tx)
+            raise
+        except TransactionTooLarge:
+            if isinstance(tx, Rider) and tx._seat is not None:
+                await tx._arrive()
             raise
         return results if isinstance(results, Replayed) else [result]
 
@@ -226,6 +239,8 @@ class Coordinator:
             await tx._arrive()
             return ()
         if tx._locking is not None and tx._locking.anchor:
+            if token is not None and token.anchor != tx._locking.anchor:
+                raise Restart("its locks name another anchor than its stamp")
             sender.writes.note([*tx._written])
             return await tx._locking.commit(calls, (), token)
         if not calls and token is None:
@@ -262,4 +277,6 @@ class Coordinator:
 
 async def _read_batch(request: Request, tx: Transaction) -> list[Any]:
     await tx.check([each for each in request.reads if isinstance(each, Seen)])
+    assert isinstance(tx, HostTransaction)
+    tx._is_batch = True
     return await tx._run(request.calls)

@@ -2,31 +2,34 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any, Final
 
 from multiraft.cluster.routing.batching import Waiter
-from multiraft.errors import ProposalDropped
+from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.ranges.machine.execution import RESULT_BYTES_MAX
 from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.model.functions import GET
+from multiraft.ranges.model.outcomes import Rejected
 from multiraft.ranges.model.timing import Window
 from multiraft.ranges.requests.partial_reads import PartialRead
+from multiraft.ranges.requests.replica import read_now
 from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.sender import Sender, SpansRanges
 from multiraft.ranges.requests.tasks import gather
-from multiraft.ranges.transactions.attempt import Work
+from multiraft.ranges.transactions.work import Work
 
 ROUNDS_MAX: Final = 100
 
 
 async def read_ranges(
-    sender: Sender, work: Work, age: bytes, window: Window, *, validates: bool = False
+    sender: Sender, work: Work, age: bytes, window: Window, *, validates: bool = False, may_lag: bool = False
 ) -> tuple[dict[int, Any], int]:
     """Read from several ranges in parallel. Returns the results, and how many requests that took.
 
     Args:
         validates: `work` has all reads of an attempt that takes no locks, so it narrows the window.
+        may_lag: Local replicas answer without a barrier. The caller must validate these reads.
     """
     results: dict[int, Any] = {}
     size = 0
@@ -38,6 +41,11 @@ async def read_ranges(
         def submit(waiter: Waiter) -> None:
             request = Request(calls, False, waiter, [*part.reads, *timings])
             request.age, request.is_piece = age, True
+            if may_lag and (machine := sender.proposer.local_machine(request.key)) is not None:
+                with suppress(Rejected, MultiraftError, MemoryError, RecursionError):
+                    waiter.resolve(read_now(machine, request.body, sender.host.now_ms(), age))
+                    sender.reads.note([*{call[1]: None for call in calls}])
+                    return
             sender.submit(request)
 
         try:

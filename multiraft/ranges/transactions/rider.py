@@ -43,6 +43,14 @@ class Rider(HostTransaction):
         self._seat: Seat | None = None
         self._may_join = True
 
+    def _move_anchor(self) -> bytes | None:
+        """Make a hot key of its last attempt the anchor, and return it. For a stamp that is not made yet."""
+        key = self._convoys.contention.first_hot(self._contended, trio.current_time())
+        if key is None or key == self._anchor:
+            return None
+        self._anchor = key
+        return key
+
     def _rides(self, keys: Sequence[bytes]) -> bool:
         if self._may_join:
             self._may_join, contention = False, self._convoys.contention

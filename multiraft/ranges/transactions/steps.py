@@ -8,6 +8,8 @@ from typing import Any
 import trio
 
 from multiraft.errors import HostClosed, outcome_unknown
+from multiraft.host.calls import Later
+from multiraft.ranges.requests import eager
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.transaction import Transaction
 
@@ -17,13 +19,15 @@ class Steps:
 
     Attributes:
         result: The transaction's result, once `attempt` has returned None.
+        tx: The open attempt.
     """
 
     def __init__(self) -> None:
         self.result: Any = None
         self._error: Exception | None = None
-        self._tx: Transaction | None = None
-        self._ready, self._reported = trio.Event(), trio.Event()
+        self.tx: Transaction | None = None
+        self._is_ready = False
+        self._waiting: list[Later] = []
 
     async def run(self, transact: Callable[[Body], Awaitable[Any]]) -> None:
         """Run the transaction, in a task of its own. Cancel the task to abandon it."""
@@ -35,12 +39,18 @@ class Steps:
             self._error = outcome_unknown(HostClosed(), "the transaction was interrupted")
             raise
         finally:
-            self._tx = None
-            self._ready.set()
+            self.tx = None
+            self._wake()
+
+    def _wake(self) -> None:
+        waiting, self._waiting, self._is_ready = self._waiting, [], True
+        for each in waiting:
+            each.resolve(None)
 
     async def _body(self, tx: Transaction, *_: object) -> Any:
-        self._tx, self._reported = tx, trio.Event()
-        self._ready.set()
+        self.tx, self._reported = tx, trio.Event()
+        self._wake()
+        await eager.in_task()
         await self._reported.wait()
         error, self._error = self._error, None
         if error is not None:
@@ -49,14 +59,16 @@ class Steps:
 
     async def attempt(self) -> Transaction | None:
         """Return the open attempt, or None if the transaction has committed. Raises: Why it failed."""
-        await self._ready.wait()
+        if not self._is_ready:
+            self._waiting.append(ready := Later())
+            await eager.wait(ready)
         if self._error is not None:
             raise self._error
-        return self._tx
+        return self.tx
 
     async def report(self, result: object, error: Exception | None) -> Transaction | None:
         """End the open attempt with the body's result or exception, and return the next `attempt`."""
-        if self._tx is not None:
-            self.result, self._error, self._tx, self._ready = result, error, None, trio.Event()
+        if self.tx is not None:
+            self.result, self._error, self.tx, self._is_ready = result, error, None, False
             self._reported.set()
         return await self.attempt()

@@ -6,6 +6,7 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from functools import cached_property
 from itertools import islice
 from typing import Any, Protocol, TypeVar, TypeVarTuple
 
@@ -36,8 +37,9 @@ from multiraft.ranges.requests.request import (
 )
 from multiraft.ranges.requests.scans import Page, check_span, read_page, rest_of
 from multiraft.ranges.requests.sender import Sender
-from multiraft.ranges.transactions.attempt import Attempt, Work
+from multiraft.ranges.transactions.attempt import Attempt
 from multiraft.ranges.transactions.reads import read_ranges
+from multiraft.ranges.transactions.work import Work
 from multiraft.ranges.transactions.writes import Writes
 
 Ts = TypeVarTuple("Ts")
@@ -65,13 +67,16 @@ class Transaction(ABC):
         self._catalog = catalog
         self._writes = Writes()
         self._written = self._writes.by_key
-        self._turn: AbstractAsyncContextManager[object] = trio.StrictFIFOLock()
-        """Previews run in the order in which they were called."""
         self._previews = 0
         self._keys: set[bytes] = set()
         self._size = 0
         self._too_large: TransactionTooLarge | None = None
         self._is_open = True
+
+    @cached_property
+    def _turn(self) -> AbstractAsyncContextManager[object]:
+        """Previews run in the order in which they were called."""
+        return trio.StrictFIFOLock()
 
     @property
     def _calls(self) -> list[Call]:
@@ -282,6 +287,10 @@ class Transaction(ABC):
     def _commits_effects(self) -> bool:
         return False
 
+    def _get_now(self, _calls: Sequence[Call], /) -> list[Any] | None:
+        """`_execute`, or None if that has to wait."""
+        return None
+
     @abstractmethod
     def _check_current(self, what: str) -> None:
         """Raises: UpgradeInProgress."""
@@ -345,6 +354,8 @@ class HostTransaction(Transaction):
         self._read_requests = 0
         self._may_lag = False
         """Gets may skip the barrier. Their validation then finds out whether the local replica was behind."""
+        self._is_batch = False
+        """No body sees its reads before they are validated, so `_may_lag` holds for all of them."""
 
     def _check_current(self, what: str) -> None:
         self._sender.peers.check_current(what)
@@ -433,8 +444,9 @@ class HostTransaction(Transaction):
 
     async def _read(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         work = Work(dict(enumerate([*((VERSION, key) for key in keys), *calls])))
-        results, requests = await read_ranges(self._sender, work, self._age, self._window)
-        self._read_requests += requests
+        lags = self._may_lag and self._is_batch
+        results, requests = await read_ranges(self._sender, work, self._age, self._window, may_lag=lags)
+        self._read_requests += requests + lags  # so that a lagging read is validated even as the only one
         self._versions |= {Seen(key, results[at]): None for at, key in enumerate(keys)}
         for at, call in enumerate(calls, len(keys)):
             if call[0] == VERSION and len(call) > 2 and results[at] < 0:  # the watch lasts until the commit
