@@ -107,6 +107,14 @@ async def test_incomplete_backup_restores_nothing(tmp_path, backup, capsys, inde
                 assert ("lacks the keys" if damaged is None else file.name) in capsys.readouterr().err
                 assert not served.host.groups
             file.write_bytes(data)
+        whole = {file: file.read_bytes() for file in (backup / f"{group}.snap" for group in (1, 2, 3))}
+        for file, data in whole.items():
+            file.write_bytes(data[:-10])
+        assert await cli(served, "restore", backup) == 1
+        message = capsys.readouterr().err
+        for file, data in whole.items():
+            assert file.name in message
+            file.write_bytes(data)
         assert await cli(served, "restore", backup) == 0
         assert sorted(served.host.groups) == [1, 2, 3]
 

@@ -107,6 +107,18 @@ def test_level_0_is_kept_small_when_space_is_short(database, monkeypatch):
     until(lambda: database.metrics()["level0_files"] == 0)
 
 
+def test_the_stored_counts_keep_their_format(database):
+    row, first = bytes(8) + b"w", bytes.fromhex("0000000000000000 0000000000100000")
+    database.write({row: first})
+    worker = Reclaimer(database)
+    worker.freed(Space.of(258), 2 * MIB + 3)
+    worker.save()
+    assert database.get(row) == first + bytes.fromhex("0000000000000102 0000000000200003")
+    worker.request()
+    worker.step()
+    assert database.get(row) is None
+
+
 def test_the_counts_are_bounded_and_keep_their_sum(database):
     worker = Reclaimer(database)
     for number in range(1, 3001):
