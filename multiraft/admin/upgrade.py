@@ -13,7 +13,7 @@ from quart import Response, request
 from websockets.utils import accept_key
 
 from multiraft.transport.asgi import App, take_connection
-from multiraft.transport.visits import Visit, present
+from multiraft.transport.visits import Visit, lasting, present
 
 _ACCEPTED: Final = "multiraft.accepted"
 
@@ -53,6 +53,11 @@ async def serve_handshake(app: App, scope: Any, send: Any) -> None:
     await app(as_get | {_ACCEPTED: accepted} if scope["http_version"] == "1.1" else as_get, receive, refuse)
     if accepted and (visit := present()) is not None:
         head, serve = accepted
-        async with take_connection() as (stream, idle_s):
-            await stream.send_all(head)
-            await serve(Upgraded(stream, visit, idle_s))
+        with lasting() as may_stay:
+            if may_stay:
+                async with take_connection() as (stream, idle_s):
+                    await stream.send_all(head)
+                    await serve(Upgraded(stream, visit, idle_s))
+            else:  # the client continues with POST
+                await send({"type": "websocket.http.response.start", "status": 503, "headers": []})
+                await send({"type": "websocket.http.response.body", "body": b""})

@@ -8,6 +8,7 @@ import pytest
 import redis
 import trio
 
+from multiraft import ranges
 from multiraft.admin import memory, serve, web
 from multiraft.cli import main
 from multiraft.kv.config import HttpAccess, RedisPort
@@ -146,6 +147,21 @@ async def test_streams_leave_connections_for_requests(tmp_path, monkeypatch, pat
         with trio.fail_after(30):
             while await follow() != 200:  # noqa: ASYNC110 - there is no event for it
                 await trio.sleep(0.05)
+
+
+async def test_websockets_count_as_streams_and_further_clients_use_post(tmp_path, monkeypatch):
+    headers = (
+        b"Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
+        b"Sec-WebSocket-Key: %b\r\nSec-WebSocket-Protocol: multiraft.db.1\r\n" % b64encode(bytes(16))
+    )
+    monkeypatch.setattr(serve, "CONNECTIONS_MAX", 16)
+    async with store(tmp_path) as (served, _), AsyncExitStack() as stack:
+        for status in [101] * 12 + [503] * 2:
+            stream = await stack.enter_async_context(await raw.dial(served))
+            await stream.send_all(raw.request("GET", "/db/v1", headers=headers))
+            assert int((await stream.receive_some())[9:12]) == status
+        async with ranges.connect([served.http]) as db:
+            assert await db.get(b"k") == b"v"
 
 
 async def test_status_shows_deleted_bytes_and_compact_returns_them(tmp_path, capsys):
