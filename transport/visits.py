@@ -8,10 +8,10 @@ files for itself, its log, its store and its own links, is never spent on those.
 from __future__ import annotations
 
 import resource
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -23,16 +23,30 @@ DOORS: Final = 2
 """The addresses that a host accepts connections at: one for hosts, one for people and programs."""
 LASTING_SHARE: Final = 0.75
 """The share of an address's connections that feeds, long polls and other streams can take."""
+STALL_S: Final = 3.0
+"""If no connection is idle, one whose client has blocked a write for this long makes room."""
 
 
 class Visit:
     """One connection. `kept`: how many things are being done for its client."""
 
-    __slots__ = ("kept", "lasting", "stream", "visits")
+    __slots__ = ("kept", "lasting", "sends", "sent_at", "stream", "visits")
 
     def __init__(self, stream: trio.SocketStream, visits: Visits | None = None) -> None:
         self.stream, self.visits = stream, visits
-        self.kept = self.lasting = 0
+        self.kept = self.lasting = self.sends = 0
+        self.sent_at = 0.0
+
+    async def sending(self, write: Callable[[Any], Awaitable[None]], argument: object) -> None:
+        """Wait for a write that the client can block."""
+        self.sends, self.sent_at = self.sends + 1, trio.current_time()
+        try:
+            await write(argument)
+        finally:
+            self.sends -= 1
+
+    def is_stalled(self) -> bool:
+        return self.sends > 0 and trio.current_time() - self.sent_at >= STALL_S
 
 
 _visit: ContextVar[Visit] = ContextVar("multiraft_visit")
@@ -95,6 +109,7 @@ class Visits:
         """Take one more, in place of another if need be. None: all the others are busy."""
         if len(self._open) >= self._most:
             idle = next((visit for visit in self._open if not visit.kept), None)
+            idle = idle or next(filter(Visit.is_stalled, self._open), None)
             if idle is None:
                 return None
             del self._open[idle]

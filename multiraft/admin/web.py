@@ -63,10 +63,11 @@ class _Exchange:
     """
 
     def __init__(self, receive: Any, send: Any, upload: Upload) -> None:
-        self._receive, self._send = receive, send
+        self._receive, visit = receive, present()
+        self._send = send if visit is None else partial(visit.sending, send)
         self._ending = False
         self.upload, self.running = upload, Reservation()
-        self.reply = Reservation(present())
+        self.reply = Reservation(visit)
         self.stay = ExitStack()
 
     async def send(self, message: Any) -> None:

@@ -16,6 +16,7 @@ from multiraft.kv.http.bodies import CBOR, JSON, Format
 from multiraft.kv.http.values import CHUNK_BYTES, reply_bytes_max, values_reply
 from multiraft.kv.redis import connection, intake
 from multiraft.ranges.model import effects
+from multiraft.transport import visits
 from tests.kv import test_single as raw
 from tests.kv.hosts import open_one, wait_ready
 from tests.kv.test_access import BEARER, TOKEN, ask, connect, store, until
@@ -162,6 +163,27 @@ async def test_websockets_count_as_streams_and_further_clients_use_post(tmp_path
             assert int((await stream.receive_some())[9:12]) == status
         async with ranges.connect([served.http]) as db:
             assert await db.get(b"k") == b"v"
+
+
+@pytest.mark.parametrize("path", ["/kv/k", "/kv?start=k"])
+async def test_clients_that_do_not_read_give_up_their_connections(tmp_path, budget, monkeypatch, path):
+    def enter(self, stream, enter=visits.Visits.enter):
+        entered.append(enter(self, stream))
+        return entered[-1]
+
+    entered = []
+    monkeypatch.setattr(serve, "CONNECTIONS_MAX", 4)
+    monkeypatch.setattr(visits, "STALL_S", 0.2)
+    async with store(tmp_path) as (served, client), AsyncExitStack() as stack:
+        await client.put(b"k", VALUE)
+        monkeypatch.setattr(visits.Visits, "enter", enter)
+        for _ in range(4):
+            stream = await stack.enter_async_context(await raw.dial(served))
+            await stream.send_all(raw.request("GET", path) * 50)
+        await until(lambda: sum(each.is_stalled() for each in entered) == 4)
+        assert (await ask(served, "GET", "/health")).status_code == 200
+        await stack.aclose()
+        await all_returned(budget)
 
 
 async def test_status_shows_deleted_bytes_and_compact_returns_them(tmp_path, capsys):

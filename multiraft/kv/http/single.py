@@ -365,9 +365,10 @@ class _Client:
         """Send what did not fit into the socket. `watch` closes the connection of whoever does not read."""
         with suppress(OSError, trio.ClosedResourceError):
             while not self.send():
-                await trio.lowlevel.wait_writable(self._socket)
-            if self.ends:
-                self.close()
+                await self._visit.sending(trio.lowlevel.wait_writable, self._socket)
+            if not self.ends:
+                return
+        self.close()
 
     def finish(self) -> None:
         """End the current request and free its reply."""
