@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from multiraft.kv.types import hashed
+from multiraft.kv.types import hashed, reading
 from multiraft.kv.types.hashed import Pair, stored_name
 from multiraft.kv.types.numbers import float_sum, integer_sum
 from multiraft.kv.types.tags import HASH, typed
@@ -63,7 +63,15 @@ def add_to_field(item: Item, field: bytes, amount: int) -> int | Refused:
 
 @typed(HASH, "get_all", read_only=True)
 def get_all(item: Item) -> dict[bytes, bytes]:
-    return {name[4:]: value for name, value in item.fields.scan()}
+    """Once the values exceed any reply, the remaining ones are empty.
+
+    A refusal would break HKEYS, and let batches in the logs of earlier releases succeed that have failed.
+    """
+    found, size = {}, 0
+    for name, value in reading.rows(item.fields, b"", None, len(item.fields), page_max=8192):
+        found[name[4:]] = value if size <= reading.BYTES_MAX else b""
+        size += len(value)
+    return found
 
 
 @typed(HASH, "scan_fields", read_only=True)

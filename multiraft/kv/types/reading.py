@@ -14,19 +14,26 @@ _FRAMING_BYTES_MIN: Final = 6
 _FRAMING_BYTES_MAX: Final = 48
 _HEADER_BYTES_MAX: Final = 8192
 _PAGE: Final = 128
+_SHORT_PAGE: Final = 16
+_PAGE_BYTES: Final = 4 << 20
 
 
 class TooLarge(Exception):
     """Becomes the result `TOO_LARGE`. That undoes nothing, so it must come before the first change."""
 
 
-def rows(fields: Fields, start: bytes, end: bytes | None, limit: int) -> Iterator[tuple[bytes, bytes]]:
-    """`Fields.scan` in pages."""
+def rows(
+    fields: Fields, start: bytes, end: bytes | None, limit: int, page_max: int = _PAGE
+) -> Iterator[tuple[bytes, bytes]]:
+    """`Fields.scan` in pages, which are shorter for large values."""
+    count = _PAGE if limit <= _PAGE else _SHORT_PAGE
     while limit > 0:
-        yield from (page := fields.scan(start, end, limit=min(limit, _PAGE)))
-        if len(page) < _PAGE:
+        yield from (page := fields.scan(start, end, limit=min(limit, count)))
+        if len(page) < count:
             return
-        start, limit = page[-1][0] + b"\0", limit - _PAGE
+        start, limit = page[-1][0] + b"\0", limit - count
+        size = sum([len(value) for _, value in page])
+        count = min(max(count * _PAGE_BYTES // (size + 1), _SHORT_PAGE), page_max)
 
 
 def collect(elements: Iterable[bytes], *, popping: bool = False) -> list[bytes]:

@@ -7,6 +7,7 @@ from zlib import crc32
 
 import pytest
 
+from multiraft.kv.redis.limits import REPLY_BYTES_MAX
 from multiraft.kv.types import hashes, lists, reading, sets, sorted_sets
 from multiraft.kv.types.sorted_sets import RANK, SCORE, score_bound
 from multiraft.ranges import Item, Refused
@@ -236,7 +237,16 @@ def test_a_list_is_not_read_far_beyond_the_size_of_a_reply():
     rows = Rows()
     rows(lists.push, False, True, *[bytes(1 << 20)] * 1000)
     assert rows(lists.get_range, 0, -1) == rows(lists.pop, True, 64) == reading.TOO_LARGE
-    assert rows.read < 200
+    assert rows.read < 150
+
+
+def test_a_hash_beyond_the_size_of_a_reply_keeps_all_names_but_not_all_values():
+    item, value, names = Item(b"key"), bytes(1 << 20), {b"%d" % number for number in range(300)}
+    for name in names:
+        hashes.set_fields(item, name, value)
+    found = hashes.get_all(item)
+    assert found.keys() == names
+    assert REPLY_BYTES_MAX < sum(map(len, found.values())) <= REPLY_BYTES_MAX + len(value)
 
 
 def test_a_hash_of_large_values_is_scanned_in_small_steps():
