@@ -83,6 +83,20 @@ async def test_large_reads_of_all_front_ends_wait_for_the_same_memory(tmp_path, 
         await all_returned(budget)
 
 
+async def test_operations_on_many_elements_take_turns(tmp_path, budget, monkeypatch):
+    monkeypatch.setattr("multiraft.kv.redis.budget.FEW_FIELDS", 10)
+    async with with_redis(tmp_path) as (_, client):
+        await in_thread(client.pipeline().sadd("many", *range(20)).sadd("few", 1).execute)
+        await budget.admit(other := memory.Reservation(), 60 << 20)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(in_thread, client.sunion, "few", "many")
+            nursery.start_soon(in_thread, client.sort, "many")
+            await until(lambda: len(budget.running.waiting) == 2)
+            assert await in_thread(client.sinter, "many", "few") == {b"1"}
+            budget.running.release(other)
+        await all_returned(budget)
+
+
 async def test_a_large_request_without_a_turn_is_not_applied(tmp_path, budget, monkeypatch):
     body, other = [{"op": "put", "key": "k", "value": b64encode(VALUE).decode()}], memory.Reservation()
     async with store(tmp_path) as (served, client), connect(served) as http:

@@ -15,6 +15,9 @@ from multiraft.kv.redis.limits import COMMAND_BYTES_MAX, Buffered
 
 FOREIGN_BYTES_MAX: Final = POOL_BYTES * 3 // 4
 FOREIGN_HELD_BYTES_MAX: Final = HELD_BYTES - COMMAND_BYTES_MAX
+FEW_FIELDS: Final = 20_000
+COMPUTING_BYTES: Final = 32 << 20
+"""Reserved by a command that computes with more fields. Two do not fit, but other requests do."""
 
 current_command: ContextVar[tuple[MemoryBudget, Reservation]] = ContextVar("multiraft_redis_command")
 
@@ -23,6 +26,12 @@ async def reserve_work(size: int) -> None:
     """Wait for memory that the command of this task keeps until it ends. Raises: ProposalDropped."""
     if (found := current_command.get(None)) is not None:
         await found[0].admit(found[1], size)
+
+
+async def reserve_fields(count: int) -> None:
+    """Call it before reading `count` fields to compute with. Raises: ProposalDropped."""
+    if count > FEW_FIELDS:
+        await reserve_work(COMPUTING_BYTES)
 
 
 class Shares:

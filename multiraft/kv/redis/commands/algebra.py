@@ -13,6 +13,7 @@ from typing import Final
 
 import attrs
 
+from multiraft.kv.redis.budget import reserve_fields
 from multiraft.kv.redis.commands import elements, storing
 from multiraft.kv.redis.commands.plan import Command, Procedure, Transaction
 from multiraft.kv.redis.commands.reply import Pairs, Reply
@@ -87,6 +88,8 @@ class _Query:
         order = [*range(len(self.sources))]
         if self.operation != "DIFF":
             order.sort(key=lambda at: described[at][1])  # as in Redis, so that sums round the same way
+        sizes = [described[at][1] for at in order]
+        await reserve_fields(sum(sizes) if self.operation == "UNION" else sizes[0])
         total: Scores = {}
         room = reading.BYTES_MAX
         for at in order:

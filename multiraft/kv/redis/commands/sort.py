@@ -8,6 +8,7 @@ from typing import Final
 
 import attrs
 
+from multiraft.kv.redis.budget import reserve_fields
 from multiraft.kv.redis.commands import elements, storing
 from multiraft.kv.redis.commands.plan import Call, Command, Procedure, Transaction
 from multiraft.kv.redis.commands.reply import Reply
@@ -50,7 +51,8 @@ class _Sort:
     target: Words = ()
 
     async def run(self, tx: Transaction) -> Reply:
-        tag, _ = await tx.preview(keys.describe, self.key)
+        tag, fields = await tx.preview(keys.describe, self.key)
+        await reserve_fields(fields)
         if tag == SET:
             values = await tx.preview(sets.get_all, self.key)
         elif tag == SORTED_SET:
