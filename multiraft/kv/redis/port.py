@@ -225,7 +225,7 @@ class Port:
                 continue  # that client is gone already
             sock.setblocking(False)
             refusal = None
-            if len(self._clients) + self._parting >= self._clients_max:
+            if len(self._clients) + self._parting >= self._clients_max and not self._evict():
                 refusal = "ERR max number of clients reached"
             elif not self._open_to_all and not is_loopback(address[0]):
                 refusal = DENIED
@@ -245,6 +245,14 @@ class Port:
             self._clients[client.number] = client
             client.events = system.READABLE
             self._epoll.register(client.number, client.events)
+
+    def _evict(self) -> bool:
+        """Disconnect the oldest client that has not authenticated. Returns whether there was one."""
+        for client in self._clients.values():
+            if not client.session.allowed:
+                self._drop(client, "")
+                return True
+        return False
 
     def _served(self, client: Connection, events: int) -> None:
         """Something happened to the client's socket. Raises: Broken."""

@@ -6,7 +6,7 @@ import os
 import resource
 import socket
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 import trio
@@ -69,6 +69,19 @@ async def test_clients_that_are_sent_away_count_until_they_are_gone(
                         reply = await second.receive_some()
                     assert reply in {b"+PONG\r\n", b"-ERR max number of clients reached\r\n"}
                 assert autojump_clock.current_time() >= started + PART_S
+
+
+async def test_clients_without_the_password_give_up_their_connections(monkeypatch):
+    async def ask(command):
+        stream = await stack.enter_async_context(await trio.open_tcp_stream(*server.getsockname()))
+        await stream.send_all(command)
+        return (await stream.receive_some()).split()[0]
+
+    monkeypatch.setattr(port, "CLIENTS_MAX", 2)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        async with open_port(Outcomes(), [server.fileno()], password="secret"), AsyncExitStack() as stack:
+            replies = [await ask(each) for each in (*[b"PING\r\n"] * 3, *[b"AUTH secret\r\n"] * 2, b"")]
+    assert replies == [*[b"-NOAUTH"] * 3, b"+OK", b"+OK", b"-ERR"]
 
 
 async def test_closing_without_files_left_still_ends_what_is_under_way(
