@@ -1,5 +1,6 @@
 """Memory, connections and disk space of a store on real sockets: no client takes all, and all come back."""
 
+import gc
 import os
 from base64 import b64encode
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -249,3 +250,60 @@ async def test_the_log_keeps_a_tail_of_bounded_size(tmp_path, monkeypatch):
             await client.put(b"k", VALUE)
         await served.host.groups[served.db.range_of(b"k")].snapshot()
         await until(lambda: served.host.statistics().log.live_bytes // len(VALUE) == 2)
+
+
+async def test_a_transaction_that_turns_out_large_waits_for_memory_and_applies_once(tmp_path, budget):
+    scripts = "redis.call('LRANGE', 'list', 0, -1)", "redis.call('SETRANGE', 'wide', 3000000, 'x')"
+    async with with_redis(tmp_path) as (_, client):
+        for _ in range(3):
+            await in_thread(client.rpush, "list", VALUE)
+        await budget.admit(other := memory.Reservation(), 60 << 20)
+        async with trio.open_nursery() as nursery:
+            for script in scripts:
+                nursery.start_soon(in_thread, client.eval, f"redis.call('INCR', 'runs') {script}", 0)
+            nursery.start_soon(in_thread, lambda: client.sort("list", alpha=True))
+            await until(lambda: len(budget.running.waiting) == 3)
+            assert await in_thread(client.eval, "return redis.call('INCR', 'runs')", 0) == 1
+            budget.running.release(other)
+        assert await in_thread(client.pipeline().get("runs").strlen("wide").execute) == [b"3", 3_000_001]
+        await all_returned(budget)
+
+
+async def test_small_requests_with_large_effects_commit_one_at_a_time(tmp_path):
+    async with with_redis(tmp_path) as (served, client):
+        (turns := served.db._local.coordinator._large).acquire_nowait()
+        async with trio.open_nursery() as nursery:
+            for key in "ab":
+                nursery.start_soon(in_thread, client.setrange, key, 3_000_000, "x")
+            await until(lambda: turns.statistics().tasks_waiting == 2)
+            assert await in_thread(client.append, "a", "unlocked") == 8
+            turns.release()
+        assert await in_thread(client.pipeline().getrange("a", 0, 7).strlen("b").execute) == [
+            b"unlocked",
+            3_000_001,
+        ]
+        assert turns.value == 1
+
+
+async def test_random_fields_have_their_large_values(tmp_path):
+    fields = {b"%d" % size: VALUE[:size] for size in (0, 1, 300, 100_000)}
+    async with with_redis(tmp_path) as (_, client):
+        await in_thread(lambda: client.hset("hash", mapping=fields))
+        found = await in_thread(client.eval, "return redis.call('HRANDFIELD', 'hash', 9, 'WITHVALUES')", 0)
+        assert dict(zip(found[::2], found[1::2], strict=True)) == fields
+
+
+async def test_replies_and_transactions_are_freed_without_the_garbage_collector(tmp_path):
+    async with with_redis(tmp_path) as (served, client), connect(served) as http:
+        assert served.db.range_of(b"a") != served.db.range_of(b"z")
+        gc.collect()
+        gc.set_debug(gc.DEBUG_SAVEALL)
+        try:
+            await in_thread(client.mset, {"a": VALUE, "z": VALUE})
+            assert await in_thread(client.mget, "a", "z") == [VALUE] * 2
+            assert (await http.post("/batch", json={"reads": ["a", "z"]})).is_success
+            gc.collect()
+            assert not {"Batch", "Later", "Attempt", "Rider"} & {type(each).__name__ for each in gc.garbage}
+        finally:
+            gc.set_debug(0)
+            gc.garbage.clear()

@@ -7,17 +7,23 @@ a pool from the other.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
-from typing import Final
+from typing import Final, TypeVar
 
 from multiraft.admin.memory import HELD_BYTES, POOL_BYTES, MemoryBudget, Pool, Reservation
 from multiraft.kv.redis.limits import COMMAND_BYTES_MAX, Buffered
+from multiraft.ranges import Database, Transaction
+
+T = TypeVar("T")
 
 FOREIGN_BYTES_MAX: Final = POOL_BYTES * 3 // 4
 FOREIGN_HELD_BYTES_MAX: Final = HELD_BYTES - COMMAND_BYTES_MAX
 FEW_FIELDS: Final = 20_000
+FEW_BYTES: Final = 2 << 20
 COMPUTING_BYTES: Final = 32 << 20
-"""Reserved by a command that computes with more fields. Two do not fit, but other requests do."""
+"""Reserved by a command that computes with more of either. Two do not fit, but other requests do."""
 
 current_command: ContextVar[tuple[MemoryBudget, Reservation]] = ContextVar("multiraft_redis_command")
 
@@ -32,6 +38,31 @@ async def reserve_fields(count: int) -> None:
     """Call it before reading `count` fields to compute with. Raises: ProposalDropped."""
     if count > FEW_FIELDS:
         await reserve_work(COMPUTING_BYTES)
+
+
+class _NoRoom(Exception):
+    pass
+
+
+async def transact_within(db: Database, body: Callable[[Transaction], Awaitable[T]]) -> T:
+    """A transaction that turns out large starts again when it has memory, so that waiting takes none.
+
+    Raises: ProposalDropped.
+    """
+    found = current_command.get(None)
+
+    def meter(size: int) -> None:
+        if size > FEW_BYTES and found and not found[0].running.try_reserve(found[1], COMPUTING_BYTES):
+            raise _NoRoom
+
+    def metered(tx: Transaction) -> Awaitable[T]:
+        tx._meter = meter
+        return body(tx)
+
+    with suppress(_NoRoom):
+        return await db.transact(metered)
+    await reserve_work(COMPUTING_BYTES)
+    return await db.transact(body)
 
 
 class Shares:

@@ -50,8 +50,11 @@ class _Process:
     async def exchange(self, message: Any) -> Any:
         """Raises: TransactionTooLarge if the process has died."""
         data, received, size = marshal.dumps(message), bytearray(), 0
+        del message  # each copy can have tens of megabytes
         try:
-            await self._stream.send_all(len(data).to_bytes(HEADER_BYTES) + data)
+            data = len(data).to_bytes(HEADER_BYTES) + data
+            await self._stream.send_all(data)
+            del data
             while len(received) < HEADER_BYTES + size:
                 if not (chunk := await self._stream.receive_some()):
                     raise TransactionTooLarge(TOO_MUCH)

@@ -19,7 +19,7 @@ from multiraft.errors import MultiraftError
 from multiraft.kv.redis import clients, listing, pubsub, scripts, sentinel
 from multiraft.kv.redis.arity import WRITES, check_command
 from multiraft.kv.redis.blocking import Blocked
-from multiraft.kv.redis.budget import current_command
+from multiraft.kv.redis.budget import current_command, transact_within
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.commands.plan import Blocking, Plan, Procedure, for_each
 from multiraft.kv.redis.commands.reply import Reply
@@ -406,7 +406,7 @@ class Session:
         if isinstance(plan, Plan):
             return plan.reply(await run_by_range(self.server.db, plan.calls, divisible=True))
         async with turn_for(self.server, plan.keys if write else ()):
-            return await self.server.db.transact(plan.run)
+            return await transact_within(self.server.db, plan.run)
 
     def _start(
         self, job: Callable[[], Awaitable[Reply]], write: bool, size: int, on_data: bool = True

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
+from multiraft.kv.redis.budget import transact_within
 from multiraft.kv.redis.commands.plan import AnyFunction, Call
 from multiraft.kv.redis.words import Words
 from multiraft.kv.types import keys
@@ -125,7 +126,7 @@ async def transact(
 
     # Those with many keys cannot share a commit, nor can any during an upgrade. They would keep conflicting.
     async with turn_for(server, [] if server.db.upgraded and len(set(names)) <= SHARED_KEYS_MAX else names):
-        result, messages = await server.db.transact(attempt)
+        result, messages = await transact_within(server.db, attempt)
     for words in messages:
         await server.broker.publish(words)
     return result

@@ -16,3 +16,5 @@ FUNCTIONS: Final[tuple[Function[..., Any], ...]] = tuple(
     for each in vars(module).values()
     if isinstance(each, Function)
 )
+for _function in FUNCTIONS:
+    _function.takes_turns = True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import chain, islice
 from typing import Final
 from zlib import crc32
 
@@ -10,6 +11,7 @@ from multiraft.ranges import Item, Refused
 
 CURSOR_END: Final = 1 << 32
 _WINDOW: Final = 128
+_KEPT_BYTES: Final = 256
 _SCAN_BYTES: Final = 4 << 20
 Pair = tuple[bytes, bytes]
 
@@ -39,6 +41,18 @@ def scan(item: Item, cursor: int, count: int, prefix: bytes = b"") -> tuple[int,
 def sample(item: Item, count: int, seed: int, prefix: bytes = b"") -> list[Pair] | Refused:
     """Choose pairs as `sampling.sample` does, from a window of fields that starts at a random checksum."""
     start, limit = prefix + (seed % CURSOR_END).to_bytes(4), min(4 * abs(count) + _WINDOW, len(item.fields))
-    rows = item.fields.scan(start, limit=limit)
-    rows += item.fields.scan(prefix, start, limit=limit - len(rows))
-    return sampling.sample(lambda at: (rows[at][0][len(start) :], rows[at][1]), len(rows), count, seed)
+    window = chain(
+        reading.rows(item.fields, start, None, limit), reading.rows(item.fields, prefix, start, limit)
+    )
+    rows = [(name, value if len(value) <= _KEPT_BYTES else None) for name, value in islice(window, limit)]
+    size = 0
+
+    def read(at: int) -> Pair:
+        nonlocal size
+        name, value = rows[at]
+        if value is None and size <= reading.BYTES_MAX:  # beyond that, no reply can have the values
+            value = item.fields.get(name)
+            size += len(value or b"")
+        return name[len(start) :], value or b""
+
+    return sampling.sample(read, len(rows), count, seed)

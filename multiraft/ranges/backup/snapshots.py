@@ -98,7 +98,9 @@ class SnapshotPins(Pinning[_Range]):
             async with pinned.reading:
                 if method == PAGE:
                     return await self._tasks.in_thread(partial(_alone, _page, pin, *arguments))
-                return await self._replicas.in_worker(pin.machine, partial(_alone, _run, pin, *arguments))
+                return await self._replicas.in_worker(
+                    pin.machine, arguments[0], partial(_alone, _run, pin, *arguments)
+                )
         except Rejected as rejected:
             return dumps([rejected.outcome, None])
 

@@ -55,6 +55,8 @@ class Function(Generic[P, R]):
         """A promise that it just returns the value of an untagged item, so that a read can skip the call."""
         self.trusts_expiry = False
         """Its caller turns an expiry in the past into 1. Any other takes effect only after the request."""
+        self.takes_turns = False
+        """It never blocks, but may build a large result. Such functions share one worker thread."""
         self.frees_space = frees_space
         self.max_fields = inf if max_fields is None else max_fields
         self.timeout_s = inf if timeout_s is None else timeout_s

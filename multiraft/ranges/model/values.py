@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from io import BytesIO
 from typing import Any, Final
 
 import attrs
@@ -26,7 +27,9 @@ def dumps(value: object, *, canonical: bool = False) -> bytes:
     if try_dumps is not None and (data := try_dumps(value)) is not None:
         return data  # with sorted maps and no floats, it is canonical too
     try:
-        return cbor2.dumps(value, default=_encode, canonical=canonical)
+        stream = BytesIO()  # `cbor2.dumps` takes twice the memory
+        cbor2.dump(value, stream, default=_encode, canonical=canonical)
+        return stream.getvalue()
     except (cbor2.CBORError, ValueError) as error:
         raise TypeError(f"not a CBOR value: {error}") from None
 

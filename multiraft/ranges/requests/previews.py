@@ -122,7 +122,9 @@ class Previews:
                 if rejected.detail:  # keys have to expire first
                     raise
         if answer is None:
-            answer = await self._replicas.in_worker(machine, partial(run, machine.keys.pinned(), inf))
+            answer = await self._replicas.in_worker(
+                machine, preview.calls, partial(run, machine.keys.pinned(), inf)
+            )
         versions, reported, previewed = answer
         if preview.name is not None and previewed.failure is None:
             for effect in previewed.effects:

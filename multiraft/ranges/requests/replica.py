@@ -36,7 +36,7 @@ from multiraft.ranges.model.commands import (
     requests_in,
     with_locks,
 )
-from multiraft.ranges.model.functions import VERSION
+from multiraft.ranges.model.functions import BUILT_IN_NAMES, VERSION
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.legacy import encode_operations
 from multiraft.ranges.model.locks import Footprint, Lock
@@ -295,12 +295,16 @@ class Replicas:
                 if rejected.code != SLOW or rejected.detail:
                     raise
             run = partial(_run_read, machine, machine.keys.pinned(), body, now, inf)
-            return await self.in_worker(machine, lambda runner: dumps(run(runner)))
+            return await self.in_worker(machine, body[0], lambda runner: dumps(run(runner)))
 
         return await self.consistently(group, key, footprint, age, attempt, stale=stale)
 
-    async def in_worker(self, machine: RangeMachine, job: Callable[[Runner], T]) -> T:
-        result: T = await self.tasks.in_function_thread(partial(machine.machines.runner.in_worker, job))
+    async def in_worker(self, machine: RangeMachine, calls: Sequence[Call], job: Callable[[Runner], T]) -> T:
+        called = map(machine.functions.get, {call[0] for call in calls} - BUILT_IN_NAMES)
+        in_turn = all(each is None or each.takes_turns for each in called)
+        result: T = await self.tasks.in_function_thread(
+            partial(machine.machines.runner.in_worker, job), in_turn
+        )
         return result
 
     async def consistently(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -11,6 +11,7 @@ import trio
 from multiraft.cluster.routing.range_map import Range
 from multiraft.cluster.standing import is_member, key_range
 from multiraft.errors import OutcomeUnknown
+from multiraft.ranges.machine.execution import result_bytes
 from multiraft.ranges.machine.staging import RESULTS
 from multiraft.ranges.model.commands import (
     Body,
@@ -45,6 +46,7 @@ from multiraft.ranges.transactions.work import Work
 
 HEADER_BYTES: Final = 128
 """An entry without its keys, addresses and requests."""
+LARGE_BYTES: Final = 2 << 20
 CALL_ERRORS: Final = (Abort, FunctionFailed, TransactionTooLarge)
 """How a call fails. A request ends with the error of its first call that does."""
 
@@ -57,6 +59,10 @@ class Slow(Restart):
     """The leader cannot run a call while it appends. The next attempt has to be `slow`."""
 
 
+class Crowded(Restart):
+    """Another write has large results or effects in memory. The next attempt has to wait for it."""
+
+
 class Attempt:
     """A context manager. Leaving it releases the attempt's locks in the background.
 
@@ -65,7 +71,10 @@ class Attempt:
         failed: A Prepare had an unknown outcome, so the attempt must not commit.
         shared: `lock` takes shared locks. A write to such a key still waits for the other holders.
         slow: `commit` locks the keys, has workers run the functions, and commits their effects.
+        may_be_large: Asked if these, with the results, exceed `LARGE_BYTES`.
     """
+
+    may_be_large: Callable[[], bool] | None = None
 
     def __init__(
         self,
@@ -156,6 +165,8 @@ class Attempt:
         if not self.slow:
             return await self._commit(calls, reads, token)
         results, effects = await self._preview(calls, reads)
+        if self.may_be_large and result_bytes([results, effects]) > LARGE_BYTES and not self.may_be_large():
+            raise Crowded
         if token is not None and token.results is None:
             token = token.with_results(results)
         stored = await self._commit(effects, (), token)

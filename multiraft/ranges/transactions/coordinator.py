@@ -22,7 +22,7 @@ from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, check_size
 from multiraft.ranges.requests.sender import Sender, SpansRanges
-from multiraft.ranges.transactions.attempt import Attempt, Restart, Slow
+from multiraft.ranges.transactions.attempt import Attempt, Crowded, Restart, Slow
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.ranges.transactions.convoy import Convoys
 from multiraft.ranges.transactions.reads import read_ranges
@@ -43,6 +43,27 @@ class ReadOnly:
     """A body's result that is not stored under the idempotency key, since the body has written nothing."""
 
 
+class _Turn:
+    """A small request can have megabytes of results or effects. A host commits one such write at a time."""
+
+    def __init__(self, turns: trio.Semaphore) -> None:
+        self._turns, self._is_taken = turns, False
+
+    def try_take(self) -> bool:
+        if not self._is_taken and self._turns.value:
+            self._turns.acquire_nowait()
+            self._is_taken = True
+        return self._is_taken
+
+    async def take(self) -> None:
+        await self._turns.acquire()
+        self._is_taken = True
+
+    def end(self) -> None:
+        if self._is_taken:
+            self._turns.release()
+
+
 class Coordinator:
     """The transactions of one host.
 
@@ -54,7 +75,7 @@ class Coordinator:
     def __init__(self, sender: Sender, recovery: Recovery) -> None:
         self._sender, self._pause = sender, sender.replicas.pause
         self._new_attempt = partial(Attempt, sender.proposer, recovery, sender.tasks)
-        self._contention = Contention()
+        self._contention, self._large = Contention(), trio.Semaphore(1)
         self.convoys = Convoys(sender, self._new_attempt, self._contention)
         self.commits = self.conflicts = 0
 
@@ -99,15 +120,27 @@ class Coordinator:
         anchor = b"" if token is None else token.anchor
         if not anchor and 0 < len(calls) <= KEYS_NOTED:
             anchor = self._contention.anchor_among([call[1] for call in calls])
+        turn: _Turn | None = None
         try:
-            with self._new_attempt(age, anchor, time) as attempt:
-                attempt.slow = slow
-                if first:
-                    await attempt.lock_first(first)
-                return await attempt.commit(calls, reads, token)
-        except Slow:
-            assert not slow, "built-in calls are never slow"
-        return await self._commit(calls, reads, token, age, slow=True, time=time, first=first)
+            while True:
+                try:
+                    with self._new_attempt(age, anchor, time) as attempt:
+                        if slow:
+                            turn = turn or _Turn(self._large)
+                            attempt.slow, attempt.may_be_large = True, turn.try_take
+                        if first:
+                            await attempt.lock_first(first)
+                        return await attempt.commit(calls, reads, token)
+                except Slow:
+                    assert not slow, "built-in calls are never slow"
+                    slow = True
+                except Crowded:
+                    pass
+                if turn is not None:  # only now, without locks and without the exception's frames
+                    await turn.take()
+        finally:
+            if turn is not None:
+                turn.end()
 
     async def transact(self, body: Body, token: Token | None) -> Any:
         age, has_written, slow = self._sender.proposer.new_id(), False, False

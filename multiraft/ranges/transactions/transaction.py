@@ -12,7 +12,7 @@ from typing import Any, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
-from multiraft.ranges.machine.execution import expires_at_once
+from multiraft.ranges.machine.execution import expires_at_once, result_bytes
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer, field_bytes, unpack
 from multiraft.ranges.model.errors import Abort, FunctionFailed, TransactionTooLarge, WatchConflict
@@ -62,6 +62,10 @@ class Transaction(ABC):
 
     Every method raises `TransactionTooLarge` beyond 10,000 keys or 8 MiB of writes.
     """
+
+    _meter: Callable[[int], None] | None = None
+    """Told the bytes of all previews' results and effects so far. It may raise."""
+    _result_bytes = 0
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
@@ -176,13 +180,19 @@ class Transaction(ABC):
         keys, position = [*dict.fromkeys(call[1] for call in made)], self._writes.reserve(len(made))
         self._use(keys)
         if not (self._previews or self._catalog.writes(made) or any(key in self._written for key in keys)):
-            return await self._execute(keys, made)
+            return self._metered(await self._execute(keys, made))
         self._previews += 1
         try:
             async with self._turn:
-                return await self._preview_at(position, keys, made)
+                return self._metered(await self._preview_at(position, keys, made))
         finally:
             self._previews -= 1
+
+    def _metered(self, results: list[Any]) -> list[Any]:
+        if self._meter is not None:
+            self._result_bytes += result_bytes(results)
+            self._meter(self._result_bytes + self._writes.written_bytes)
+        return results
 
     async def _preview_at(self, position: int, keys: Sequence[bytes], made: Sequence[Call]) -> list[Any]:
         self._use(())
@@ -335,6 +345,7 @@ class Copy:
         if tx._commits_effects() and not tx._writes.before(key, position)[1]:
             tx._fold(key, position, effect, [(function.name, key)], None)
             tx._use((key,), OVERHEAD_BYTES)
+            tx._metered([])
         else:
             tx.call(function, key, *args)
         return result

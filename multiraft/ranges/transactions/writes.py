@@ -37,7 +37,7 @@ class Writes:
     def __init__(self) -> None:
         self.by_key: dict[bytes, list[int]] = {}
         self._writes: dict[int, Call | Draft] = {}
-        self._position = self._written_bytes = self._deleted_bytes = 0
+        self._position = self.written_bytes = self._deleted_bytes = 0
 
     def reserve(self, count: int) -> int:
         """Return the first of `count` new positions."""
@@ -106,14 +106,14 @@ class Writes:
         draft.name = None
         if effect is not None:
             written, deleted = field_bytes(effect)
-            self._written_bytes += written + len(effect.value or b"")
+            self.written_bytes += written + len(effect.value or b"")
             self._deleted_bytes += deleted
             if draft.layer is None:
                 draft.layer = Layer(effect)
             else:
-                self._written_bytes -= len(draft.layer.last.value or b"")
+                self.written_bytes -= len(draft.layer.last.value or b"")
                 draft.layer.add(effect)
         return draft
 
     def check_size(self) -> None:
-        check_effect_bytes(self._written_bytes, self._deleted_bytes)
+        check_effect_bytes(self.written_bytes, self._deleted_bytes)
