@@ -10,7 +10,7 @@ from multiraft.heap import fix_thresholds, trim_heap
 from multiraft.system import resident_bytes
 
 GROWTH_BYTES: Final = 24 << 20
-BUSY_S: Final = 0.25
+BUSY_S: Final = 0.1
 QUIET_S: Final = 2.0
 SETTLED_S: Final = 10.0
 

@@ -70,6 +70,7 @@ class Tasks:
         self.partial_reads = PartialReads()
         self._readers = trio.CapacityLimiter(READERS_MAX)
         self._functions, self._in_turn = trio.CapacityLimiter(FUNCTIONS_MAX), trio.CapacityLimiter(1)
+        self._turn = trio.Semaphore(1)
 
     def check_open(self) -> None:
         if self.closed:
@@ -96,8 +97,11 @@ class Tasks:
             self.running -= 1
 
     async def in_function_thread(self, job: Callable[[], R], in_turn: bool = False) -> R:
-        limiter = self._in_turn if in_turn else self._functions
-        return await trio.to_thread.run_sync(job, limiter=limiter, abandon_on_cancel=True)
+        if not in_turn:
+            return await trio.to_thread.run_sync(job, limiter=self._functions, abandon_on_cancel=True)
+        # The limiter alone could start the next job while this one's result is still being copied.
+        async with self._turn:
+            return await trio.to_thread.run_sync(job, limiter=self._in_turn, abandon_on_cancel=True)
 
     async def in_thread(self, job: Callable[[], R]) -> R:
         return await trio.to_thread.run_sync(job, limiter=self._readers, abandon_on_cancel=True)
