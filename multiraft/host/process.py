@@ -22,7 +22,6 @@ import gc
 import sys
 from collections.abc import Iterator, Sized
 from contextlib import contextmanager
-from math import inf
 from time import perf_counter, thread_time
 from typing import Final
 
@@ -57,10 +56,11 @@ FREEZE_GROUPS: Final = 1000
 """A process with fewer groups freezes nothing."""
 UNFROZEN_OBJECTS: Final = 30_000
 """Survivors of a collection above this number are frozen. Visiting so many takes about 20 ms."""
+CHURN_OBJECTS: Final = 1000
+CHURN_S: Final = 60.0
 CHURN_FACTOR: Final = 2
-LASTING_S: Final = 60.0
-"""Connections that come and go must not be frozen. Up to this multiple of `UNFROZEN_OBJECTS`, survivors
-stay unfrozen until collections have found little garbage among them for `LASTING_S`."""
+"""So much garbage means that connections come and go. They should not be frozen, so for `CHURN_S` this
+multiple of `UNFROZEN_OBJECTS` stays unfrozen."""
 GROUP_BLOCKS: Final = 60
 """About how many memory blocks a group has."""
 THAW_FACTOR: Final = 2.0
@@ -109,7 +109,7 @@ class FullCollector:
         self._collected_at = perf_counter()
         self._cost_s = 0.0
         self._blocks = 0
-        self._crowded_since = inf
+        self._churn_until = 0.0
         self.groups = 0
         """Of all hosts."""
         self._frozen_groups = 0
@@ -129,7 +129,6 @@ class FullCollector:
         if not self._frozen_groups:
             self._other_blocks = max(0, self._blocks - GROUP_BLOCKS * self.groups)
         self._frozen_groups, self._cost_s = max(self._frozen_groups, self.groups), 0.0
-        self._crowded_since = inf
         gc.freeze()
 
     def freeze_new_groups(self) -> None:
@@ -154,16 +153,11 @@ class FullCollector:
         garbage = gc.collect()
         self._cost_s = thread_time() - started
         self._collected_at, self._blocks = perf_counter(), sys.getallocatedblocks()
-        if self.groups >= FREEZE_GROUPS and (not self._frozen_groups or self._survivors_last(garbage)):
+        if garbage > CHURN_OBJECTS and self._frozen_groups:
+            self._churn_until = self._collected_at + CHURN_S
+        limit = UNFROZEN_OBJECTS * (CHURN_FACTOR if self._collected_at < self._churn_until else 1)
+        if self.groups >= FREEZE_GROUPS and (not self._frozen_groups or len(gc.get_objects()) > limit):
             self._freeze()
-
-    def _survivors_last(self, garbage: int) -> bool:
-        count, now = len(gc.get_objects()), perf_counter()
-        if count <= UNFROZEN_OBJECTS or garbage > count // 10:
-            self._crowded_since = inf
-        else:
-            self._crowded_since = min(self._crowded_since, now)
-        return count > CHURN_FACTOR * UNFROZEN_OBJECTS or now - self._crowded_since > LASTING_S
 
 
 _full = FullCollector()

@@ -201,9 +201,10 @@ def test_collections_skip_groups_and_their_state_but_free_closed_connections(man
 
 
 def test_many_connections_are_frozen_only_if_they_last(many):
-    for looks, is_frozen in ((3, False), (3, False), (20, True)):
+    large = process.UNFROZEN_OBJECTS + 1
+    for size, looks, is_frozen in ((2000, 3, False), (large, 3, False), (large, 3, False), (large, 20, True)):
         connections = [Node()]
-        connections[0].parts = [[] for _ in range(process.UNFROZEN_OBJECTS + 1)]
+        connections[0].parts = [[] for _ in range(size)]
         freed = weakref.ref(connections[0])
         for _ in range(looks):
             many.look()
