@@ -15,7 +15,7 @@ from multiraft.cli import main
 from multiraft.kv.config import HttpAccess, RedisPort
 from multiraft.kv.http.bodies import CBOR, JSON, Format
 from multiraft.kv.http.values import CHUNK_BYTES, reply_bytes_max, values_reply
-from multiraft.kv.redis import connection, intake
+from multiraft.kv.redis import connection, intake, sandbox
 from multiraft.ranges.model import effects
 from multiraft.transport import visits
 from tests.kv import test_single as raw
@@ -92,7 +92,10 @@ async def test_operations_on_many_elements_take_turns(tmp_path, budget, monkeypa
         async with trio.open_nursery() as nursery:
             nursery.start_soon(in_thread, client.sunion, "few", "many")
             nursery.start_soon(in_thread, client.sort, "many")
-            await until(lambda: len(budget.running.waiting) == 2)
+            for _ in range(sandbox.PROCESSES_MAX):
+                nursery.start_soon(in_thread, client.eval, "return redis.call('SORT', 'many')", 0)
+            await until(lambda: len(budget.running.waiting) == 2 + sandbox.PROCESSES_MAX)
+            assert await in_thread(client.eval, "return 1", 0) == 1
             assert await in_thread(client.sinter, "many", "few") == {b"1"}
             budget.running.release(other)
         await all_returned(budget)

@@ -8,7 +8,6 @@ a pool from the other.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from typing import Final, TypeVar
 
@@ -28,41 +27,43 @@ COMPUTING_BYTES: Final = 32 << 20
 current_command: ContextVar[tuple[MemoryBudget, Reservation]] = ContextVar("multiraft_redis_command")
 
 
-async def reserve_work(size: int) -> None:
-    """Wait for memory that the command of this task keeps until it ends. Raises: ProposalDropped."""
-    if (found := current_command.get(None)) is not None:
-        await found[0].admit(found[1], size)
-
-
-async def reserve_fields(count: int) -> None:
-    """Call it before reading `count` fields to compute with. Raises: ProposalDropped."""
-    if count > FEW_FIELDS:
-        await reserve_work(COMPUTING_BYTES)
-
-
 class _NoRoom(Exception):
-    pass
+    """Its argument is the size."""
+
+
+def reserve_work(size: int) -> None:
+    """Let the current command use `size` bytes until it ends. Only in the body of `transact_within`."""
+    found = current_command.get(None)
+    if found is not None and not found[0].running.try_reserve(found[1], size):
+        raise _NoRoom(size)
+
+
+def reserve_fields(count: int) -> None:
+    """Call it before reading `count` fields to compute with."""
+    if count > FEW_FIELDS:
+        reserve_work(COMPUTING_BYTES)
+
+
+def _reserve_bytes(size: int) -> None:
+    if size > FEW_BYTES:
+        reserve_work(COMPUTING_BYTES)
 
 
 async def transact_within(db: Database, body: Callable[[Transaction], Awaitable[T]]) -> T:
-    """A transaction that turns out large starts again when it has memory, so that waiting takes none.
-
-    Raises: ProposalDropped.
-    """
-    found = current_command.get(None)
-
-    def meter(size: int) -> None:
-        if size > FEW_BYTES and found and not found[0].running.try_reserve(found[1], COMPUTING_BYTES):
-            raise _NoRoom
+    """A transaction that turns out large starts again when it has memory. Raises: ProposalDropped."""
 
     def metered(tx: Transaction) -> Awaitable[T]:
-        tx._meter = meter
+        tx._meter = _reserve_bytes
         return body(tx)
 
-    with suppress(_NoRoom):
-        return await db.transact(metered)
-    await reserve_work(COMPUTING_BYTES)
-    return await db.transact(body)
+    while True:  # each round has a larger reservation
+        try:
+            return await db.transact(metered)
+        except _NoRoom as error:
+            (size,) = error.args
+        # Not in the body: the command that has the memory may need this one's locks or script process.
+        memory, work = current_command.get()
+        await memory.admit(work, size)
 
 
 class Shares:

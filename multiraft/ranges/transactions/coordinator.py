@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.errors import HostClosed, OutcomeUnknown
+from multiraft.errors import HostClosed, OutcomeUnknown, ProposalDropped
 from multiraft.ranges.model.commands import Call, are_built_in
 from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict
 from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY, KEYS_MAX
@@ -26,7 +26,7 @@ from multiraft.ranges.transactions.attempt import Attempt, Crowded, Restart, Slo
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.ranges.transactions.convoy import Convoys
 from multiraft.ranges.transactions.reads import read_ranges
-from multiraft.ranges.transactions.rider import Rider
+from multiraft.ranges.transactions.rider import OtherAnchor, Rider
 from multiraft.ranges.transactions.transaction import HostTransaction, Transaction
 from multiraft.ranges.transactions.work import Work
 
@@ -35,6 +35,7 @@ OPTIMISTIC_ATTEMPTS: Final = 3
 """Later attempts lock what they read, so the oldest transaction always finishes."""
 LATE_TO_LOCK, LATE_TO_LOCK_RANGES = 2, 6
 """After so many `Late` attempts, the next one first locks the keys of the last one, or their whole ranges."""
+TURN_WAIT_S: Final = 60.0
 
 Body = Callable[[Transaction], Awaitable[Any]]
 
@@ -56,8 +57,11 @@ class _Turn:
         return self._is_taken
 
     async def take(self) -> None:
-        await self._turns.acquire()
-        self._is_taken = True
+        with trio.move_on_after(TURN_WAIT_S):
+            await self._turns.acquire()
+            self._is_taken = True
+            return
+        raise ProposalDropped("the host is busy with large writes; try again")
 
     def end(self) -> None:
         if self._is_taken:
@@ -94,10 +98,10 @@ class Coordinator:
         first: list[bytes | Span] = []
 
         async def attempt(_: int) -> list[Any]:
-            if not getattr(request.waiter, "listening", True):
-                raise Conflict("its caller has given up")
             try:
-                return await self._commit(request.calls, seen, token, age, slow=slow, first=first)
+                return await self._commit(
+                    request.calls, seen, token, age, slow=slow, first=first, waiter=request.waiter
+                )
             except Late:
                 first[:] = Work(dict(enumerate(request.calls)), [*seen]).used()
                 raise
@@ -114,6 +118,7 @@ class Coordinator:
         slow: bool = False,
         time: int = 0,
         first: Sequence[bytes | Span] = (),
+        waiter: object = None,
     ) -> list[Any]:
         if self._pause.held is not None:
             await self._unpaused(token, Work(dict(enumerate(calls)), [*reads]).used())
@@ -122,7 +127,7 @@ class Coordinator:
             anchor = self._contention.anchor_among([call[1] for call in calls])
         turn: _Turn | None = None
         try:
-            while True:
+            while getattr(waiter, "listening", True):
                 try:
                     with self._new_attempt(age, anchor, time) as attempt:
                         if slow:
@@ -138,6 +143,7 @@ class Coordinator:
                     pass
                 if turn is not None:  # only now, without locks and without the exception's frames
                     await turn.take()
+            raise Conflict("its caller has given up")
         finally:
             if turn is not None:
                 turn.end()
@@ -179,8 +185,8 @@ class Coordinator:
                 tx._may_lag = not number and self._sender.peers.current
                 try:
                     return await run(tx)
-                except (Restart, trio.Cancelled):
-                    has_ridden |= tx._seat is not None
+                except (Restart, trio.Cancelled) as error:
+                    has_ridden |= tx._seat is not None and type(error) is not OtherAnchor
                     contended = [
                         *islice((each.key for each in tx._versions if each.key in tx._written), KEYS_NOTED)
                     ]

@@ -27,6 +27,10 @@ LOCKS_MAX: Final = 4
 """Keys that one rider may add to its round. They are locked exclusively, while all other riders wait."""
 
 
+class OtherAnchor(Restart):
+    """Its client did not know of the convoy. The next attempt can join it."""
+
+
 class Rider(HostTransaction):
     """Without a seat it is an optimistic attempt.
 
@@ -113,7 +117,9 @@ class Rider(HostTransaction):
         return await super()._page(*arguments, **options)
 
     def _get_now(self, calls: Sequence[Call]) -> list[Any] | None:
-        return None if not calls or self._rides([calls[0][1]]) else super()._get_now(calls)
+        if not calls or calls[0][0] != GET or self._rides([calls[0][1]]):
+            return None
+        return super()._get_now(calls)
 
     async def _execute(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         self._may_join &= not calls or calls[0][0] != VERSION
@@ -162,6 +168,8 @@ class Rider(HostTransaction):
 
     async def _board(self, token: Token | None) -> None:
         """Add its writes to the round. Raises: Restart, or what one of its buffered calls raises."""
+        if token is not None and token.anchor != self._anchor:
+            raise OtherAnchor("its stamp names another anchor than its convoy's")
         calls = self._calls
         if called := dict.fromkeys(call[1] for call in calls if call[0] not in (PUT, EFFECT)):
             theirs = [call for call in calls if call[1] in called]

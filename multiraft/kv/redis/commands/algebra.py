@@ -89,7 +89,7 @@ class _Query:
         if self.operation != "DIFF":
             order.sort(key=lambda at: described[at][1])  # as in Redis, so that sums round the same way
         sizes = [described[at][1] for at in order]
-        await reserve_fields(sum(sizes) if self.operation == "UNION" else sizes[0])
+        reserve_fields(sum(sizes) if self.operation == "UNION" else sizes[0])
         total: Scores = {}
         room = reading.BYTES_MAX
         for at in order:

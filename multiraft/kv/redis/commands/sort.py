@@ -52,7 +52,7 @@ class _Sort:
 
     async def run(self, tx: Transaction) -> Reply:
         tag, fields = await tx.preview(keys.describe, self.key)
-        await reserve_fields(fields)
+        reserve_fields(fields)
         if tag == SET:
             values = await tx.preview(sets.get_all, self.key)
         elif tag == SORTED_SET:

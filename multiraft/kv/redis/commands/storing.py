@@ -46,7 +46,7 @@ async def read_item(tx: Transaction, key: bytes) -> Any:
     dump = await tx.preview(keys.dump_if_small, key, _FEW_FIELDS, _CALL_BYTES)
     if dump is not False:
         return dump
-    await reserve_work(_MANY_FIELDS_BYTES)
+    reserve_work(_MANY_FIELDS_BYTES)
     rows: list[Words] = []
     size = 0
     while size <= _WRITTEN_BYTES_MAX:
@@ -69,7 +69,7 @@ async def _replace(tx: Transaction, key: bytes, count: int, calls: Iterable[Sequ
             tx.call(function, key, *args)
         return
     # As one effect, because the size of calls would include each element's encoding and position.
-    await reserve_work(_MANY_FIELDS_BYTES)
+    reserve_work(_MANY_FIELDS_BYTES)
     await tx.preview(keys.delete, key)
     copy = tx._copy(Item(key))
     for function, *args in calls:
