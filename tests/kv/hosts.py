@@ -66,6 +66,16 @@ async def wait_ready(*clients: httpx.AsyncClient) -> None:
                 await trio.sleep(0.01)
 
 
+async def catch_up(host) -> None:
+    """Wait until stale reads on this host see all acknowledged writes.
+
+    A request through the host does not ensure that: a lagging replica passes it to the leader.
+    """
+    with trio.fail_after(60):
+        for group in list(host.groups.values()):
+            await group.read_barrier()
+
+
 def three_hosts(folder: Path, **fields: Any) -> list[HostConfig]:
     """Configurations of three hosts that will know each other."""
     return [

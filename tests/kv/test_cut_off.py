@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from multiraft.types import Member
-from tests.kv.hosts import open_one, three_hosts, wait_ready
+from tests.kv.hosts import catch_up, open_one, three_hosts, wait_ready
 
 pytestmark = pytest.mark.slow
 
@@ -25,6 +25,7 @@ async def test_a_host_that_is_cut_off_says_so_at_once(tmp_path: Path) -> None:
             clients = [(await others.enter_async_context(each))[1] for each in more]
             await wait_ready(client, *clients)
             assert (await client.put("/kv/a", content=b"1")).status_code == 204
+            await catch_up(served.host)
         groups = served.host.groups.values()
         with trio.fail_after(20):
             while not all(group.cut_off for group in groups):  # noqa: ASYNC110 - several groups have no one event

@@ -7,10 +7,12 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from collections import namedtuple
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -28,9 +30,10 @@ from multiraft.kv.serve import open_kv
 from multiraft.messages import Envelope, Hello, Lane
 from multiraft.ranges.machine import apply
 from multiraft.ranges.model import commands
+from multiraft.ranges.state.rocks import Database
 from multiraft.types import Member
 from tests.host.helpers import until
-from tests.kv.hosts import config, free_addresses, open_one, three_hosts, wait_ready
+from tests.kv.hosts import catch_up, config, free_addresses, open_one, three_hosts, wait_ready
 
 # --- one host --------------------------------------------------------------------------------
 
@@ -250,8 +253,20 @@ async def test_any_host_answers_for_any_key_and_a_lost_one_is_not_missed(tmp_pat
 
 
 @pytest.mark.slow
-async def test_a_host_that_was_away_too_long_gets_snapshots(tmp_path: Path) -> None:
+async def test_a_host_that_was_away_too_long_gets_snapshots(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The others have compacted their logs past what it has; its other rows must go, too."""
+    released, blocks = threading.Event(), Database.blocks
+
+    def held_back(*arguments):
+        def rows(pinned):
+            released.wait(60)
+            yield from pinned
+
+        return rows(blocks(*arguments))
+
+    monkeypatch.setattr(Database, "blocks", held_back)
     settings = three_hosts(tmp_path, snapshot_interval_entries=20, snapshot_keep_entries=2)
     members = members_of(each.listen for each in settings)
     async with (
@@ -274,12 +289,30 @@ async def test_a_host_that_was_away_too_long_gets_snapshots(tmp_path: Path) -> N
         await until(lambda: all(group.status().first_index > 40 for group in first.host.groups.values()), 60)
         assert not files_below(tmp_path, "*.snap"), "the logs were compacted without a snapshot file"
         for _ in range(2):  # the second time from its own file and log
-            async with open_one(settings[2], members=members) as (_, third):
+            async with open_one(settings[2], members=members) as (back, third):
+                if not released.is_set():  # leaders serve its linearizable reads until it has caught up
+                    await until(partial(knows_that_it_lags, back.host), 30)
+                    assert await items_at(third, "linearizable") == wanted
+                    assert (await third.get("/kv/a0?consistency=stale")).status_code == 404
+                    released.set()
                 await wait_ready(third)
-                page = (await third.get("/kv?limit=1000")).json()
-                assert [row["key"] for row in page["items"]] == sorted(wanted)
+                await catch_up(back.host)
+                assert await items_at(third, "stale") == wanted
                 for key, value in list(wanted.items())[::17]:
                     assert (await third.get(f"/kv/{key}?consistency=stale")).content == value
+                for key in "ahq":
+                    assert (await third.get(f"/kv/{key}-old?consistency=stale")).status_code == 404
+
+
+def knows_that_it_lags(host):
+    return all(group.leader is not None and not group.caught_up for group in host.groups.values())
+
+
+async def items_at(client, consistency):
+    answer = await client.get(
+        f"/kv?limit=1000&consistency={consistency}", headers={"Accept": "application/cbor"}
+    )
+    return {row["key"].decode(): row["value"] for row in cbor2.loads(answer.content)["items"]}
 
 
 WAYS_TO_READ = ("/kv/a?", "/kv?start=a&end=b&")
@@ -304,7 +337,7 @@ async def test_a_follower_that_is_held_back_has_old_values_for_stale_reads_alone
         leading = [served.host.group(group_id).status().role == "leader" for served, _ in hosts]
         served, client = hosts[leading.index(False)]
         _, leader = hosts[leading.index(True)]
-        assert (await client.get("/kv/a")).content == b"old"
+        await catch_up(served.host)
         client.headers["Accept"] = "application/cbor"  # values as they are
         scheduler = served.host._scheduler
         held: list[tuple[Hello, Lane, list[Envelope]]] = []
@@ -327,6 +360,7 @@ async def test_a_follower_that_is_held_back_has_old_values_for_stale_reads_alone
                         assert b"old" not in answer.content, f"{way}{consistency}"
         for each in held:
             receive(*each)
+        await catch_up(served.host)
         for way in WAYS_TO_READ:
             for consistency in ("linearizable", "lease", "stale"):
                 assert b"new" in (await client.get(f"{way}consistency={consistency}")).content
@@ -337,7 +371,7 @@ async def test_without_a_quorum_clients_are_told_so(tmp_path: Path) -> None:
     """No leader: certainly not applied, stale reads go on, and each of many writes says it."""
     settings = three_hosts(tmp_path, leader_wait_s=0.3)
     members = members_of(each.listen for each in settings)
-    async with open_one(settings[0], members=members) as (_, client):
+    async with open_one(settings[0], members=members) as (served, client):
         answer = await client.put("/kv/a", content=b"1")
         assert (answer.status_code, answer.json()["error"], answer.json()["applied"]) == (
             503,
@@ -350,6 +384,7 @@ async def test_without_a_quorum_clients_are_told_so(tmp_path: Path) -> None:
         ):
             await wait_ready(client, second, third)
             assert (await client.put("/kv/a", content=b"1")).status_code == 204
+            await catch_up(served.host)
         with trio.fail_after(20):
             while True:  # until the host has noticed
                 answer = await client.get("/kv/a")
