@@ -56,7 +56,7 @@ class Held:
 
 
 class Stage(DatabaseFleet):
-    """One host without random faults. Its ranges start at 0x40, 0x80 and 0xC0."""
+    """One host by default, without random faults. The ranges start at 0x40, 0x80 and 0xC0."""
 
     edits_functions = False
 
@@ -82,7 +82,7 @@ class Stage(DatabaseFleet):
             self.nursery.cancel_scope.cancel()
 
     async def _wait_ready(self):
-        while not (self.hosts[0].ready and self._led()):  # noqa: ASYNC110 - virtual time
+        while not (all(host.ready for host in self.hosts) and self._led()):  # noqa: ASYNC110 - virtual time
             await trio.sleep(0.1)
 
     async def crash(self):
