@@ -57,6 +57,50 @@ async def test_contending_transactions_share_commits(fleet, hosts):
 
 
 @simulated
+async def test_batches_on_the_same_keys_share_commits_and_fail_one_by_one(fleet):
+    (host,) = await fleet.start(1, [b"m"], functions=FUNCTIONS)
+    db, before = host.server, host.node.host.group(1).applied
+    await db.put(b"z", b"40")
+
+    def transfers(names):
+        return together(
+            *(db.batch([(add, b"a", 1), (add, b"z", -1)], idempotency_key=each) for each in names)
+        )
+
+    names = [str(each) for each in range(50)]
+    results = await transfers(names)
+    assert host.node.host.group(1).applied - before < 30
+    assert sorted(each for each in results if type(each) is not Abort) == [[n, 40 - n] for n in range(1, 41)]
+    assert await db.get_many([b"a", b"z"]) == [b"40", b"0"]
+    done = {name: each for name, each in zip(names, results, strict=True) if type(each) is not Abort}
+    for balance in (b"0", b"100"):  # a repeat's calls fail, or succeed again
+        await db.put(b"z", balance)
+        assert await transfers(done) == [*done.values()]
+        assert await db.get_many([b"a", b"z"]) == [b"40", balance]
+    assert not db._local.coordinator.convoys.contention._batches
+
+
+@simulated
+async def test_no_batch_reports_anything_from_a_shared_commit_that_fails(fleet, monkeypatch):
+    async def refuse(_):
+        raise Conflict
+
+    db = await hot_database(fleet)
+    monkeypatch.setattr("multiraft.ranges.transactions.contention.HOT_BATCHES", 1)
+    monkeypatch.setattr(convoy.Round, "commit", refuse)
+    await db.put(b"z", b"5")
+
+    async def transfer():
+        try:
+            return await db.batch([(add, b"a", 1), (add, b"z", -1)])
+        except Abort:
+            return await db.get(b"z", stale=True)
+
+    assert (await together(*(transfer() for _ in range(10)))).count(b"0") == 5
+    assert await db.get_many([b"a", b"z"]) == [b"5", b"0"]
+
+
+@simulated
 async def test_each_kind_of_body_gets_its_own_outcome_in_a_convoy(fleet):
     db = await hot_database(fleet)
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 HOT_S: Final = 1.0
 HOT_CONFLICTS: Final = 3
 """So many transactions that conflict within `HOT_S` make a key hot."""
+HOT_BATCHES: Final = 4
+"""So many batches in progress with the same keys do too."""
 EXEMPT_S: Final = 10.0
 EXEMPT_FACTOR: Final = 10
 KEYS_KEPT: Final = 1024
@@ -22,6 +24,22 @@ class Contention:
         self._conflicts: dict[bytes, tuple[set[bytes], float]] = {}
         self._exempt: dict[bytes, float] = {}
         self._uses: dict[bytes, int] = {}
+        self._batches: dict[frozenset[bytes], int] = {}
+        self._crowded: dict[frozenset[bytes], float] = {}
+
+    def begin_batch(self, keys: frozenset[bytes], clock: Callable[[], float]) -> bool:
+        """Whether it should share a commit. With only one key in common, `anchor_among` does better."""
+        count = self._batches[keys] = self._batches.get(keys, 0) + 1
+        if count >= HOT_BATCHES:
+            if len(self._crowded) > KEYS_KEPT:
+                self._crowded.clear()
+            self._crowded[keys] = clock() + HOT_S
+        # Also the first few after a shared commit: by themselves they would abort the next one.
+        return keys in self._crowded and self._crowded[keys] > clock()
+
+    def end_batch(self, keys: frozenset[bytes]) -> None:
+        if count := self._batches.pop(keys) - 1:
+            self._batches[keys] = count
 
     def anchor_among(self, keys: Sequence[bytes]) -> bytes:
         """The key that recent commits have used most. The anchor's range takes no locks."""

@@ -103,6 +103,8 @@ class Round:
 
     def load(self, key: bytes) -> tuple[Keyspace, Item]:
         if (keys := self._replica(key)) is None:
+            # If a replica is here, the round has probably been aborted. Later riders wait for the next one.
+            self.attempt.failed |= self._sender.proposer.local_machine(key) is not None
             raise Restart("this host has no replica with the lock")
         item = keys.load(key)
         return keys, self.layers[key].cover(item) if key in self.layers else item

@@ -11,6 +11,7 @@ from typing import Any, Final
 import trio
 
 from multiraft.errors import HostClosed, OutcomeUnknown, ProposalDropped
+from multiraft.groups.proposals import listens
 from multiraft.ranges.model.commands import Call, are_built_in
 from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict
 from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY, KEYS_MAX
@@ -26,7 +27,7 @@ from multiraft.ranges.transactions.attempt import Attempt, Crowded, Restart, Slo
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.ranges.transactions.convoy import Convoys
 from multiraft.ranges.transactions.reads import read_ranges
-from multiraft.ranges.transactions.rider import OtherAnchor, Rider
+from multiraft.ranges.transactions.rider import BATCH_BYTES_MAX, LOCKS_MAX, OtherAnchor, Rider
 from multiraft.ranges.transactions.transaction import HostTransaction, Transaction
 from multiraft.ranges.transactions.work import Work
 
@@ -35,6 +36,8 @@ OPTIMISTIC_ATTEMPTS: Final = 3
 """Later attempts lock what they read, so the oldest transaction always finishes."""
 LATE_TO_LOCK, LATE_TO_LOCK_RANGES = 2, 6
 """After so many `Late` attempts, the next one first locks the keys of the last one, or their whole ranges."""
+BATCH_RIDES: Final = 2
+"""A new convoy is often aborted by the batches that were there before it."""
 TURN_WAIT_S: Final = 60.0
 
 Body = Callable[[Transaction], Awaitable[Any]]
@@ -96,8 +99,15 @@ class Coordinator:
         slow = request.retry is not None and request.retry.slow
         seen = [each for each in request.reads if isinstance(each, Seen)]
         first: list[bytes | Span] = []
+        is_crowded = False
 
-        async def attempt(_: int) -> list[Any]:
+        async def attempt(number: int) -> list[Any]:
+            if (
+                is_crowded
+                and number < BATCH_RIDES
+                and (results := await self._ride(request, keys, age)) is not None
+            ):
+                return results
             try:
                 return await self._commit(
                     request.calls, seen, token, age, slow=slow, first=first, waiter=request.waiter
@@ -106,7 +116,29 @@ class Coordinator:
                 first[:] = Work(dict(enumerate(request.calls)), [*seen]).used()
                 raise
 
-        return await self._repeat(attempt, token)
+        keys = frozenset([call[1] for call in request.calls])
+        if slow or request.reads or request.size > BATCH_BYTES_MAX or len(keys) > LOCKS_MAX + 1:
+            return await self._repeat(attempt, token)
+        is_crowded = self._contention.begin_batch(keys, trio.current_time)
+        try:
+            return await self._repeat(attempt, token)
+        finally:
+            self._contention.end_batch(keys)
+
+    async def _ride(self, request: Request, keys: frozenset[bytes], age: bytes) -> list[Any] | None:
+        """Run a batch in a convoy. Returns None if it cannot join one."""
+        anchor = min(keys, default=b"") if request.token is None else request.token.anchor
+        if anchor not in keys or not listens(request.waiter):
+            return None
+        if any(self._sender.proposer.local_machine(key) is None for key in keys):
+            return None
+        await in_task()
+        self._contention.heat(anchor, trio.current_time())
+        tx = Rider(self._sender, age, self.convoys, anchor, ())
+        try:
+            return await tx._batch(request) if tx._rides([anchor]) else None
+        finally:
+            tx._leave()
 
     async def _commit(
         self,

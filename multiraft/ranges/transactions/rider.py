@@ -8,6 +8,8 @@ from typing import Any, Final, TypeVar
 import trio
 
 from multiraft.errors import MultiraftError
+from multiraft.groups.proposals import listens
+from multiraft.ranges.machine.execution import result_bytes
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer
 from multiraft.ranges.model.functions import EFFECT, GET, PUT, VERSION
@@ -15,6 +17,7 @@ from multiraft.ranges.model.outcomes import AGAIN, Rejected, error_of
 from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.requests.previews import Preview, Previewed, grown, preview_items
 from multiraft.ranges.requests.replica import INLINE_FIELDS
+from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.scans import Page
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Restart
@@ -25,6 +28,8 @@ T = TypeVar("T")
 
 LOCKS_MAX: Final = 4
 """Keys that one rider may add to its round. They are locked exclusively, while all other riders wait."""
+BATCH_BYTES_MAX: Final = 16 << 10
+"""Of a batch that joins a convoy, and of its results."""
 
 
 class OtherAnchor(Restart):
@@ -180,9 +185,30 @@ class Rider(HostTransaction):
                 raise error_of(*failure)
             calls = [call for call in calls if call[1] not in called]
             calls += [[EFFECT, key, False, *rest] for key, *rest in effects]
+        self._add(calls, token)
+
+    def _add(self, calls: Sequence[Call], token: Token | None) -> None:
         self._checked_round().add(calls, token)
         assert self._seat is not None
         self._seat.writes, self._seat.is_aboard = bool(calls or token), True
+
+    async def _batch(self, request: Request) -> list[Any]:
+        """Run a batch in its turn, and return the results once it is committed."""
+        calls, token = request.calls, request.token
+        keys = [*dict.fromkeys(call[1] for call in calls)]
+        failure, results, effects = await self._in_turn(
+            keys, lambda round_: self._run_calls(round_, calls, {})
+        )
+        if failure is None:
+            if result_bytes(results) > BATCH_BYTES_MAX or not listens(request.waiter):
+                raise Restart("its results are large, or its caller has given up")
+            self._add(
+                [[EFFECT, key, False, *rest] for key, *rest in effects], token and token.with_results(results)
+            )
+        await self._arrive()
+        if failure is not None:
+            raise error_of(*failure)
+        return results
 
     async def _arrive(self) -> None:
         """End its turn, and return once all that it has seen and added is committed. Raises: Restart."""
