@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from itertools import chain, islice
-from typing import Final
+from typing import Any, Final
 from zlib import crc32
 
 from multiraft.kv.types import reading, sampling
@@ -14,6 +14,8 @@ _WINDOW: Final = 128
 _KEPT_BYTES: Final = 256
 _SCAN_BYTES: Final = 4 << 20
 Pair = tuple[bytes, bytes]
+Sampled = tuple[bytes, Any]
+"""A `Pair`, whose value can be `OMITTED`."""
 
 
 def stored_name(name: bytes) -> bytes:
@@ -38,7 +40,7 @@ def scan(item: Item, cursor: int, count: int, prefix: bytes = b"") -> tuple[int,
         limit *= 2
 
 
-def sample(item: Item, count: int, seed: int, prefix: bytes = b"") -> list[Pair] | Refused:
+def sample(item: Item, count: int, seed: int, prefix: bytes = b"") -> list[Sampled] | Refused:
     """Choose pairs as `sampling.sample` does, from a window of fields that starts at a random checksum."""
     start, limit = prefix + (seed % CURSOR_END).to_bytes(4), min(4 * abs(count) + _WINDOW, len(item.fields))
     window = chain(
@@ -47,12 +49,12 @@ def sample(item: Item, count: int, seed: int, prefix: bytes = b"") -> list[Pair]
     rows = [(name, value if len(value) <= _KEPT_BYTES else None) for name, value in islice(window, limit)]
     size = 0
 
-    def read(at: int) -> Pair:
+    def read(at: int) -> Sampled:
         nonlocal size
         name, value = rows[at]
         if value is None and size <= reading.BYTES_MAX:  # beyond that, no reply can have the values
             value = item.fields.get(name)
             size += len(value or b"")
-        return name[len(start) :], value or b""
+        return name[len(start) :], reading.OMITTED if value is None else value
 
     return sampling.sample(read, len(rows), count, seed)
