@@ -46,10 +46,11 @@ def test_maps_with_integer_keys(value):
     assert all(native.try_loads(encoded[:at], 8, True) is None for at in range(len(encoded)))
 
 
-def test_values_around_the_ends_of_the_buffers():
-    for size in (*range(2020, 2060), *range(119_970, 120_010)):
-        value = [bytes(size), 2**64 - 1, "é"]
-        assert native.dumps(value) == plain.dumps(value)
+def test_values_around_the_end_of_the_buffer():
+    for size in (*range(8160, 8200), 1 << 20):
+        value = [bytes(size), 2**64 - 1, "é", None, {300: []}]
+        assert native.try_dumps(value) == plain.dumps(value)
+        assert native.try_dumps([*value, 1.5]) is None
 
 
 def test_damaged_input_is_accepted_only_where_cbor2_agrees():
