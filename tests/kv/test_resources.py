@@ -2,8 +2,11 @@
 
 import gc
 import os
+import socket
+import threading
+import tracemalloc
 from base64 import b64encode
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
 import redis
@@ -15,8 +18,9 @@ from multiraft.cli import main
 from multiraft.kv.config import HttpAccess, RedisPort
 from multiraft.kv.http.bodies import CBOR, JSON, Format
 from multiraft.kv.http.values import CHUNK_BYTES, reply_bytes_max, values_reply
-from multiraft.kv.redis import connection, intake, sandbox
+from multiraft.kv.redis import connection, intake, sandbox, wire
 from multiraft.ranges.model import effects
+from multiraft.ranges.requests import tasks
 from multiraft.transport import visits
 from tests.kv import test_single as raw
 from tests.kv.hosts import open_one, wait_ready
@@ -310,3 +314,73 @@ async def test_replies_and_transactions_are_freed_without_the_garbage_collector(
         finally:
             gc.set_debug(0)
             gc.garbage.clear()
+
+
+async def send(served, stack, command):
+    stream = await trio.open_tcp_stream("127.0.0.1", int(served.redis.rpartition(":")[2]))
+    await stack.enter_async_context(stream)
+    await stream.send_all(command + b"\r\n")
+    return stream
+
+
+async def test_waiting_redis_clients_leave_connections_for_producers(tmp_path, monkeypatch):
+    monkeypatch.setattr("multiraft.kv.redis.port.CLIENTS_MAX", 32)
+    async with with_redis(tmp_path) as (served, client), AsyncExitStack() as stack:
+        for _ in range(29):
+            subscriber = await send(served, stack, b"SUBSCRIBE a")
+            assert b"subscribe" in await subscriber.receive_some()
+        worker = await send(served, stack, b"BLPOP q 0")
+        while not (await in_thread(client.info))["blocked_clients"]:
+            await trio.lowlevel.checkpoint()
+        for command in (b"BLPOP q 0", b"PSUBSCRIBE *"):
+            replies = [each async for each in await send(served, stack, command)]
+            assert b"".join(replies) == b"-ERR max number of blocked and subscribed clients reached\r\n"
+        for command in (b"SUBSCRIBE b", b"UNSUBSCRIBE"):
+            await subscriber.send_all(command + b"\r\n")
+            assert (await subscriber.receive_some()).startswith(b"*3")
+        assert (await (await send(served, stack, b"SUBSCRIBE a")).receive_some()).startswith(b"*3")
+        await in_thread(client.rpush, "q", "job")
+        assert b"job" in await worker.receive_some()
+
+
+@pytest.mark.parametrize("command", [b"COPY from to", b"""EVAL "return redis.call('incr', 'to')" 0"""])
+@pytest.mark.parametrize(("waited_long", "hung_up"), [(True, True), (True, False), (False, True)])
+async def test_a_command_is_dropped_if_its_client_left_during_a_long_wait(
+    tmp_path, monkeypatch, command, waited_long, hung_up
+):
+    monkeypatch.setattr("multiraft.kv.redis.session.ABANDONED_S", -1 if waited_long else 600)
+    monkeypatch.setattr("multiraft.kv.redis.port.ENDED_S", 600)
+    async with with_redis(tmp_path) as (served, client):
+        await in_thread(client.set, "from", "1")
+        with socket.create_connection(("127.0.0.1", int(served.redis.rpartition(":")[2]))) as sock:
+            sock.sendall(command + b"\r\n")  # blocking, so that the host sees both at once
+            if hung_up:
+                sock.shutdown(socket.SHUT_WR)
+            outcome = (await in_thread(sock.recv, 1000)).split()[0], await in_thread(client.get, "to")
+        assert outcome == ((b"-TRYAGAIN", None) if waited_long and hung_up else (b":1", b"1"))
+
+
+def test_encoding_many_elements_takes_little_more_than_the_reply():
+    elements = [b"0123456789"] * 100_000
+    tracemalloc.start()
+    try:
+        size = len(wire.encode(elements, False))
+        assert tracemalloc.get_traced_memory()[1] < 3 * size
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(("head_start_s", "runs_s", "overlap"), [(600, 0.1, False), (0.01, 60, True)])
+async def test_slow_functions_overlap_only_after_a_head_start(monkeypatch, head_start_s, runs_s, overlap):
+    monkeypatch.setattr(tasks, "HEAD_START_S", head_start_s)
+    both = threading.Barrier(2, timeout=runs_s)
+
+    def meet():
+        with suppress(threading.BrokenBarrierError):
+            both.wait()
+
+    async with trio.open_nursery() as nursery:
+        threads = tasks.Tasks(nursery)
+        for _ in range(2):
+            nursery.start_soon(threads.in_function_thread, meet)
+    assert both.broken != overlap

@@ -73,6 +73,8 @@ def plain(value: object) -> Any:
     """`value` as another host would get it. Raises: TypeError when CBOR does not have it."""
     if value is None or type(value) in (bytes, int, bool) or (type(value) is str and value.isascii()):
         return value
+    if type(value) is list and len(value) == 1 and type(value[0]) is bytes:  # it can be a large result
+        return value.copy()
     try:
         return native.loads(native.dumps(value))
     except (cbor2.CBOREncodeError, UnicodeEncodeError) as error:

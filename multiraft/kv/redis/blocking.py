@@ -91,13 +91,14 @@ class BlockedClients:
         self._queues: dict[tuple[bytes, str], _Queue] = {}
         self.count = 0
 
-    async def run(self, client: Blocked) -> Reply:
+    async def run(self, client: Blocked, check_may_wait: Callable[[], None] = lambda: None) -> Reply:
         deadline = trio.current_time() + client.plan.timeout_s
         names = [(key, client.plan.kind) for key in dict.fromkeys(client.plan.keys)]
         while not client.over.is_set():
             lengths = await self._db.batch([(_LENGTH[kind], key) for key, kind in names])
             found = [(name, length) for name, length in zip(names, lengths, strict=True) if length != 0]
             if all(self._is_reserved(*each) for each in found):
+                check_may_wait()
                 await self._wait(client, names, deadline)
                 break
             name, length = found[0]

@@ -133,4 +133,4 @@ async def _run_transaction(
         return replies
 
     names = [key for step in steps.values() if step for key in step.keys]
-    return await transact(session.server, names, run, watched)
+    return await transact(session, names, run, watched)

@@ -105,6 +105,7 @@ class Port:
         self._intake = Intake(self.server.buffered, self._resume)
         self._reserving: set[Connection] = set()
         self._clients_max = clients_max(CLIENTS_MAX)
+        self.server.waiting_max = self._clients_max - self._clients_max // 16
         self.server.broker.listen()
         self._clients: dict[int, Connection] = {}
         self._parting = 0

@@ -40,6 +40,8 @@ class Broker:
 
     def __init__(self, db: Database) -> None:
         self._db = db
+        self.count = 0
+        """Clients with a subscription."""
         self._subscribers: dict[bytes, dict[bytes, dict[Session, None]]] = {kind: {} for kind in KINDS}
         self._matchers: dict[bytes, Callable[[bytes], object]] = {}
 
@@ -54,6 +56,8 @@ class Broker:
     def change(self, session: Session, words: Words) -> None:
         """Run one of the `SUBSCRIBING` commands, which has a reply for each name. Raises: Wrong."""
         kind, adds = SUBSCRIBING[words[0]]
+        if adds:
+            session.check_may_wait()
         if not session.subscriptions:
             session.subscriptions = {each: {} for each in KINDS}
         own = session.subscriptions
@@ -73,10 +77,12 @@ class Broker:
             self._matchers[name] = matcher(name)
         self._subscribers[kind].setdefault(name, {})[session] = None
         session.subscriptions[kind][name] = None
+        self.count += not session.subscription_bytes
         session.subscription_bytes += len(name) + SUBSCRIPTION_BYTES
 
     def _remove(self, session: Session, kind: bytes, name: bytes) -> None:
         session.subscription_bytes -= len(name) + SUBSCRIPTION_BYTES
+        self.count -= not session.subscription_bytes
         del session.subscriptions[kind][name], self._subscribers[kind][name][session]
         if not self._subscribers[kind][name]:
             del self._subscribers[kind][name]

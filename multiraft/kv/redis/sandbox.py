@@ -80,13 +80,16 @@ class Sandboxes:
         self._idle: list[_Process] = []
         self._limiter = trio.CapacityLimiter(PROCESSES_MAX)
 
-    async def run(self, request: Sequence[object], answer: Answer | None) -> bytes:
-        """Return the encoded reply to a request of `lua.process`.
+    async def run(
+        self, request: Sequence[object], answer: Answer | None, check: Callable[[], None] = lambda: None
+    ) -> bytes:
+        """Return the encoded reply to a request of `lua.process`. `check` may refuse it when its turn comes.
 
         Raises:
             TransactionTooLarge: The script has exceeded a limit, so its writes must be discarded.
         """
         async with self._limiter:
+            check()
             process = self._take()
             with ExitStack() as on_failure:
                 on_failure.callback(process.close)

@@ -12,6 +12,7 @@ from hashlib import sha1
 from typing import TYPE_CHECKING, Any, Final
 
 import cbor2
+import trio
 
 from multiraft.cbor import loads
 from multiraft.host.host import Host
@@ -135,15 +136,15 @@ async def _eval(session: Session, words: Words, tx: Workspace | None) -> Reply:
         raise Wrong("ERR Can not execute a script with write flag using *_ro command.")
 
     async def run(workspace: Workspace) -> Reply:
-        return Raw(
-            await server.sandboxes.run(request, partial(_answer, session, workspace, Selection(), read_only))
-        )
+        answer = partial(_answer, session, workspace, Selection(), read_only)
+        check = partial(session.check_wanted, trio.current_time())
+        return Raw(await server.sandboxes.run(request, answer, check))
 
     names = [key for key in declared if 0 < len(key) <= KEY_BYTES_MAX]
     if tx is not None:
         await tx.prefetch(names)
         return await run(tx)
-    return await transact(server, names, run)
+    return await transact(session, names, run)
 
 
 async def _answer(

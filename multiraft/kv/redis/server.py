@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
@@ -27,6 +28,7 @@ class Server:
 
     Attributes:
         tick: A count of seconds, for timeouts.
+        waiting_max: Clients that may be blocked or subscribed. Producers need connections too.
         sessions: Connected clients by their ids.
         key_locks: Transactions with the same first key take turns, because most would conflict otherwise.
     """
@@ -48,6 +50,7 @@ class Server:
         self.split_transactions = split_transactions
         self.not_ready = not_ready
         self.tick = 0
+        self.waiting_max: float = inf
         self.memory = memory or MemoryBudget()
         self.buffered = Buffered()
         self.sessions: dict[int, Session] = {}

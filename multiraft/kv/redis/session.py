@@ -13,9 +13,11 @@ from functools import partial
 from math import inf
 from typing import Final
 
+import trio
+
 from multiraft.admin.memory import LARGE_BYTES, Reservation
 from multiraft.compiled import task_entry
-from multiraft.errors import MultiraftError
+from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.kv.redis import clients, listing, pubsub, scripts, sentinel
 from multiraft.kv.redis.arity import WRITES, check_command
 from multiraft.kv.redis.blocking import Blocked
@@ -50,6 +52,8 @@ from multiraft.logs import get_logger
 from multiraft.ranges import KEY_BYTES_MAX, Refused
 
 WATCHED_MAX: Final = 1_000
+ABANDONED_S: Final = 0.25
+"""A command that waits less runs in any case: some clients send one and hang up."""
 CHAINED_WORDS_MAX: Final = 64
 """A command that waits behind reads is planned again after each reply, unless it is longer than this."""
 
@@ -267,6 +271,18 @@ class Session:
     def is_gone(self) -> bool:
         return self.closing or self._has_hung_up()
 
+    def check_wanted(self, since: float) -> None:
+        """For a command that has waited for its turn since then. Raises: ProposalDropped."""
+        if trio.current_time() > since + ABANDONED_S and self.is_gone():
+            raise ProposalDropped("the client ended its connection while the command waited")
+
+    def check_may_wait(self) -> None:
+        """Before it blocks or subscribes. Raises: Wrong, and ends the connection."""
+        server = self.server
+        if server.blocked.count + server.broker.count >= server.waiting_max and not self.subscription_bytes:
+            self.close()
+            raise Wrong("ERR max number of blocked and subscribed clients reached")
+
     def close(self) -> None:
         """Accept no more commands, and end a blocking one."""
         self.closing = True
@@ -379,7 +395,9 @@ class Session:
         elif isinstance(plan, Blocking):
             self.blocked = Blocked(plan, self.is_gone)
             size += BLOCKED_KEY_BYTES * len(plan.keys)
-            self._start(partial(self.server.blocked.run, self.blocked), True, size).since = inf
+            self._start(
+                partial(self.server.blocked.run, self.blocked, self.check_may_wait), True, size
+            ).since = inf
         else:
             self._start(partial(self._run_plan, plan, command.write), command.write, size)
         return True
@@ -405,7 +423,7 @@ class Session:
     async def _run_plan(self, plan: Plan | Procedure, write: bool) -> Reply:
         if isinstance(plan, Plan):
             return plan.reply(await run_by_range(self.server.db, plan.calls, divisible=True))
-        async with turn_for(self.server, plan.keys if write else ()):
+        async with turn_for(self, plan.keys if write else ()):
             return await transact_within(self.server.db, plan.run)
 
     def _start(

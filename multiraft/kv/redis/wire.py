@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from io import BytesIO
 from typing import Any, Final
 
 from multiraft.kv.redis.commands.reply import Members, NullArray, Pairs, Push, float_text
@@ -12,7 +13,7 @@ OK: Final = b"+OK\r\n"
 _RESP3_TYPES: Final[dict[type, bytes]] = {dict: b"%", Members: b"~", Push: b">"}
 
 COPY_BYTES_MAX: Final = 1024
-"""Longer values are copied only once, when the whole reply is known to fit."""
+"""Longer values are copied only once."""
 
 
 class Text(str):
@@ -52,46 +53,45 @@ def encode(value: object, resp3: bool) -> bytes:
     """A reply as bytes: text is a status, bytes a value. Raises: ReplyTooLarge."""
     if type(value) is int:
         return b":%d\r\n" % value
-    parts: list[bytes] = []
-    _write(value, resp3, parts)
-    if len(parts) > 1 and sum(map(len, parts)) > REPLY_BYTES_MAX:
-        raise ReplyTooLarge
-    return b"".join(parts)
+    _write(value, resp3, out := BytesIO())  # joining parts would take 150 bytes for each element
+    return out.getvalue()
 
 
-def _write(value: object, resp3: bool, parts: list[bytes]) -> None:
+def _write(value: object, resp3: bool, out: BytesIO) -> None:
     match value:
         case Raw():
-            parts.append(value)
+            out.write(value)
         case bytes() if len(value) > COPY_BYTES_MAX:
-            parts += (b"$%d\r\n" % len(value), value, b"\r\n")
+            out.writelines((b"$%d\r\n" % len(value), value, b"\r\n"))
         case bytes():
-            parts.append(b"$%d\r\n%b\r\n" % (len(value), value))
+            out.write(b"$%d\r\n%b\r\n" % (len(value), value))
         case int():
-            parts.append(b":%d\r\n" % value)
+            out.write(b":%d\r\n" % value)
         case None:
-            parts.append(b"_\r\n" if resp3 else b"$-1\r\n")
+            out.write(b"_\r\n" if resp3 else b"$-1\r\n")
         case Refused():
-            parts.append(error(value.reason))
+            out.write(error(value.reason))
         case Text():
             encoded = value.encode()
             head = b"=%d\r\ntxt:" % (len(encoded) + 4) if resp3 else b"$%d\r\n" % len(encoded)
-            parts.append(head + encoded + b"\r\n")
+            out.write(head + encoded + b"\r\n")
         case str():
-            parts.append(b"+%b\r\n" % value.encode())
+            out.write(b"+%b\r\n" % value.encode())
         case float():
             text = float_text(value)
-            parts.append(b",%b\r\n" % text if resp3 else b"$%d\r\n%b\r\n" % (len(text), text))
+            out.write(b",%b\r\n" % text if resp3 else b"$%d\r\n%b\r\n" % (len(text), text))
         case NullArray():
-            parts.append(b"_\r\n" if resp3 else b"*-1\r\n")
+            out.write(b"_\r\n" if resp3 else b"*-1\r\n")
         case _:
-            _write_aggregate(value, resp3, parts)
+            _write_aggregate(value, resp3, out)
 
 
-def _write_aggregate(value: Any, resp3: bool, parts: list[bytes]) -> None:
+def _write_aggregate(value: Any, resp3: bool, out: BytesIO) -> None:
     kind, count = type(value), len(value)
     if kind is dict or (kind is Pairs and not resp3):
         value = [each for pair in (value.items() if kind is dict else value) for each in pair]
-    parts.append(b"%b%d\r\n" % ((_RESP3_TYPES.get(kind, b"*"), count) if resp3 else (b"*", len(value))))
+    out.write(b"%b%d\r\n" % ((_RESP3_TYPES.get(kind, b"*"), count) if resp3 else (b"*", len(value))))
     for each in value:
-        _write(each, resp3, parts)
+        _write(each, resp3, out)
+        if out.tell() > REPLY_BYTES_MAX:
+            raise ReplyTooLarge

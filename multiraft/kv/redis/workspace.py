@@ -7,8 +7,8 @@ transaction commits the same effects either way.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
@@ -21,7 +21,7 @@ from multiraft.ranges import Item, Seen
 from multiraft.ranges import Transaction as DatabaseTransaction
 
 if TYPE_CHECKING:
-    from multiraft.kv.redis.server import Server
+    from multiraft.kv.redis.session import Session
 
 T = TypeVar("T")
 
@@ -107,14 +107,19 @@ class Workspace:
         return [results[at] for at in range(len(calls))]
 
 
-def turn_for(server: Server, names: Words) -> AbstractAsyncContextManager[None]:
-    return server.key_locks.setdefault(names[0], trio.Lock()) if names else nullcontext()
+@asynccontextmanager
+async def turn_for(session: Session, names: Words) -> AsyncIterator[None]:
+    since = trio.current_time()
+    async with session.server.key_locks.setdefault(names[0], trio.Lock()) if names else nullcontext():
+        session.check_wanted(since)
+        yield
 
 
 async def transact(
-    server: Server, names: Words, body: Callable[[Workspace], Awaitable[T]], watched: Sequence[Seen] = ()
+    session: Session, names: Words, body: Callable[[Workspace], Awaitable[T]], watched: Sequence[Seen] = ()
 ) -> T:
     """Run `body` atomically. It is expected to use the keys `names`, but may use any."""
+    server = session.server
 
     async def attempt(tx: DatabaseTransaction) -> tuple[T, list[Words]]:
         if watched:
@@ -125,7 +130,7 @@ async def transact(
         return await body(workspace), workspace.messages
 
     # Those with many keys cannot share a commit, nor can any during an upgrade. They would keep conflicting.
-    async with turn_for(server, [] if server.db.upgraded and len(set(names)) <= SHARED_KEYS_MAX else names):
+    async with turn_for(session, [] if server.db.upgraded and len(set(names)) <= SHARED_KEYS_MAX else names):
         result, messages = await transact_within(server.db, attempt)
     for words in messages:
         await server.broker.publish(words)

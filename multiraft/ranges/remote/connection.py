@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.admin.memory import BUSY, DECODED_FACTOR, SMALL_BYTES, MemoryBudget, Reservation
+from multiraft.admin.memory import BUSY, DECODED_FACTOR, LARGE_BYTES, SMALL_BYTES, MemoryBudget, Reservation
 from multiraft.admin.upgrade import Upgraded
 from multiraft.errors import HostClosed, ProposalDropped
 from multiraft.logs import get_logger
@@ -246,7 +246,7 @@ class Connection:
         if self._is_closing and not self._requests:
             self._frames.close("the host is stopping, or the connection was idle")
         data = self._unsent + self._frames.take()
-        if data and self._socket is not None:
+        if 0 < len(data) <= LARGE_BYTES and self._socket is not None:  # `_drain` does not copy the rest
             with suppress(BlockingIOError):
                 data = data[os.write(self._socket.fileno(), data) :]
         self._unsent = data

@@ -87,9 +87,9 @@ class Frames:
 
     def _end_message(self) -> None:
         if self._batch:
+            message, self._batch, self._batch_bytes = native.dumps(self._batch), [], 0
             if self._protocol.state is State.OPEN:
-                self._protocol.send_binary(native.dumps(self._batch))
-            self._batch, self._batch_bytes = [], 0
+                self._protocol.send_binary(message)
 
 
 def _bodies(message: bytes) -> list[tuple[int, bytes]]:

@@ -441,4 +441,7 @@ class _Reads:
         verb = READ_ONE if first.alone else READ
         arguments = [first.key, dumps(first.body), first.age, False] if first.alone else self._arguments()
         outcomes = await self._sender.router.at_key(first.key, verb, arguments, again=True)
-        self._sender.finish(self._batch, outcomes)
+        if first.alone and type(outcomes[0]) is bytes:  # it can be large: keep one copy while it is answered
+            self._sender.batcher.finish(first, loads(outcomes.pop()))
+        else:
+            self._sender.finish(self._batch, outcomes)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from math import inf
 from typing import Final, TypeVar, TypeVarTuple
 
 import trio
@@ -20,6 +21,8 @@ PARALLEL_MAX: Final = 256
 READERS_MAX: Final = 2
 FUNCTIONS_MAX: Final = 4
 """Threads for slow functions. They are apart, so that a runaway one holds up no scan or expiry."""
+HEAD_START_S: Final = 0.5
+"""How long a slow function waits for the one before it. Together they are no faster, and take more memory."""
 
 
 async def gather(run: Callable[[A], Awaitable[R]], arguments: Sequence[A]) -> list[R]:
@@ -71,6 +74,7 @@ class Tasks:
         self._readers = trio.CapacityLimiter(READERS_MAX)
         self._functions, self._in_turn = trio.CapacityLimiter(FUNCTIONS_MAX), trio.CapacityLimiter(1)
         self._turn = trio.Semaphore(1)
+        self._starting, self._started, self._ended = trio.Semaphore(1), -inf, trio.Event()
 
     def check_open(self) -> None:
         if self.closed:
@@ -98,7 +102,14 @@ class Tasks:
 
     async def in_function_thread(self, job: Callable[[], R], in_turn: bool = False) -> R:
         if not in_turn:
-            return await trio.to_thread.run_sync(job, limiter=self._functions, abandon_on_cancel=True)
+            async with self._starting:
+                with trio.move_on_at(self._started + HEAD_START_S):
+                    await self._ended.wait()
+                self._started, self._ended = trio.current_time(), (ended := trio.Event())
+            try:
+                return await trio.to_thread.run_sync(job, limiter=self._functions, abandon_on_cancel=True)
+            finally:
+                ended.set()
         # The limiter alone could start the next job while this one's result is still being copied.
         async with self._turn:
             return await trio.to_thread.run_sync(job, limiter=self._in_turn, abandon_on_cancel=True)
