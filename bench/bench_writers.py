@@ -1,6 +1,6 @@
 """Does it pay that leaders follow their writers, and does it lower the peak of hosts that are short of CPU?
 
-    python bench/bench_writers.py [--percent 20] [--seconds 10] [--runs 1] [--record]
+    python bench/bench_writers.py [--percent 20] [--peers] [--seconds 10] [--runs 1] [--record]
 
 Two stores have three hosts and 48 ranges each: one with the defaults, and one whose leaders stay evenly
 spread (`balance_leaders = false`). A moderate load through the first host draws the leaders there. Then each
@@ -90,14 +90,14 @@ async def once(options: Any) -> list[tuple[Row, Figures]]:
             for name in stores:
                 nursery.start_soon(one, name)
         figures["ratio"] = figures["follow_per_second"] / figures["fixed_per_second"]
-        rows.append(({"load": load}, figures))
+        rows.append(({"load": load + ", with --peers" * options.peers}, figures))
 
     async with AsyncExitStack() as stack:
         for name, balance in (("fixed", "false"), ("follow", "true")):
             folder = stack.enter_context(scratch_folder("bench"))
             opening = open_store(folder, RANGES, settings=[f"MULTIRAFT_BALANCE_LEADERS={balance}"])
             store = stores[name] = await stack.enter_async_context(opening)
-            for words in (["init"], ["set", "split_operations=0"]):
+            for words in () if options.peers else (["init"], ["set", "split_operations=0"]):
                 command = [sys.executable, "-m", "multiraft", "cluster", *words, "--host", store.addresses[0]]
                 await trio.run_process(command, capture_stdout=True)
         async with trio.open_nursery() as nursery:
@@ -115,6 +115,7 @@ async def once(options: Any) -> list[tuple[Row, Figures]]:
 def main() -> None:
     parser = arguments(__doc__, runs=1, seconds=10)
     parser.add_argument("--percent", type=float, default=20, help="of a core, for each host; default: 20")
+    parser.add_argument("--peers", action="store_true", help="without a directory group")
     options = parser.parse_args()
     Bench("writers", options).measure_parts(lambda: trio.run(once, options))
 

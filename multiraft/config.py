@@ -276,8 +276,9 @@ class HostConfig:
     forward_proposals: bool = attrs.field(default=True, validator=_kind(bool))
     """Forward proposals to the leader instead of raising `NotLeader`. Default: on."""
     balance_leaders: bool = attrs.field(default=True, validator=_kind(bool))
-    """Spread leaders evenly after splits and restarts. Explicit transfers are respected, except by a
-    cluster's rebalancing; turn this off to exempt the host from that too. Default: on."""
+    """Spread leaders evenly after splits and restarts, and move those of a database to their writers.
+    Explicit transfers are respected, except by a cluster's rebalancing; turn this off to exempt the host from
+    that too. Default: on."""
     leader_wait_s: float = attrs.field(default=10.0, validator=_at_least(0))
     """How long a call waits while its group has no leader, then `NoLeader`. Default: 10 s."""
 

@@ -24,6 +24,7 @@ import trio
 from multiraft import cbor
 from multiraft.cluster.layout import ROOM_MAX
 from multiraft.cluster.loads import Loads
+from multiraft.cluster.local_planner import LocalPlanner
 from multiraft.cluster.machines import DIRECTORY
 from multiraft.cluster.mergeable import Verdicts
 from multiraft.cluster.pace import BESIDE_LEADERS, Brake, pace_of_copies, pace_of_leaders
@@ -156,6 +157,7 @@ class Overseer:
         """How often a task was woken since the last report, and by how much too late in all."""
         self._measured = 0.0, 0.0
         """The time and this thread's CPU time at the last report."""
+        self._local_planner = LocalPlanner(router)
         router.register(LEAD, _lead)
         router.register(FOLLOW, _follow)
         self._host.answer(COPIES, self._copies)
@@ -164,8 +166,7 @@ class Overseer:
 
     async def run(self) -> None:
         """Report, and plan when it is this host's turn, as long as the host is open."""
-        while self._router.directory is None:  # noqa: ASYNC110 - most hosts of programs never have one
-            await trio.sleep(PLAN_S)
+        await self._local_planner.run()
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._report_on)

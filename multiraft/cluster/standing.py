@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from multiraft.cluster.table import GroupRow
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
+from multiraft.liveness.leader_balance import first_voter
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
 GROUPS_NAMED_MAX: Final = 64
@@ -158,6 +159,24 @@ def reclaim_leaders(group: Group, *, wanted: bool) -> None:
 def placed_by_hand(group: Group) -> list[GroupId]:
     """The groups of this group's host that `transfer_leadership` gave to it, or `step_down` took from it."""
     return group.host.placed_by_hand()
+
+
+def usual_leader(group: Group) -> Member | None:
+    """The voter that leads the group when leaders are evenly spread."""
+    return group.membership.members.get(first_voter(group) or 0)
+
+
+def may_ask_to_lead(group: Group) -> bool:
+    """Whether another member leads, and the one here is fit and allowed to."""
+    host = group.host
+    return (
+        host.config.balance_leaders
+        and not (host.closing or host.disk_full or group.leader is None or leads(group))
+        and is_member(group)
+        and group.caught_up
+        and group.older_host(9) is None
+        and group.id not in host.placed_by_hand()
+    )
 
 
 async def hand_over(group: Group, to: MemberId, *, yields: bool = False) -> None:

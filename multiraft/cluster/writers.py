@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet
+from math import inf
 from typing import Final, NamedTuple
 
 import attrs
@@ -20,9 +21,11 @@ HOST_RATE_MIN: Final = 100
 """Entries a second. A host that sends fewer has little to gain."""
 SHARE_TO_GAIN, SHARE_TO_KEEP = 0.9, 0.6
 """Of a range's entries."""
-CPU_TO_GAIN, CPU_TO_KEEP = 0.7, 0.9
-LATE_MS_TO_GAIN, LATE_MS_TO_KEEP = 3.0, 6.0
+CPU_TO_GAIN, CPU_TO_KEEP = 0.8, 0.95
+LATE_MS_TO_GAIN, LATE_MS_TO_KEEP = 4.0, 7.0
 """A host that is throttled, or shares its core, uses little CPU but wakes its tasks late."""
+OVERLOAD_S: Final = 3.0
+"""How long it must exceed a limit before it loses its ranges."""
 STEADY_S: Final = 8.0
 """How long a host must write a range before it gains it, or share it before it loses it."""
 IDLE_S: Final = 60.0
@@ -50,16 +53,16 @@ class _Host:
     writing: Writing = NOTHING
     since: dict[GroupId, float] = attrs.Factory(dict)
     """Ranges that it may gain."""
-    overloads: int = 0
-    """Reports in a row."""
+    overloaded_since: float = inf
     backoff_s: float = 0.0
     barred_until: float = 0.0
 
 
 class Writers:
-    """Kept by the directory group's leader."""
+    """Kept by the directory group's leader, or without one by each host."""
 
-    def __init__(self) -> None:
+    def __init__(self, gain_s: float = STEADY_S) -> None:
+        self._gain_s = gain_s
         self._hosts = defaultdict[int, _Host](_Host)
         self._totals = Counter[GroupId]()
         self._writers: dict[GroupId, tuple[int, float]] = {}
@@ -70,8 +73,9 @@ class Writers:
         self._totals.update(writing.rates)
         self._totals -= Counter(host.writing.rates)
         host.writing, before, host.since = writing, host.since, {}
-        host.overloads = host.overloads + 1 if writing.cpu > CPU_TO_KEEP or late_ms > LATE_MS_TO_KEEP else 0
-        if host.overloads > 1:
+        is_overloaded = writing.cpu > CPU_TO_KEEP or late_ms > LATE_MS_TO_KEEP
+        host.overloaded_since = min(host.overloaded_since, now) if is_overloaded else inf
+        if now - host.overloaded_since >= OVERLOAD_S:
             self._relieve(number, now)
         may_gain = (
             writing.cpu < CPU_TO_GAIN
@@ -88,7 +92,7 @@ class Writers:
                     del self._writers[group]
             elif may_gain and share >= SHARE_TO_GAIN and rate > 1:
                 host.since[group] = before.get(group, now)
-                if now - host.since[group] >= STEADY_S:
+                if now - host.since[group] >= self._gain_s:
                     self._writers[group] = number, now
 
     def took_over(self, number: int, groups: AbstractSet[GroupId]) -> None:

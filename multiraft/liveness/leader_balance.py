@@ -152,7 +152,7 @@ class LeaderBalance:
         raft = group.raft
         if raft.role is not RaftRole.LEADER:
             return True
-        if message.context == FOLLOWED and group in self._by_hand:
+        if message.context == FOLLOWED and (group in self._by_hand or not group.host.config.balance_leaders):
             return False
         progress = raft.progress.get(message.sender)
         if message.context != WELCOME or progress is None:

@@ -26,7 +26,7 @@ class Reports:
         return self.writers.by_host({1, 2}, self.now) == {1: {7}}
 
 
-@pytest.mark.parametrize("between", [{"other": 150}, {"cpu": 0.8}, {"late_ms": 4}, {"own": 20}])
+@pytest.mark.parametrize("between", [{"other": 150}, {"cpu": 0.85}, {"late_ms": 5}, {"own": 20}])
 def test_a_host_keeps_a_range_more_easily_than_it_gains_it(between):
     reports = Reports()
     assert not reports.follows(100, **between)
@@ -44,7 +44,7 @@ def test_a_host_loses_a_range_that_it_no_longer_writes_alone(seconds, change):
     assert not reports.follows(seconds, **change)
 
 
-@pytest.mark.parametrize("overload", [{"cpu": 0.95}, {"late_ms": 20}])
+@pytest.mark.parametrize("overload", [{"cpu": 0.98}, {"late_ms": 20}])
 def test_an_overloaded_host_gives_its_ranges_up_for_longer_each_time(overload):
     reports = Reports()
     for times in (1, 2, 4):

@@ -1,0 +1,128 @@
+"""Leaders follow their writers in a store that has no directory group, and so no planner of the cluster.
+
+Each host plans for itself, by the rules of writers.py. It needs no reports: its replicas show how much
+the others have written. A host only ever asks to lead, so each decides by its own state and settings.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from math import ceil, inf
+from time import thread_time
+from typing import Final
+
+import attrs
+import trio
+
+from multiraft.cluster.routing.router import Router
+from multiraft.cluster.standing import committed, hand_over, leads, may_ask_to_lead, usual_leader
+from multiraft.cluster.writers import BACKOFF_S, SHARE_TO_GAIN, STEADY_S, Writers, Writing
+from multiraft.errors import MultiraftError
+from multiraft.groups.group import Group
+from multiraft.types import GroupId
+
+RETURN: Final = "cluster-return-leader"
+LOOK_S: Final = 0.5
+STEPS: Final = 10
+"""Timers in one look of a host that is written to. They measure its lateness."""
+ALONE_S: Final = 1.0
+ALONE_ENTRIES: Final = 12
+"""A host asks for a range when it has been its writer for so long, and for so many entries."""
+MOVES_MAX: Final = 256
+MOVING_MAX: Final = 32
+"""Leaders that wait to move, and that move at once."""
+CALL_S: Final = 5.0
+OWN, OTHERS = 0, 1
+
+
+@attrs.define
+class _Range:
+    explained: int
+    """Its commit index, plus this host's entries that are still on their way."""
+    alone: int = 0
+    rests_until: float = 0.0
+
+
+class LocalPlanner:
+    def __init__(self, router: Router) -> None:
+        self._router, self._host = router, router.host
+        self._writers = Writers(ALONE_S)
+        self._ranges: dict[GroupId, _Range] = {}
+        self._taken: set[GroupId] = set()
+        self._moving: set[GroupId] = set()
+        self._places = trio.Semaphore(MOVING_MAX)
+        self._host.answer(RETURN, self._returned)
+
+    async def run(self) -> None:
+        """Return when the host has a directory group."""
+        async with trio.open_nursery() as nursery:
+            steps = 1
+            while self._router.directory is None:
+                began, cpu_s = trio.current_time(), thread_time()
+                for _ in range(steps):
+                    await trio.sleep(LOOK_S / steps)
+                steps = STEPS if sum(self._router.written.values()) > STEPS else 1
+                if self._host.config.balance_leaders and (self._router.written or self._ranges):
+                    self._hear(trio.current_time() - began, thread_time() - cpu_s)
+                    self._plan(nursery)
+                self._router.written = {}
+            nursery.cancel_scope.cancel()
+
+    def _hear(self, span_s: float, cpu_s: float) -> None:
+        own, others, now = {}, {}, trio.current_time()
+        for id_, count in self._router.written.items():
+            if (group := self._host.groups.get(id_)) is None:
+                continue
+            index = committed(group)
+            known = self._ranges.setdefault(id_, _Range(index - count))
+            foreign = max(0, index - known.explained - count)
+            known.explained = min(known.explained + foreign, index) + count
+            known.alone = known.alone + count if count >= SHARE_TO_GAIN * (count + foreign) else 0
+            own[id_] = ceil(count / span_s)
+            if foreign:
+                others[id_] = ceil(foreign / span_s)
+        late_ms = 1e3 * (span_s - LOOK_S) / STEPS
+        self._writers.hear(OTHERS, Writing(others, inf, ()), 0.0, now)  # they gain nothing here
+        self._writers.hear(OWN, Writing(own, cpu_s / span_s, ()), late_ms, now)
+
+    def _plan(self, nursery: trio.Nursery) -> None:
+        now = trio.current_time()
+        wanted = self._writers.by_host({OWN, OTHERS}, now).get(OWN, set())
+        for id_ in sorted((self._taken | wanted) - self._moving):
+            group, known = self._host.groups.get(id_), self._ranges[id_]
+            if group is None or (id_ in self._taken and not leads(group)):
+                self._taken.discard(id_)
+                self._writers.took_over(OTHERS, {id_})
+                known.rests_until = now + STEADY_S
+            elif (
+                now >= known.rests_until
+                and len(self._moving) < MOVES_MAX
+                and (id_ not in wanted or (known.alone >= ALONE_ENTRIES and may_ask_to_lead(group)))
+            ):
+                self._moving.add(id_)
+                nursery.start_soon(self._move, group, id_ in wanted)
+
+    async def _move(self, group: Group, here: bool) -> None:
+        async with self._places:
+            with trio.move_on_after(CALL_S), suppress(MultiraftError):
+                if here:
+                    await _ask(group)
+                elif (home := usual_leader(group)) is not None and home.id != group.member_id:
+                    await self._host.call(home.address, RETURN, group.id.to_bytes(8))
+                else:
+                    self._taken.discard(group.id)
+        self._moving.remove(group.id)
+        if here and leads(group):
+            self._taken.add(group.id)
+        else:  # an operator may have placed it
+            self._ranges[group.id].rests_until = trio.current_time() + BACKOFF_S
+
+    async def _returned(self, body: bytes) -> bytes:
+        with suppress(MultiraftError):
+            await _ask(self._host.group(int.from_bytes(body)))
+        return b""
+
+
+async def _ask(group: Group) -> None:
+    if may_ask_to_lead(group):
+        await hand_over(group, group.member_id, yields=True)
