@@ -229,7 +229,7 @@ class Database:
         """Run `(function, key, *args)` calls atomically and in order, on any keys. Returns their results.
 
         Raises:
-            Conflict: A key in `watch` has changed (`WatchConflict`), or a lock was held for too long.
+            Conflict: A key in `watch` has changed (`WatchConflict`), or the wait for its keys is too long.
             TransactionTooLarge: It has more than 10,000 keys or 8 MiB.
             Abort, FunctionFailed, UnknownFunction: As for `call`. No call is applied.
         """

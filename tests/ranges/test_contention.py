@@ -20,6 +20,12 @@ def swap(item, version):
     item.value = b"swapped"
 
 
+@function("drain")
+def drain(item, amounts):
+    while amounts:
+        add(item, amounts.pop())
+
+
 async def bump(tx, keys=(b"a",)):
     for key in keys:
         tx.put(key, b"%d" % (total := int(await tx.get(key) or 0) + 1))
@@ -69,7 +75,7 @@ async def test_batches_on_the_same_keys_share_commits_and_fail_one_by_one(fleet)
 
     names = [str(each) for each in range(50)]
     results = await transfers(names)
-    assert host.node.host.group(1).applied - before < 30
+    assert host.node.host.group(1).applied - before < 35
     assert sorted(each for each in results if type(each) is not Abort) == [[n, 40 - n] for n in range(1, 41)]
     assert await db.get_many([b"a", b"z"]) == [b"40", b"0"]
     done = {name: each for name, each in zip(names, results, strict=True) if type(each) is not Abort}
@@ -98,6 +104,29 @@ async def test_no_batch_reports_anything_from_a_shared_commit_that_fails(fleet, 
 
     assert (await together(*(transfer() for _ in range(10)))).count(b"0") == 5
     assert await db.get_many([b"a", b"z"]) == [b"5", b"0"]
+
+
+@simulated
+async def test_a_batch_that_leaves_a_convoy_keeps_its_arguments(fleet):
+    db = (await fleet.start(1, [b"m"], functions=[*FUNCTIONS, drain]))[0].server
+    await db.retain_changes(b"a", None, 60)
+    await together(*(db.batch([(drain, b"a", [1]), (add, b"z", 1)]) for _ in range(20)))
+    assert await db.get_many([b"a", b"z"]) == [b"20", b"20"]
+
+
+@simulated
+async def test_batches_join_no_convoy_to_read_a_key_or_during_a_pause(fleet):
+    async def resume():
+        await trio.sleep(1)
+        assert await db.get(b"z") is None
+        pause.end((b"m", None))
+
+    db = await hot_database(fleet)
+    await together(*(db.batch([(add, b"a", 1), (listed, b"z")]) for _ in range(20)))
+    (pause := db._local.sender.replicas.pause).begin((b"m", None))
+    await together(resume(), *(db.batch([(add, b"a", 1), (add, b"z", 1)]) for _ in range(20)))
+    assert await db.get_many([b"a", b"z"]) == [b"40", b"20"]
+    assert not db._local.coordinator.convoys.shared
 
 
 @simulated

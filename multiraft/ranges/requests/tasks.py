@@ -22,7 +22,7 @@ READERS_MAX: Final = 2
 FUNCTIONS_MAX: Final = 4
 """Threads for slow functions. They are apart, so that a runaway one holds up no scan or expiry."""
 HEAD_START_S: Final = 0.5
-"""How long a slow function waits for the one before it. Together they are no faster, and take more memory."""
+"""How long a slow function waits for the one before it. Each can hold tens of megabytes."""
 
 
 async def gather(run: Callable[[A], Awaitable[R]], arguments: Sequence[A]) -> list[R]:

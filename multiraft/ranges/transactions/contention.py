@@ -8,7 +8,7 @@ from typing import Final
 HOT_S: Final = 1.0
 HOT_CONFLICTS: Final = 3
 """So many transactions that conflict within `HOT_S` make a key hot."""
-HOT_BATCHES: Final = 4
+HOT_BATCHES: Final = 8
 """So many batches in progress with the same keys do too."""
 EXEMPT_S: Final = 10.0
 EXEMPT_FACTOR: Final = 10

@@ -128,10 +128,15 @@ class Coordinator:
     async def _ride(self, request: Request, keys: frozenset[bytes], age: bytes) -> list[Any] | None:
         """Run a batch in a convoy. Returns None if it cannot join one."""
         anchor = min(keys, default=b"") if request.token is None else request.token.anchor
-        if anchor not in keys or not listens(request.waiter):
+        if self._pause.held is not None or anchor not in keys or not listens(request.waiter):
             return None
         if any(self._sender.proposer.local_machine(key) is None for key in keys):
             return None
+        functions = self._sender.peers.functions
+        if keys != {
+            key for name, key, *_ in request.calls if name in functions and not functions[name].read_only
+        }:
+            return None  # by themselves they share the lock on a key that they only read
         await in_task()
         self._contention.heat(anchor, trio.current_time())
         tx = Rider(self._sender, age, self.convoys, anchor, ())
