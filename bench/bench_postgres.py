@@ -117,21 +117,25 @@ class System:
         }
 
 
-async def compare(options: Any, store: Servers, url: str, pids: list[int]) -> list[tuple[Row, list[Figures]]]:
-    ours, theirs = System(on_multiraft, [each.pid for each in store.processes]), System(on_postgres, pids)
+async def compare(
+    options: Any, stores: list[Servers], url: str, pids: list[int]
+) -> list[tuple[Row, list[Figures]]]:
+    one, spread = (System(on_multiraft, [each.pid for each in store.processes]) for store in stores)
+    theirs, addresses = System(on_postgres, pids), [stores[0].addresses[0], *stores[1].addresses]
     rows: list[tuple[Row, list[Figures]]] = []
     async with AsyncExitStack() as stack:
-        clients = [await stack.enter_async_context(aio.connect([each])) for each in store.addresses]
+        clients = [await stack.enter_async_context(aio.connect([each])) for each in addresses]
         links = [await asyncpg.connect(url) for _ in range(options.callers)]
         for link in links:
             stack.callback(link.terminate)
         await links[0].execute(SCHEMA)
         for first in range(0, ACCOUNTS, 500):
-            await clients[0].batch([(add, key(each), 0) for each in range(first, first + 500)])
+            for client in clients[:2]:
+                await client.batch([(add, key(each), 0) for each in range(first, first + 500)])
         turns = {
             "postgres": partial(theirs.measure, links),
-            "one": partial(ours.measure, clients[:1]),
-            "spread": partial(ours.measure, clients),
+            "one": partial(one.measure, clients[:1]),
+            "spread": partial(spread.measure, clients[1:]),
         }
         for workload in options.only:
             runs: list[Figures] = []
@@ -143,18 +147,21 @@ async def compare(options: Any, store: Servers, url: str, pids: list[int]) -> li
                     run[f"{name}_ratio"] = found["per_second"] / run["postgres_per_second"]
                 runs.append(run)
             rows.append(({"workload": workload, "callers": options.callers}, runs))
-        total = sum([int(value) async for name, value in clients[0].scan() if name.isdigit()])
+        total = sum(
+            [int(value) for client in clients[:2] async for name, value in client.scan() if name.isdigit()]
+        )
         totals = total, await links[0].fetchval("select sum(balance) from accounts")
-    if totals != (ours.added, theirs.added):
-        raise RunFailed(f"the totals are {totals}, and should be {ours.added, theirs.added}")
+    if totals != (one.added + spread.added, theirs.added):
+        raise RunFailed(f"the totals are {totals}, and should be {one.added + spread.added, theirs.added}")
     return rows
 
 
 async def main(options: Any) -> None:
     bench, keys = Bench("postgres", options), [key(each).decode() for each in range(ACCOUNTS)]
-    with scratch_folder("bench") as folder, open_postgres() as postgres:
-        async with open_store(folder, RANGES, keys, flags=("--functions", "bench.peers.bank")) as store:
-            rows = await trio.to_thread.run_sync(asyncio.run, compare(options, store, *postgres))
+    with scratch_folder("bench") as first, scratch_folder("bench") as second, open_postgres() as postgres:
+        store = partial(open_store, groups=RANGES, keys=keys, flags=("--functions", "bench.peers.bank"))
+        async with store(first) as one, store(second) as spread:  # their leaders end up on different hosts
+            rows = await trio.to_thread.run_sync(asyncio.run, compare(options, [one, spread], *postgres))
     for row, runs in rows:
         bench.keep(row, summed_up(runs))
 
