@@ -16,7 +16,7 @@ import trio
 
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.standing import committed, hand_over, leads, may_ask_to_lead, usual_leader
-from multiraft.cluster.writers import BACKOFF_S, SHARE_TO_GAIN, STEADY_S, Writers, Writing
+from multiraft.cluster.writers import BACKOFF_S, BACKOFF_S_MAX, SHARE_TO_GAIN, STEADY_S, Writers, Writing
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.types import GroupId
@@ -41,6 +41,13 @@ class _Range:
     """Its commit index, plus this host's entries that are still on their way."""
     alone: int = 0
     rests_until: float = 0.0
+    rest_s: float = 0.0
+
+    def rest(self, least_s: float, now: float) -> None:
+        """Leave the range alone, for twice as long if it has rested lately."""
+        is_soon = now < self.rests_until + BACKOFF_S
+        self.rest_s = min(max(least_s, 2 * self.rest_s * is_soon), BACKOFF_S_MAX)
+        self.rests_until = now + self.rest_s
 
 
 class LocalPlanner:
@@ -88,12 +95,14 @@ class LocalPlanner:
     def _plan(self, nursery: trio.Nursery) -> None:
         now = trio.current_time()
         wanted = self._writers.by_host({OWN, OTHERS}, now).get(OWN, set())
-        for id_ in sorted((self._taken | wanted) - self._moving):
+        for id_ in sorted(
+            (self._taken | wanted) - self._moving, key=lambda each: each in wanted
+        ):  # returns first
             group, known = self._host.groups.get(id_), self._ranges[id_]
             if group is None or (id_ in self._taken and not leads(group)):
                 self._taken.discard(id_)
                 self._writers.took_over(OTHERS, {id_})
-                known.rests_until = now + STEADY_S
+                known.rest(STEADY_S, now)
             elif (
                 now >= known.rests_until
                 and len(self._moving) < MOVES_MAX
@@ -106,7 +115,7 @@ class LocalPlanner:
         async with self._places:
             with trio.move_on_after(CALL_S), suppress(MultiraftError):
                 if here:
-                    await _ask(group)
+                    await self._ask(group)
                 elif (home := usual_leader(group)) is not None and home.id != group.member_id:
                     await self._host.call(home.address, RETURN, group.id.to_bytes(8))
                 else:
@@ -114,15 +123,14 @@ class LocalPlanner:
         self._moving.remove(group.id)
         if here and leads(group):
             self._taken.add(group.id)
-        else:  # an operator may have placed it
-            self._ranges[group.id].rests_until = trio.current_time() + BACKOFF_S
+        elif here or leads(group):  # refused, perhaps because of an operator's placement
+            self._ranges[group.id].rest(BACKOFF_S, trio.current_time())
 
     async def _returned(self, body: bytes) -> bytes:
         with suppress(MultiraftError):
-            await _ask(self._host.group(int.from_bytes(body)))
+            await self._ask(self._host.group(int.from_bytes(body)))
         return b""
 
-
-async def _ask(group: Group) -> None:
-    if may_ask_to_lead(group):
-        await hand_over(group, group.member_id, yields=True)
+    async def _ask(self, group: Group) -> None:
+        if may_ask_to_lead(group) and not self._host.is_closing:
+            await hand_over(group, group.member_id, yields=True)

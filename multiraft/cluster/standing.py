@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 from multiraft.cluster.table import GroupRow
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
-from multiraft.liveness.leader_balance import first_voter
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
 GROUPS_NAMED_MAX: Final = 64
@@ -163,7 +162,7 @@ def placed_by_hand(group: Group) -> list[GroupId]:
 
 def usual_leader(group: Group) -> Member | None:
     """The voter that leads the group when leaders are evenly spread."""
-    return group.membership.members.get(first_voter(group) or 0)
+    return group.membership.members.get(group.host.usual_leader(group) or 0)
 
 
 def may_ask_to_lead(group: Group) -> bool:
@@ -171,11 +170,12 @@ def may_ask_to_lead(group: Group) -> bool:
     host = group.host
     return (
         host.config.balance_leaders
-        and not (host.closing or host.disk_full or group.leader is None or leads(group))
+        and host.config.forward_proposals  # otherwise the old leader's clients would fail
+        and not (host.disk_full or group.leader is None or leads(group))
         and is_member(group)
         and group.caught_up
         and group.older_host(9) is None
-        and group.id not in host.placed_by_hand()
+        and not host.has_declined(group)
     )
 
 

@@ -31,7 +31,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from multiraft.groups.group import Group
-from multiraft.messages import FOLLOWED, NO_MEMBER, PLACED, PLANNED, WELCOME, Message
+from multiraft.messages import FOLLOWED, NO_MEMBER, PINNED, PLACED, PLANNED, WELCOME, Message
 from multiraft.raft.core import RaftRole
 from multiraft.raft.progress import REPLICATE
 from multiraft.types import GroupId, MemberId, Role, Term
@@ -143,6 +143,13 @@ class LeaderBalance:
             if message.context == PLACED:
                 self._by_hand.add(group)
 
+    def pin(self, group: Group) -> None:
+        self._placed[group] = group.raft.term
+        self._by_hand.add(group)
+
+    def has_declined(self, group: Group) -> bool:
+        return group in self._declined
+
     def placed_by_hand(self) -> list[GroupId]:
         return sorted(group.id for group in self._by_hand | self._declined)
 
@@ -152,6 +159,9 @@ class LeaderBalance:
         raft = group.raft
         if raft.role is not RaftRole.LEADER:
             return True
+        if message.context == PINNED:
+            self.pin(group)
+            return False
         if message.context == FOLLOWED and (group in self._by_hand or not group.host.config.balance_leaders):
             return False
         progress = raft.progress.get(message.sender)

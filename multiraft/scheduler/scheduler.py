@@ -32,7 +32,7 @@ from multiraft.liveness.attachments import Attachments
 from multiraft.liveness.beat_timer import BeatTimer
 from multiraft.liveness.elections import Elections
 from multiraft.liveness.heartbeats import Heartbeats
-from multiraft.liveness.leader_balance import LeaderBalance
+from multiraft.liveness.leader_balance import LeaderBalance, first_voter
 from multiraft.liveness.pulses import Pulses
 from multiraft.liveness.quiescence import Quiescence
 from multiraft.liveness.stalls import Stalls
@@ -467,6 +467,15 @@ class Scheduler(HostState):
 
     def placed_by_hand(self) -> list[GroupId]:
         return self._balance.placed_by_hand()
+
+    def pin(self, group: Group) -> None:
+        self._balance.pin(group)
+
+    def has_declined(self, group: Group) -> bool:
+        return self._balance.has_declined(group)
+
+    def usual_leader(self, group: Group) -> MemberId | None:
+        return first_voter(group)
 
     def declined(self, group: Group) -> None:
         """The member here was told to step down."""

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from multiraft.cluster import local_planner, writers
-from multiraft.cluster.standing import hand_over, leads, usual_leader
+from multiraft.cluster.standing import hand_over, leads, may_ask_to_lead, usual_leader
 from multiraft.kv.config import members_of
 from tests.host.helpers import until
 from tests.kv.hosts import catch_up, open_one, three_hosts, wait_ready
@@ -24,7 +24,7 @@ def _quick_and_never_overloaded(monkeypatch):
         monkeypatch.setattr(writers, name, inf)
     monkeypatch.setattr(writers, "HOST_RATE_MIN", 1)
     monkeypatch.setattr(writers, "STEADY_S", 0.3)
-    for name in ("LOOK_S", "ALONE_S", "STEADY_S", "BACKOFF_S"):
+    for name in ("LOOK_S", "ALONE_S", "STEADY_S", "BACKOFF_S", "BACKOFF_S_MAX"):
         monkeypatch.setattr(local_planner, name, 0.2)
 
 
@@ -73,11 +73,12 @@ async def test_leaders_follow_the_writer_and_return_when_it_shares_or_is_overloa
         await write_until(hosts[:1], are_spread)
 
 
-async def test_leaders_stay_where_the_operator_wants_them(tmp_path):
+@pytest.mark.parametrize("on_leader", [False, True])
+async def test_leaders_stay_where_the_operator_wants_them(tmp_path, on_leader):
     async with store(tmp_path, balance_leaders=False) as (writer, other, exempt):
         placed, kept, free = groups_of(writer)
-        await placed.transfer_leadership(placed.member_id)
-        await placed.transfer_leadership(groups_of(other)[0].member_id)
+        await hand_over(placed, (there := groups_of(other)[0]).member_id)
+        await (there if on_leader else placed).transfer_leadership(there.member_id)  # it leads already
         await hand_over(kept, groups_of(exempt)[1].member_id)
         await hand_over(free, groups_of(other)[2].member_id)
         await write_until([writer], lambda: leads(free), at_least_s=1)
@@ -87,3 +88,18 @@ async def test_leaders_stay_where_the_operator_wants_them(tmp_path):
             await write_until([host], lambda: True, at_least_s=1.5)
         assert [each.leader for each in (placed, kept, free)] == before
         assert not any(map(leads, groups_of(writer)))
+
+
+async def test_a_host_that_forwards_nothing_asks_for_nothing(tmp_path):
+    async with store(tmp_path, forward_proposals=False) as hosts:
+        assert any(may_ask_to_lead(group) for each in hosts for group in groups_of(each))
+        assert not any(map(may_ask_to_lead, groups_of(hosts[-1])))
+
+
+def test_a_range_that_is_lost_again_and_again_rests_for_longer(monkeypatch):
+    monkeypatch.undo()
+    known, rests = local_planner._Range(0), []
+    for kept_s in (3, 3, 3, 600):
+        known.rest(8, known.rests_until + kept_s)
+        rests.append(known.rest_s)
+    assert rests == [8, 16, 32, 8]
