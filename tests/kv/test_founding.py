@@ -196,9 +196,9 @@ async def test_a_host_that_missed_the_founding_joins_when_the_first_group_has_le
             assert (await its_client.get("/kv/a")).content == b"1"
 
     with trio.fail_after(100):
-        async with opened[0]() as (a, client), opened[1]() as (b, _):
+        async with opened[0]() as (a, client), opened[1]() as (b, second):
             async with opened[2]() as (_, its_client):
-                await wait_ready(client, its_client)
+                await wait_ready(client, second, its_client)  # each needs both others to bootstrap
                 assert (await client.put("/kv/a", content=b"1")).status_code == 204
             async with joining():
                 await move_first_group(a, later, a, b)
