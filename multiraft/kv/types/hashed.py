@@ -15,7 +15,7 @@ _KEPT_BYTES: Final = 256
 _SCAN_BYTES: Final = 4 << 20
 Pair = tuple[bytes, bytes]
 Sampled = tuple[bytes, Any]
-"""A `Pair`, whose value can be `OMITTED`."""
+"""A `Pair`, whose value is None once the earlier ones exceed any reply."""
 
 
 def stored_name(name: bytes) -> bytes:
@@ -55,6 +55,6 @@ def sample(item: Item, count: int, seed: int, prefix: bytes = b"") -> list[Sampl
         if value is None and size <= reading.BYTES_MAX:  # beyond that, no reply can have the values
             value = item.fields.get(name)
             size += len(value or b"")
-        return name[len(start) :], reading.OMITTED if value is None else value
+        return name[len(start) :], value
 
     return sampling.sample(read, len(rows), count, seed)

@@ -62,14 +62,14 @@ def add_to_field(item: Item, field: bytes, amount: int) -> int | Refused:
 
 
 @typed(HASH, "get_all", read_only=True)
-def get_all(item: Item) -> dict[bytes, bytes | Refused]:
-    """Once the values exceed any reply, the remaining ones are `OMITTED`.
+def get_all(item: Item) -> dict[bytes, bytes | None]:
+    """Once the values exceed any reply, the remaining ones are None.
 
     Refusing all would break HKEYS, and let batches in the logs of earlier releases succeed that have failed.
     """
     found, size = {}, 0
     for name, value in reading.rows(item.fields, b"", None, len(item.fields), page_max=8192):
-        found[name[4:]] = value if size <= reading.BYTES_MAX else reading.OMITTED
+        found[name[4:]] = value if size <= reading.BYTES_MAX else None
         size += len(value)
     return found
 

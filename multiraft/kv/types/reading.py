@@ -9,7 +9,6 @@ from multiraft.ranges import Fields, Refused
 
 BYTES_MAX: Final = 64 << 20
 TOO_LARGE: Final = Refused("ERR the elements exceed 64 MiB; request fewer at once")
-OMITTED: Final = Refused("ERR over 64 MiB")
 _FRAMING_BYTES_MIN: Final = 6
 """What a reply adds to each element."""
 _FRAMING_BYTES_MAX: Final = 48

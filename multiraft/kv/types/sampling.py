@@ -33,7 +33,7 @@ def sample(read: Callable[[int], Pair], size: int, count: int, seed: int) -> lis
             return _TOO_MANY
         read, below = cache(read), chooser(seed)
         found = [read(below(size)) for _ in range(-count)]
-        return _TOO_MANY if sum(len(a) + len(b) for a, b in found) > _REPEATS_BYTES_MAX else found
+        return _TOO_MANY if sum(len(a) + len(b or b"") for a, b in found) > _REPEATS_BYTES_MAX else found
     return [*map(read, distinct(size, count, seed))]
 
 

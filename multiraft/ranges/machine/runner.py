@@ -134,7 +134,11 @@ class Runner:
 def _sendable(result: object) -> object:
     if type(result) is list and SCALARS.issuperset(map(type, result)):
         return result.copy()
-    if type(result) is dict and {*map(type, result), *map(type, result.values())} == {bytes}:
+    if (
+        type(result) is dict
+        and SCALARS.issuperset(map(type, result.values()))
+        and {*map(type, result)} == {bytes}
+    ):
         return result.copy()
     result = copied(result)
     dumps(result)  # some values survive one copy through CBOR but not a second one

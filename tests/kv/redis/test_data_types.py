@@ -246,7 +246,8 @@ def test_a_hash_beyond_the_size_of_a_reply_keeps_all_names_but_not_all_values():
         hashes.set_fields(item, name, value)
     found = hashes.get_all(item)
     assert found.keys() == names
-    assert {*found.values()} == {each for _, each in hashes.sample(item, 300, 1)} == {value, reading.OMITTED}
+    assert {*found.values()} == {each for _, each in hashes.sample(item, 300, 1)} == {value, None}
+    assert "at most" in hashes.sample(item, -1000, 1).reason
     assert [*found.values()].count(value) == REPLY_BYTES_MAX // len(value) + 1
 
 
