@@ -360,6 +360,13 @@ async def test_a_command_is_dropped_if_its_client_left_during_a_long_wait(
         assert outcome == ((b"-TRYAGAIN", None) if waited_long and hung_up else (b":1", b"1"))
 
 
+@pytest.mark.parametrize("value", [bytes(2000), [b"a"] * 1000], ids=["value", "list"])
+def test_a_reply_over_the_limit_is_refused(monkeypatch, value):
+    monkeypatch.setattr(wire, "REPLY_BYTES_MAX", 2000)
+    with pytest.raises(wire.ReplyTooLarge):
+        wire.encode(value, False)
+
+
 def test_encoding_many_elements_takes_little_more_than_the_reply():
     elements = [b"0123456789"] * 100_000
     tracemalloc.start()

@@ -296,6 +296,8 @@ async def test_a_host_that_was_away_too_long_gets_snapshots(
                     assert (await third.get("/kv/a0?consistency=stale")).status_code == 404
                     released.set()
                 await wait_ready(third)
+                page = (await third.get("/kv?limit=1000")).json()
+                assert [row["key"] for row in page["items"]] == sorted(wanted)
                 await catch_up(back.host)
                 assert await items_at(third, "stale") == wanted
                 for key, value in list(wanted.items())[::17]:
@@ -337,6 +339,7 @@ async def test_a_follower_that_is_held_back_has_old_values_for_stale_reads_alone
         leading = [served.host.group(group_id).status().role == "leader" for served, _ in hosts]
         served, client = hosts[leading.index(False)]
         _, leader = hosts[leading.index(True)]
+        assert (await client.get("/kv/a")).content == b"old"
         await catch_up(served.host)
         client.headers["Accept"] = "application/cbor"  # values as they are
         scheduler = served.host._scheduler
@@ -360,9 +363,10 @@ async def test_a_follower_that_is_held_back_has_old_values_for_stale_reads_alone
                         assert b"old" not in answer.content, f"{way}{consistency}"
         for each in held:
             receive(*each)
-        await catch_up(served.host)
         for way in WAYS_TO_READ:
             for consistency in ("linearizable", "lease", "stale"):
+                if consistency == "stale":
+                    await catch_up(served.host)
                 assert b"new" in (await client.get(f"{way}consistency={consistency}")).content
 
 

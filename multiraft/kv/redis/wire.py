@@ -54,6 +54,8 @@ def encode(value: object, resp3: bool) -> bytes:
     if type(value) is int:
         return b":%d\r\n" % value
     _write(value, resp3, out := BytesIO())  # joining parts would take 150 bytes for each element
+    if out.tell() > REPLY_BYTES_MAX:
+        raise ReplyTooLarge
     return out.getvalue()
 
 

@@ -210,7 +210,7 @@ class Rider(HostTransaction):
             self._add(
                 [[EFFECT, key, False, *rest] for key, *rest in effects], token and token.with_results(results)
             )
-        await self._arrive()
+        await self._arrive()  # also before a failure: it may rest on writes that never commit
         if failure is not None:
             raise error_of(*failure)
         return results
