@@ -27,13 +27,14 @@ import click
 import httpx
 import trio
 
-from multiraft import HostConfig, Member, Role, StateMachine, open_host
+from multiraft import HostConfig, Member, Role, StateMachine, interfaces, open_host
 from multiraft.cli.main import multiraft as command_line
 from multiraft.kv import config as kv_config
 
 HAS_CLUSTERS = importlib.util.find_spec("multiraft.cluster") is not None
 HAS_DATABASE = importlib.util.find_spec("multiraft.ranges") is not None
-RECORD_DATABASE = Path(__file__).absolute().with_name("record_database.py")
+HAS_STAMPS = importlib.util.find_spec("multiraft.stamps") is not None
+HERE = Path(__file__).absolute().parent
 SMALL = {"segment_bytes": 64 << 10, "max_log_bytes": 1 << 20, "snapshot_keep_entries": 2}
 ITEMS = [str(number) * 6000 for number in range(10)]
 """Enough for the live log to span several segments."""
@@ -167,7 +168,8 @@ class Store:
 
 
 # The public surface is a set of lines. A later release must have each of them, except for "requires" lines:
-# it may drop those, but may not add one to anything that existed.
+# it may drop those, but may not add one to anything that existed. "hook" lines are the other way round:
+# a later release may not add one without an opt-in.
 
 
 RETURNED = {"Host", "Group", "Cluster", "EventReader", "Node"}
@@ -230,6 +232,21 @@ def _fields(name, value):
             yield from _fields(f"{name}.{field}", item[field])
 
 
+_LOOKED_UP = re.compile(
+    r"""(?:get|has)attr\(\s*[^,\n]*(?:machine|factory)[^,\n]*,\s*["'](\w+)""", re.IGNORECASE
+)
+
+
+def hooks():
+    """The names that the engine may use on an application's objects, private ones included."""
+    kinds = [getattr(interfaces, name) for name in ("StateMachine", "Machines", "Files", "File")]
+    names = {(kind.__name__, name) for kind in kinds for name in [*dir(kind), *inspect.get_annotations(kind)]}
+    for path in Path(interfaces.__file__).parent.rglob("*.py"):
+        names.update(("looked up", name) for name in _LOOKED_UP.findall(path.read_text(encoding="utf-8")))
+    own = re.compile(r"__\w+__|_abc_impl|_is_(runtime_)?protocol")
+    return {f"hook {kind}: {name}" for kind, name in names if not own.fullmatch(name)}
+
+
 FIRST_KV_SETTINGS = ("peers", "groups", "boundaries", "sample", "join")
 """The first release has no class for the [kv] table."""
 SURFACE_PATHS = ("/admin/openapi.json", "/admin/status", "/metrics")
@@ -265,7 +282,9 @@ def main(target):
         if HAS_CLUSTERS:
             trio.run(write_cluster)
         if HAS_DATABASE:
-            subprocess.run([sys.executable, "-I", RECORD_DATABASE], check=True)
+            subprocess.run([sys.executable, "-I", HERE / "record_database.py"], check=True)
+        if HAS_STAMPS:
+            subprocess.run([sys.executable, "-I", HERE / "record_receipts.py"], check=True)
         store = Store()
         try:
             store.fill()
@@ -273,7 +292,7 @@ def main(target):
         finally:
             for n in list(store.running):
                 store.kill(n)
-        Path(f"{target}.surface").write_text("".join(f"{line}\n" for line in sorted(lines)))
+        Path(f"{target}.surface").write_text("".join(f"{line}\n" for line in sorted(lines | hooks())))
         with tarfile.open(f"{target}.tar.xz", "w:xz") as archive:
             archive.add(".", filter=_anonymous)
 

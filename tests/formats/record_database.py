@@ -11,6 +11,7 @@ import shutil
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from importlib.util import find_spec
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import patch
@@ -27,6 +28,7 @@ from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import FUNCTIONS, open_kv
 from multiraft.ranges import Abort, IdempotencyError, connect, function
 
+HAS_STAMPS = find_spec("multiraft.stamps") is not None
 NOW_S = 1_710_000_000
 DAY_S = 86_400
 EXPIRES_MS = (NOW_S + 3600) * 1000
@@ -180,8 +182,9 @@ async def write(served, db, phase):
 
 async def abandon(served, name, lost):
     """Run a transaction whose coordinator cannot propose entries of the `lost` kinds. Returns its WRITE."""
-    router, gave_up, writes = served.db.cluster.router, trio.Event(), []
-    at_key, keys = router.at_key, [f"{start}-{name}".encode() for start in "az"]
+    owner = (served.db._local.sender.proposer, "send") if HAS_STAMPS else (served.db.cluster.router, "at_key")
+    gave_up, writes = trio.Event(), []
+    at_key, keys = getattr(*owner), [f"{start}-{name}".encode() for start in "az"]
 
     async def lossy(key, verb, arguments, **options):
         entry = cbor2.loads(arguments[1]) if key in keys else [None, None]
@@ -199,7 +202,7 @@ async def abandon(served, name, lost):
 
     for key in keys:
         await served.db.put(key, b"old")
-    with patch.object(router, "at_key", lossy):
+    with patch.object(*owner, lossy):
         with suppress(ProposalDropped):
             await served.db.transact(body)
         await gave_up.wait()
@@ -290,7 +293,8 @@ async def main():
         answers["receipts"] = await read_receipts(served, requests)
         answers["host"] = await read_state(served, db, PHASES)
         answers["feed"], _ = await read_feed(db, answers["cursor"])
-        answers["requests"] = await record_requests(served, answers["cursor"])
+        if not HAS_STAMPS:  # record_receipts.py has the requests of later clients
+            answers["requests"] = await record_requests(served, answers["cursor"])
     shutil.rmtree("live")
     return answers
 

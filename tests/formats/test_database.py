@@ -23,9 +23,12 @@ from tests.formats.record_database import (
     read_receipts,
     read_state,
 )
-from tests.formats.test_releases import WITH_DATABASE, extract, read_logs
+from tests.formats.test_releases import WITH_DATABASE, WITH_STAMPS, extract, read_logs
 
 pytestmark = pytest.mark.slow
+
+BEFORE_STAMPS = [each for each in WITH_DATABASE if each not in WITH_STAMPS]
+"""These log calls instead of their effects. test_receipts.py has the requests of later clients."""
 
 
 @pytest.fixture(params=WITH_DATABASE)
@@ -66,6 +69,7 @@ async def test_a_backup_restores_the_state_of_its_time(folder, then, backup, pha
         assert await read_state(served, db, phases) == then[backup]
 
 
+@pytest.mark.parametrize("folder", BEFORE_STAMPS, indirect=True)
 async def test_its_client_gets_the_same_replies(folder, then):
     def meaning(method, reply):
         """Without marks and cursors, which follow the log's length, and error messages."""
@@ -85,6 +89,7 @@ async def test_its_client_gets_the_same_replies(folder, then):
             assert meaning(method, response.content) == meaning(method, reply), (method, arguments)
 
 
+@pytest.mark.parametrize("folder", BEFORE_STAMPS, indirect=True)
 def test_the_files_hold_each_kind_of_state(folder, then):
     """Reads rows and entries as docs/ranges-protocol.md describes them, without `multiraft.ranges`."""
     with closing(Rdict(str(folder / "host/kv"), Options(raw_mode=True))) as database:
@@ -132,6 +137,10 @@ def test_the_answers_show_each_kind_of_state(then):
     assert all(then[each]["refuses expired UUID"] for each in ("full", "increment", "host"))
     assert [verdict for verdict, _ in then["receipts"].values()] == [0, 0, 2] * 2  # 0: applied; 2: barred
     assert then["full"]["items"].keys() - then["increment"]["items"].keys() == {b"copy-full"}
+
+
+@pytest.mark.parametrize("folder", BEFORE_STAMPS, indirect=True)
+def test_the_requests_show_each_method(then):
     assert {cbor2.loads(request)[0] for _, _, request, _ in then["requests"]} >= {
         *("ping", "read", "write", "settle", "scan", "keys", "count", "clear", "wait", "retain", "changes"),
         *("tx-read", "tx-scan", "tx-end", "tx-settle"),

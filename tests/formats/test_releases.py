@@ -23,6 +23,7 @@ from multiraft import (
     MembershipRejected,
     RecoveryMode,
     Role,
+    StateMachine,
     StateMachineFailed,
     open_host,
 )
@@ -31,7 +32,7 @@ from multiraft.kv.config import RedisPort, members_of
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
 from multiraft.storage.store import read_log
-from tests.formats.record import EXPIRES_MS, ITEMS, KEYS, SMALL, SURFACE_PATHS, machines, surface
+from tests.formats.record import EXPIRES_MS, ITEMS, KEYS, SMALL, SURFACE_PATHS, hooks, machines, surface
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
 
 pytestmark = pytest.mark.slow
@@ -41,6 +42,9 @@ FIRST = "4801187"
 RELEASES = sorted(path.stem for path in FIXTURES.glob("*.surface"))
 WITH_CLUSTERS = [each for each in RELEASES if each != FIRST]
 WITH_DATABASE = [each for each in WITH_CLUSTERS if each != "56a5f20c"]
+WITH_STAMPS = [each for each in WITH_DATABASE if each != "0ee34067"]
+OPT_INS = {}
+"""For each hook that a release lacked: what an application sets before the engine uses that name."""
 SUPERSEDED = re.compile(r"multiraft\.(Group\.bond|GroupStatus takes \w+ at)")
 """Where 56a5f20c contradicts the first release; see docs/upgrading.md."""
 
@@ -114,7 +118,7 @@ async def open_store(folder, addresses):
 
 
 def test_the_fixtures_are_found():
-    assert {FIRST, "56a5f20c", "0ee34067"} <= set(RELEASES)
+    assert {FIRST, "56a5f20c", "0ee34067", "ca5d11cc"} <= set(RELEASES)
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -194,9 +198,23 @@ async def test_the_public_surface_is_kept(release, tmp_path):
     async with open_store(tmp_path / "store", sorted(free_addresses(3))) as [(_, client), *_]:
         (await client.put("/kv/key", content="value")).raise_for_status()
         now = surface(*[await client.get(path) for path in SURFACE_PATHS])
-    gone = {line for line in then - now if " requires " not in line}
+    gone = {line for line in then - now if " requires " not in line and not line.startswith("hook ")}
     assert sorted(line for line in gone if not (release == FIRST and SUPERSEDED.match(line))) == []
     assert sorted(line for line in now - then if line.partition(" requires ")[0] in then) == []
+
+
+@pytest.mark.parametrize("release", WITH_STAMPS)
+def test_a_new_hook_needs_an_opt_in(release):
+    """An application's class may already have a method of that name, for a purpose of its own."""
+    then = set((FIXTURES / f"{release}.surface").read_text().splitlines())
+    assert sorted(hooks() - then - OPT_INS.keys()) == []
+
+
+def test_a_new_hook_is_noticed(monkeypatch):
+    before = hooks()
+    monkeypatch.setattr(StateMachine, "flush", lambda _: None, raising=False)
+    assert hooks() - before == {"hook StateMachine: flush"}
+    assert "hook looked up: of_cluster" in before
 
 
 async def test_results_are_built_and_read_as_in_the_first_release(tmp_path):
