@@ -13,6 +13,7 @@ import socket
 import sys
 import weakref
 from contextlib import suppress
+from pathlib import PurePath
 from typing import Final
 
 LINUX: Final = sys.platform == "linux"
@@ -123,6 +124,22 @@ def sync_data(file: int) -> None:
         os.fdatasync(file)
     else:
         sync_all(file)
+
+
+def sync_directory(path: str | os.PathLike[str]) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        sync_all(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def sync_name(path: str | os.PathLike[str]) -> None:
+    """Make the name of a new directory durable, with those of any directories that were made above it."""
+    for distance, above in enumerate(PurePath(os.path.abspath(path)).parents):
+        # One that was not made here may be unreadable or read-only.
+        with suppress(OSError if distance else PermissionError):
+            sync_directory(above)
 
 
 def allocate(file: int, size: int) -> None:

@@ -9,6 +9,8 @@ Rules that recovery (recovery.py) relies on:
    that moment. It is true whatever a crash leaves of the rest.
 3. Segments go lowest first, each one's disappearance on disk before the next, and only after a
    LOG_START record that allows it is on disk.
+4. `log-end` (reached.py) names a segment only after its name is on disk, and a byte only after its sync.
+   Otherwise a power cut would look like a loss. Both come before the acknowledgement.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from multiraft.storage.format import (
     SegmentHeader,
     pack_batch_header,
 )
+from multiraft.storage.reached import PROGRESS_AT, EndFile, Reached, pack_note
 from multiraft.storage.reserve import Reserve
 from multiraft.storage.segment import NEW_SUFFIX, SPARE_SUFFIX, Segment, segment_name
 from multiraft.storage.writer import Channel
@@ -66,8 +69,11 @@ LogJob = WriteJob | CollectJob
 class Appender:
     """Performs jobs. After an exception from any method it must not be used again."""
 
-    def __init__(self, files: Files, folder: str, segment_bytes: int, reserve: Reserve) -> None:
+    def __init__(
+        self, files: Files, folder: str, segment_bytes: int, reserve: Reserve, ends: EndFile
+    ) -> None:
         self._files = files
+        self._ends: EndFile | None = ends
         self._folder = folder
         self._segment_bytes = segment_bytes
         self._reserve = reserve
@@ -107,11 +113,13 @@ class Appender:
             if job.count:
                 writes.append(job)
                 size += BATCH_HEADER_BYTES + job.length
-        if type(self._file) is not OsFile or not 0 < size <= CHANNEL_BYTES_MAX:
+        ends = self._ends and self._ends.file
+        if type(self._file) is not OsFile or type(ends) is not OsFile or not 0 < size <= CHANNEL_BYTES_MAX:
             return False
         for job in writes:
             self._stage(job)
-        channel.start(self._file.fileno(), self._end - size, b"".join(self._staged))
+        data, note = b"".join(self._staged), pack_note(writes[0].segment.sequence, self._end)
+        channel.start(self._file.fileno(), self._end - size, data, ends.fileno(), PROGRESS_AT, note)
         return True
 
     def end_write(self, error: int) -> None:
@@ -167,7 +175,10 @@ class Appender:
             self.abandon()
 
     def abandon(self) -> None:
-        """Close the file as it is, after a failure."""
+        """Close the files as they are, after a failure."""
+        if self._ends is not None:
+            ends, self._ends = self._ends, None
+            ends.file.close()
         if self._file is not None:
             self._file.close()
             self._file = None
@@ -204,7 +215,10 @@ class Appender:
         self._flush()
         if self._unsynced:
             assert self._file is not None
+            assert self._ends is not None
+            assert self._segment is not None
             self._file.sync()
+            self._ends.advance(self._segment.sequence, self._end)  # rule 4
             self._unsynced = False
             self.syncs += 1
         self._durable = self._end
@@ -223,10 +237,12 @@ class Appender:
             file.sync()
             files.rename(making, f"{folder}/{segment_name(header.sequence)}")
             files.sync_folder(folder)
+            assert self._ends is not None
+            self._ends.begin(Reached(header.sequence, SEGMENT_HEADER_BYTES, file.size()))  # rule 4
         except BaseException:
             file.close()
             raise
-        self.syncs += 2
+        self.syncs += 3
         if self._file is not None:
             self._file.close()
         self._file = file

@@ -26,6 +26,7 @@ from multiraft.storage.format import (
     SegmentHeader,
     unpack_entries,
 )
+from multiraft.storage.reached import Reached, read_reached
 from multiraft.storage.recovery import needed, segments_in
 from multiraft.storage.replay import Replay, records_of
 from multiraft.storage.segment import (
@@ -84,8 +85,11 @@ def inspect_log(files: Files, data_dir: str) -> Iterator[Item | Problem]:
     if not files.exists(folder):
         return
     replay: Replay | None = Replay(Shelf(files, folder, EntryCache(0)), {})
+    reached = read_reached(files, data_dir)  # before the log, which may be growing
     opened = segments_in(files, folder, files.list(folder))
     sequences = needed(opened)
+    if reached.sequence and not sequences:
+        yield Problem(segment_name(reached.sequence), 0, "the segment is missing")
     headers = {}
     for sequence in sequences:
         header = opened[sequence]
@@ -105,7 +109,9 @@ def inspect_log(files: Files, data_dir: str) -> Iterator[Item | Problem]:
             replay = None
             continue
         with closing(files.open(f"{folder}/{segment_name(sequence)}")) as file:
-            walk = _Walk(file, present, headers.get(sequence + 1), sequence == sequences[-1])
+            walk = _Walk(
+                file, present, headers.get(sequence + 1), reached if sequence == sequences[-1] else None
+            )
             for found in walk.items(replay):
                 if isinstance(found, Problem):
                     replay = None
@@ -135,13 +141,14 @@ class _Walk:
     """One segment."""
 
     def __init__(
-        self, file: File, header: SegmentHeader, successor: SegmentHeader | None, last: bool
+        self, file: File, header: SegmentHeader, successor: SegmentHeader | None, reached: Reached | None
     ) -> None:
+        """`reached` is None unless this is the last segment."""
         self._file = file
         self._header = header
         self._name = segment_name(header.sequence)
         self._successor = successor
-        self._last = last
+        self._reached = reached
 
     def items(self, replay: Replay | None) -> Iterator[Item | Problem]:
         file, header, successor = self._file, self._header, self._successor
@@ -176,11 +183,13 @@ class _Walk:
             if end.chain != successor.previous_chain:
                 return Problem(segment_name(successor.sequence), 0, "it does not continue the one before it")
             return None
-        if not self._last:
+        if self._reached is None:
             return None  # the successor is missing or damaged, which is reported already
         found = claims(self._file, self._header, end.offset)
         if found.durable > end.offset:
             return Problem(self._name, end.offset, end.reason or "batches are missing")
+        if lost := self._reached.objection(self._header.sequence, self._file.size(), end, found):
+            return Problem(self._name, end.offset, f"the log has lost its end: {lost}")
         if end.reason and found.extent > end.offset:
             return Item(self._name, end.offset, found.extent - end.offset, TORN_ITEM)
         return None

@@ -16,6 +16,8 @@ one of the very last, all headers written after it were lost too, *and* it was d
 marker makes that take two independent faults in neighbouring sectors, once the log has rested for
 a moment (`REST_S` in writer.py); before that, one fault and a stop at that very moment.
 
+*The end itself* can be lost with all that spoke of it. Only a note outside the log shows that (reached.py).
+
 *Cutting the tail* changes nothing in the old segment: a new segment is started whose header says
 where the old one ends. It gets its name atomically, so a crash in between leaves everything to
 be decided again, in the same way. The rest of the old file can never be mistaken for part of the log.
@@ -40,10 +42,11 @@ from typing import Final
 
 import attrs
 
-from multiraft.errors import CorruptRecord, StorageFailed
+from multiraft.errors import CorruptRecord
 from multiraft.interfaces import File, Files
 from multiraft.storage.batch import Groups
 from multiraft.storage.format import SEGMENT_HEADER_BYTES, SegmentHeader, UnknownFormat
+from multiraft.storage.reached import NAME, LostEnd, Reached
 from multiraft.storage.replay import Replay
 from multiraft.storage.segment import (
     NEW_SUFFIX,
@@ -115,13 +118,11 @@ def recover(
     progress: Progress | None,
     *,
     strict: bool = False,
-    reached: tuple[int, int] = (0, 0),
+    reached: Reached,
 ) -> Recovered:
     """Fill `groups` and `shelf.segments` from the log in `shelf.folder`.
 
-    `reached`: the segment and the byte in it that the log is known to have reached.
-
-    Raises: CorruptRecord, if `strict` for a torn tail as well; StorageFailed, when it ends before that. Then
+    Raises: CorruptRecord, if `strict` for a torn tail as well; LostEnd, when it ends before `reached`. Then
         nothing on disk was changed.
     """
     folder = shelf.folder
@@ -146,10 +147,10 @@ def recover(
     start = max([1, replay.start, *(header.start for header in headers)])
     if sequences and sequences[0] > start:
         raise CorruptRecord(segment_name(start), 0, "the segment is missing")
-    replay.check()
     log_end = (sequences[-1], tail.end.offset) if headers else (0, 0)
-    if headers and log_end < reached:
-        raise StorageFailed(_lost_end(folder, log_end, reached))
+    if headers and (objection := reached.objection(sequences[-1], sizes[-1], tail.end, tail.found)):
+        raise LostEnd(_lost_end(folder, log_end, objection))
+    replay.check()
     # Everything was found in order. Only from here on anything on disk is changed.
     torn = None
     if headers:
@@ -174,14 +175,15 @@ def recover(
     return Recovered(report, start, sequences[-1] + 1, tail.end.offset, tail.end.chain, spares)
 
 
-def _lost_end(folder: str, found: tuple[int, int], reached: tuple[int, int]) -> str:
+def _lost_end(folder: str, found: tuple[int, int], objection: str) -> str:
     """A log that lacks its newest part looks whole. A host that went on from it would have forgotten votes
     and entries."""
     return (
-        f"the log in {folder} has lost its end: it had reached byte {reached[1]} of "
-        f"{segment_name(reached[0])}, and ends at byte {found[1]} of {segment_name(found[0])}. Was the data "
-        "directory copied in part, or replaced by an older copy? Restore the newest files, or remove this "
-        "host from its groups and start with an empty directory"
+        f"the log in {folder} has lost its end: {objection}, and the log ends at byte {found[1]} of "
+        f"{segment_name(found[0])}. Was the data directory damaged, copied in part, or replaced by an older "
+        "copy? Restore the newest files, or remove this host from its groups and start with an empty "
+        f"directory. Only if no other replica exists, accept the loss: delete the file {NAME}, and the field "
+        "log_end in host.json"
     )
 
 

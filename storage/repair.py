@@ -38,6 +38,7 @@ from multiraft.storage.format import (
     pack_point,
 )
 from multiraft.storage.group import StoredGroup
+from multiraft.storage.reached import Reached
 from multiraft.storage.salvage import Damage, DamagedGroup, Salvage, salvage
 from multiraft.storage.segment import NEW_SUFFIX, SUFFIX, segment_name, sequence_of
 from multiraft.storage.wal import random_nonce
@@ -67,19 +68,19 @@ class Repair:
     backup: str | None = None
 
 
-def plan_repair(files: Files, folder: str) -> Repair:
+def plan_repair(files: Files, folder: str, reached: Reached) -> Repair:
     """What `repair_log` would do with the log in `folder`. Changes nothing.
 
     Raises: CorruptRecord as `repair_log`; OSError, StorageFailed.
     """
-    found = salvage(files, folder)
+    found = salvage(files, folder, reached)
     try:
         return _report(found, None)
     finally:
         _close(found)
 
 
-def repair_log(files: Files, folder: str, random: Random) -> Repair:
+def repair_log(files: Files, folder: str, random: Random, reached: Reached) -> Repair:
     """Repair the log in `folder`, whose lock the caller holds. A log that is whole is not changed.
 
     Needs room for a copy of the log and for what is kept of it.
@@ -89,11 +90,11 @@ def repair_log(files: Files, folder: str, random: Random) -> Repair:
         StorageFailed: More than 4 GiB would be kept; nothing was changed.
         OSError: The disk failed. The log is the damaged or the repaired one.
     """
-    found = salvage(files, folder)
+    found = salvage(files, folder, reached)
     try:
         if not found.damages:
             return _report(found, None)
-        sequence = found.sequences[-1] + 1
+        sequence = max(found.sequences[-1], reached.sequence) + 1
         if sequence >= 1 << 63:
             raise StorageFailed(
                 f"{segment_name(found.sequences[-1])} is not a valid segment name: move it away"

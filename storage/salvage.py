@@ -13,6 +13,7 @@ something about entries that exist. A group whose removal stands there is gone f
 *The end of the log* has to be vouched for by a marker, as every log at rest has one. In a log that is
 known to be damaged nobody can tell a torn tail, or a stop under load, from acknowledged batches that
 are gone with all that spoke of them. Without a marker the end counts as damage too, and no group is whole.
+So does an end before the place that the log had reached (reached.py).
 
 *Every other group* that is named anywhere is **damaged**: it may have lost entries, its vote or its
 term. Of it is kept what stood before the first damage, where nothing is missing either: its log as of
@@ -53,6 +54,7 @@ from multiraft.storage.format import (
     unpack_entries,
 )
 from multiraft.storage.group import StoredGroup
+from multiraft.storage.reached import Reached
 from multiraft.storage.recovery import needed, segments_in
 from multiraft.storage.replay import Replay, records_of
 from multiraft.storage.segment import Batch, Scan, Segment, claims, headers_from, segment_name
@@ -170,13 +172,13 @@ class Salvage:
         return log if log is not None and not log.missing() else None
 
 
-def salvage(files: Files, folder: str) -> Salvage:
+def salvage(files: Files, folder: str, reached: Reached) -> Salvage:
     """Sort the log in `folder`. No damage: `prefix` and `suffix` are both all of it.
 
     Memory: the groups' index twice, and one batch. Raises: CorruptRecord when something in it is
     whole, but of another version; OSError.
     """
-    reader = _Reader(files, folder)
+    reader = _Reader(files, folder, reached)
     prefix, suffix = Side(files, folder), Side(files, folder)
     damages: list[Damage] = []
     named: set[int] = set()
@@ -253,9 +255,10 @@ def _note(batch: Batch, named: set[int], ranges: dict[int, list[tuple[int, int]]
 class _Reader:
     """The log's batches in order, and the damage between them."""
 
-    def __init__(self, files: Files, folder: str) -> None:
+    def __init__(self, files: Files, folder: str, reached: Reached) -> None:
         self._files = files
         self._folder = folder
+        self._reached = reached
         self._found = segments_in(files, folder, files.list(folder))
         self.sequences = list(self._found)
         self.needed = needed(self._found)
@@ -300,7 +303,10 @@ class _Reader:
             if successor is None:
                 found = claims(file, header, end.offset)
                 if found.durable <= end.offset:
-                    if header.sequence == self.sequences[-1] and end.reason:
+                    is_last = header.sequence == self.sequences[-1]
+                    if is_last and (lost := self._reached.objection(header.sequence, size, end, found)):
+                        yield Damage(name, end.offset, 0, f"the log has lost its end: {lost}")
+                    elif is_last and end.reason:
                         reason = "nothing says that the log ended here"
                         self.open_end = Damage(name, end.offset, found.extent - end.offset, reason)
                     return

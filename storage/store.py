@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import PurePath
 from typing import Final
 
 import attrs
@@ -18,6 +20,7 @@ from multiraft.storage.collector import Collection, Collector
 from multiraft.storage.files import storage_error
 from multiraft.storage.format import BATCH_HEADER_BYTES, SegmentHeader
 from multiraft.storage.pace import Pace
+from multiraft.storage.reached import EndFile, LostEnd, Reached, read_reached
 from multiraft.storage.recovery import Progress, Recovered, RecoveryReport, recover
 from multiraft.storage.repair import Repair, plan_repair, repair_log
 from multiraft.storage.reserve import Reserve
@@ -224,11 +227,19 @@ def open_store(
             # This comes before any write: on a full disk it provides the room.
             reserve = Reserve(files, data_dir, segment_bytes)
             segment_bytes, total_bytes = reserve.fit(segment_bytes, total_bytes)
-            found = read_log(files, data_dir, cache_bytes, segment_bytes, recovery, reached, random, progress)
+            known = read_reached(files, data_dir).or_later(Reached(*reached))
+            found = read_log(files, data_dir, cache_bytes, segment_bytes, recovery, known, random, progress)
             shelf, groups, recovered, repaired = found
-            if before_first is not None and recovered.report.segments == 0:
-                before_first()
-            appender = _started(files, shelf, recovered, segment_bytes, random, reserve)
+            if recovered.report.segments == 0:
+                known = Reached()
+                if before_first is not None:
+                    before_first()
+            appender = Appender(files, shelf.folder, segment_bytes, reserve, EndFile(files, data_dir, known))
+            try:
+                _start(files, shelf, appender, recovered, segment_bytes, random, reserve)
+            except BaseException:
+                appender.abandon()
+                raise
         except BaseException:
             unlock()
             raise
@@ -255,7 +266,7 @@ def read_log(
     cache_bytes: int,
     segment_bytes: int,
     recovery: RecoveryMode,
-    reached: tuple[int, int],
+    reached: Reached,
     random: Random,
     progress: Progress | None,
 ) -> tuple[Shelf, Groups, Recovered, Repair | None]:
@@ -265,14 +276,14 @@ def read_log(
     strict = recovery is RecoveryMode.STRICT
     try:
         found = recover(files, shelf, groups, segment_bytes, progress, strict=strict, reached=reached)
-    except CorruptRecord:
+    except (CorruptRecord, LostEnd):
         if recovery is not RecoveryMode.SALVAGE:
             raise
     else:
         return shelf, groups, found, None
-    repaired = repair_log(files, folder, random)
+    repaired = repair_log(files, folder, random, reached)
     shelf, groups = Shelf(files, folder, EntryCache(cache_bytes)), Groups()
-    return shelf, groups, recover(files, shelf, groups, segment_bytes, progress), repaired
+    return shelf, groups, recover(files, shelf, groups, segment_bytes, progress, reached=reached), repaired
 
 
 def repair_store(files: Files, data_dir: str, random: Random, *, dry_run: bool = False) -> Repair:
@@ -283,9 +294,10 @@ def repair_store(files: Files, data_dir: str, random: Random, *, dry_run: bool =
     try:
         unlock = files.lock(f"{data_dir}/lock")
         try:
+            reached = read_reached(files, data_dir)
             if dry_run:
-                return plan_repair(files, wal_folder(data_dir))
-            return repair_log(files, wal_folder(data_dir), random)
+                return plan_repair(files, wal_folder(data_dir), reached)
+            return repair_log(files, wal_folder(data_dir), random, reached)
         finally:
             unlock()
     except OSError as error:
@@ -302,33 +314,30 @@ def _lock(files: Files, data_dir: str) -> Callable[[], None]:
             # them may not even be readable.
             files.sync_folder(os.path.dirname(data_dir))
             files.sync_folder(data_dir)
+            for above in PurePath(data_dir).parents[1:]:
+                with suppress(OSError):  # one that was not made here may be unreadable or read-only
+                    files.sync_folder(str(above))
     except BaseException:
         unlock()
         raise
     return unlock
 
 
-def _started(
-    files: Files, shelf: Shelf, recovered: Recovered, segment_bytes: int, random: Random, reserve: Reserve
-) -> Appender:
-    appender = Appender(files, shelf.folder, segment_bytes, reserve)
+def _start(
+    files: Files,
+    shelf: Shelf,
+    appender: Appender,
+    recovered: Recovered,
+    segment_bytes: int,
+    random: Random,
+    reserve: Reserve,
+) -> None:
+    """Go on in a new segment; the tail of the last one is cut off by that (recovery.py)."""
     previous = shelf.segments.get(recovered.next_sequence - 1)
     if previous is not None and reserve.free() < reserve.low:
         # Its tail is the room that the new segment needs. Behind the last batch a marker may say that all of
         # them were durable: that stays until the new segment's header says it.
         _cut(files, shelf, previous, previous.used + BATCH_HEADER_BYTES)
-    try:
-        _start_segment(files, shelf, appender, recovered, segment_bytes, random)
-    except BaseException:
-        appender.abandon()
-        raise
-    return appender
-
-
-def _start_segment(
-    files: Files, shelf: Shelf, appender: Appender, recovered: Recovered, segment_bytes: int, random: Random
-) -> None:
-    """Go on in a new segment; the tail of the last one is cut off by that (recovery.py)."""
     header = SegmentHeader(
         recovered.next_sequence,
         recovered.start,
@@ -337,7 +346,6 @@ def _start_segment(
         recovered.previous_chain,
     )
     segment = Segment(header, segment_bytes)
-    previous = shelf.segments.get(recovered.next_sequence - 1)
     shelf.segments[recovered.next_sequence] = segment
     appender.resume(segment, recovered.spares)
     if previous is not None:

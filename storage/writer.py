@@ -30,7 +30,8 @@ class Channel(Protocol):
     error: int
     seconds: float
 
-    def start(self, file: int, offset: int, data: bytes) -> None: ...
+    def start(self, file: int, offset: int, data: bytes, note_file: int, note_at: int, note: bytes) -> None:
+        """Write and sync `data`. If that succeeds, write `note` without a sync."""
 
     def busy(self) -> bool: ...
 

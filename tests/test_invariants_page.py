@@ -13,6 +13,7 @@ PAGE = (ROOT / "docs" / "invariants.md").read_text(encoding="utf-8")
 HEAD = "| First | Then | Otherwise | Where |"
 
 CAUGHT_BY: dict[str, str] = {
+    "Sync a segment's name": "test_no_power_cut_looks_like_a_lost_end",
     "Check a call's guards": "test_a_wrong_variant_is_caught",
     "Sync a range's switch": "test_functions_may_change_only_once_every_replica_has_switched_durably",
     "Repeat a deferred Redis read": "test_a_large_result_is_not_logged_and_sees_no_later_write",

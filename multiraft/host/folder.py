@@ -3,7 +3,7 @@
 A part may be missing or old: half of the folder was copied, a volume is not mounted, or a part came back from
 a backup. Each part says something of the others. What does not fit is refused or logged:
 
-- a log that ends before the place that `host.json` has noted: refused (`identity.py`, `recovery.py`);
+- a log that ends before the place that `host.json` or `log-end` has noted: refused (`storage/reached.py`);
 - a log with others' members, and no `host.json`: refused (`identity.py`);
 - `host.json` without a log: another host from now on, which is told (`report_new`);
 - snapshots of a group that neither the log nor `departed.json` knows: that group is not made anew, which

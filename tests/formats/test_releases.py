@@ -31,6 +31,7 @@ from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.kv.config import RedisPort, members_of
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
+from multiraft.storage.reached import Reached
 from multiraft.storage.store import read_log
 from tests.formats.record import EXPIRES_MS, ITEMS, KEYS, SMALL, SURFACE_PATHS, hooks, machines, surface
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
@@ -58,7 +59,7 @@ def extract(release, folder):
 def read_logs(files, folder):
     """Each group's log, with all its runs."""
     shelf, groups, *_ = read_log(
-        files, folder, 0, 1 << 16, RecoveryMode.STRICT, (0, 0), random.randrange, None
+        files, folder, 0, 1 << 16, RecoveryMode.STRICT, Reached(), random.randrange, None
     )
     with closing(shelf):
         return {

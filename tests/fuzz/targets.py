@@ -34,6 +34,7 @@ from multiraft.ranges.remote.wire import decode_request
 from multiraft.storage import format as wal_format
 from multiraft.storage.inspect import verify_log
 from multiraft.storage.memory import MemoryFiles
+from multiraft.storage.reached import Reached
 from multiraft.storage.repair import plan_repair
 from multiraft.storage.segment import segment_name
 from multiraft.storage.snapshot_format import SnapshotHead, SnapshotReader, SnapshotWriter
@@ -169,7 +170,7 @@ def wal(data):
     files.open(f"{WAL}/{segment_name(1)}", create=True).write(0, segment.pack() + header + body + data)
     problems = verify_log(files, DATA)
     with suppress(CorruptRecord):
-        plan_repair(files, WAL)
+        plan_repair(files, WAL, Reached())
     try:
         with closing(reopen(files)) as store:
             for log in store.groups().values():

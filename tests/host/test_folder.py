@@ -142,7 +142,7 @@ async def test_an_older_log_beside_newer_files_is_refused(tmp_path: Path) -> Non
 
 
 async def test_a_log_that_ends_before_a_snapshot_of_its_own_stops_that_group(tmp_path: Path) -> None:
-    """As `host.json` is old, too, only the snapshot tells that there was more."""
+    """As `host.json` and `log-end` are old, too, only the snapshot tells that there was more."""
     folder = tmp_path / "a"
     async with open_one(folder) as host:
         await fill(host, 8)
@@ -150,7 +150,7 @@ async def test_a_log_that_ends_before_a_snapshot_of_its_own_stops_that_group(tmp
     shutil.copytree(folder, tmp_path / "backup")
     async with open_one(folder) as host:
         await fill(host)
-    for name in ("wal", "host.json"):
+    for name in ("wal", "host.json", "log-end"):
         shutil.move(folder / name, tmp_path / f"newer-{name}")
         shutil.move(tmp_path / "backup" / name, folder / name)
     async with open_one(folder) as host:

@@ -14,6 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from multiraft import system
 from multiraft.errors import StorageFailed
 from multiraft.ranges.state import rocks
 from multiraft.ranges.state.levels import overlapping
@@ -42,6 +43,16 @@ def test_rows_that_are_not_there_are_not_looked_for_in_files(tmp_path: Path, ear
     assert bytes_read() - before < MISSES / 5 * (4 << 20)
     assert database.get(b"z") == b""
     database.close()
+
+
+def test_the_name_of_the_directory_is_synced_at_every_start(tmp_path, monkeypatch):
+    """The process that made it may have died before the sync."""
+    synced, sync = [], system.sync_directory
+    monkeypatch.setattr(system, "sync_directory", lambda path: (synced.append(Path(path)), sync(path)))
+    for _ in range(2):
+        Database(str(tmp_path / "above/kv"), cache_bytes=0).close()
+        assert synced[:2] == [tmp_path / "above", tmp_path]
+        synced.clear()
 
 
 def test_no_number_of_files_stops_a_write(tmp_path: Path) -> None:

@@ -100,6 +100,7 @@ def test_a_torn_tail_is_shown_and_is_no_problem() -> None:
     path = f"{WAL}/{files.list(WAL)[0]}"
     files.damage(path, end + 60, b"torn")
     files.damage(path, end + 32 + 163, bytes(32))  # the marker behind it
+    files.remove(f"{DATA}/log-end")  # which would not know of a batch that was never synced
     found = list(inspect_log(files, DATA))
     torn = found[-1]
     assert isinstance(torn, Item)

@@ -14,6 +14,7 @@ from multiraft.messages import HardState
 from multiraft.poller import Poller
 from multiraft.storage import native_writer
 from multiraft.storage.files import OsFiles
+from multiraft.storage.reached import read_reached
 from multiraft.storage.store import open_store
 from multiraft.storage.writer import InlineWriter
 from tests.storage.helpers import no_failure, point, run_of
@@ -83,6 +84,13 @@ def test_a_write_is_synced_while_this_thread_keeps_the_gil(log):
         assert log.done == [0, 1]
     finally:
         sys.setswitchinterval(interval)
+
+
+def test_an_acknowledged_write_is_noted_in_log_end(log, tmp_path):
+    for _ in range(3):
+        log.append(b"x")
+        log.settle()
+        assert read_reached(OsFiles(), str(tmp_path))[:2] == log.store.end
 
 
 @pytest.mark.parametrize("mode", ["rb", "wb"], ids=["write fails", "sync fails"])

@@ -93,6 +93,7 @@ def test_a_log_cut_at_any_byte_opens_with_whole_batches() -> None:
     """Cut without a trace of what followed, all whole batches before the cut are there."""
     files, states, ends = written(5, close=False)
     assert files.list(WAL) == [segment_name(1)]
+    files.remove("/data/log-end")
     for cut in range(ends[0], ends[-1] + 1):
         disk = files.copy()
         file = disk.open(path_of(1))

@@ -13,6 +13,7 @@ from multiraft.interfaces import UNKNOWN_GROUPS
 from multiraft.messages import HardState
 from multiraft.storage.inspect import verify_log
 from multiraft.storage.memory import MemoryFiles
+from multiraft.storage.reached import LostEnd, Reached
 from multiraft.storage.repair import BACKUP_PREFIX, Repair
 from multiraft.storage.salvage import salvage
 from multiraft.storage.segment import segment_name
@@ -93,7 +94,7 @@ def lose(files: MemoryFiles, rng: random.Random) -> None:
 def opens(files: MemoryFiles, mode: RecoveryMode = RecoveryMode.TORN_TAIL) -> Store | None:
     try:
         return reopen(files, recovery=mode, total_bytes=4 * SEGMENT)
-    except CorruptRecord:
+    except (CorruptRecord, LostEnd):
         return None
 
 
@@ -139,8 +140,7 @@ def test_nothing_of_a_group_declared_whole_is_lost_or_changed(seed: int, damager
         damager(files, rng)
         before = contents(files)
         if (store := opens(files)) is not None:
-            # The very end of a log, its marker included, can go without a trace (docs/wal-format.md).
-            assert observed(store.groups()) in (states[-1:] if damager is flip else states)
+            assert observed(store.groups()) == states[-1]
             continue
         assert verify_log(files, DATA)
         assert contents(files) == before
@@ -179,7 +179,7 @@ def test_salvage_finds_damage_exactly_where_the_log_does_not_open() -> None:
     for damager in [flip, wipe, cut, lose] * 40:
         files = whole.copy()
         damager(files, rng)
-        damaged = bool(salvage(files, WAL).damages)
+        damaged = bool(salvage(files, WAL, Reached()).damages)
         assert damaged == bool(verify_log(files, DATA))
         assert damaged == (opens(files) is None)
         verdicts.add(damaged)
@@ -251,7 +251,7 @@ def test_entries_that_can_be_read_in_a_damaged_batch_are_named() -> None:
     path = f"{WAL}/{segment_name(1)}"
     begin = files.read_file(path).index(b"threethree")
     files.damage(path, begin, b"T")
-    (damage,) = salvage(files, WAL).damages
+    (damage,) = salvage(files, WAL, Reached()).damages
     assert (damage.segment, damage.offset) == (segment_name(1), offset)
     assert damage.bytes == files.read_file(path).rindex(b"three") + 5 - offset
     assert damage.seen == ((1, 1, 2),)

@@ -66,8 +66,8 @@ def test_a_thousand_groups_share_one_sync() -> None:
     for group in range(1000):
         batch.append(group, [run_of(1, [b"x"])])
     store.submit(batch, ignore)
-    # The second write is the marker, which nobody waits for.
-    assert (files.operations["sync"], files.operations["write"]) == (before[0] + 1, before[1] + 2)
+    # The other writes are the note in log-end and the marker, which are not synced.
+    assert (files.operations["sync"], files.operations["write"]) == (before[0] + 1, before[1] + 3)
 
 
 def test_batches_that_wait_share_a_write_and_a_sync() -> None:
@@ -81,7 +81,8 @@ def test_batches_that_wait_share_a_write_and_a_sync() -> None:
     before = files.operations["sync"], files.operations["write"]
     writer.release()
     assert done == [0, 1, 2, 3, 4]
-    assert (files.operations["sync"], files.operations["write"]) == (before[0] + 1, before[1] + 1)
+    # The second write is the note in log-end.
+    assert (files.operations["sync"], files.operations["write"]) == (before[0] + 1, before[1] + 2)
 
 
 def test_an_empty_batch_is_done_in_turn_and_writes_nothing() -> None:

@@ -31,6 +31,7 @@ from multiraft.interfaces import Files, SnapshotFile
 from multiraft.logs import get_logger
 from multiraft.storage.batch import Groups
 from multiraft.storage.files import storage_error
+from multiraft.storage.reached import Reached
 from multiraft.storage.segment import sequence_of
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import read_log, wal_folder
@@ -146,7 +147,7 @@ class _Staging:
             )
         files.make_folder(wal_folder(self._dir))
         shelf, groups, _, repaired = read_log(
-            files, self._dir, 0, config.segment_bytes, config.recovery, (0, 0), secrets.randbelow, None
+            files, self._dir, 0, config.segment_bytes, config.recovery, Reached(), secrets.randbelow, None
         )
         with closing(shelf):
             if repaired is not None:

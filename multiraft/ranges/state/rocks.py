@@ -182,6 +182,7 @@ class Database:
         self.damage: StorageFailed | None = None
         with storage_errors(path):
             os.makedirs(path, 0o700, exist_ok=True)
+            system.sync_name(path)  # before the log is compacted; RocksDB syncs only what is inside
             # RocksDB's files follow the umask, and earlier releases left the directory readable.
             with suppress(OSError):
                 os.chmod(path, 0o700)
