@@ -1,7 +1,8 @@
 """Snapshots, locks, reverse scans and bulk writes on a simulated cluster."""
 
+from collections import Counter
 from contextlib import AsyncExitStack
-from itertools import product
+from itertools import count, product
 
 import cbor2
 import pytest
@@ -16,6 +17,7 @@ from multiraft.ranges import (
     TransactionTooLarge,
     UpgradeInProgress,
     WatchConflict,
+    function,
 )
 from multiraft.ranges.backup import pins, snapshots
 from multiraft.ranges.everyday import bulk
@@ -25,9 +27,9 @@ from tests.ranges.hosts import FUNCTIONS, add, listed, push, reshape, until
 from tests.ranges.simulated_cluster import outcome_of, simulated
 
 
-async def spread(fleet):
+async def spread(fleet, *functions):
     """Three hosts with one range each."""
-    hosts = await fleet.start(3, (b"g", b"p"), functions=FUNCTIONS)
+    hosts = await fleet.start(3, (b"g", b"p"), functions=[*FUNCTIONS, *functions])
     for group, host in enumerate(hosts[1:], 2):
         await fleet.place(group, host)
     return hosts
@@ -93,6 +95,59 @@ async def test_snapshots_are_consistent_under_transfers(fleet):
         nursery.cancel_scope.cancel()
     assert len(totals) > 1
     assert {*map(sum, totals)} == {30000}
+
+
+@function("keep_until")
+def keep_until(item, when_ms):
+    item.value, item.expires_ms = b"here", when_ms
+
+
+@function("now", read_only=True)
+def now(item):
+    return item.now_ms
+
+
+@simulated
+async def test_keys_that_expire_together_leave_a_snapshot_together(fleet):
+    async def write(db):
+        for login in count():
+            when = db.now_ms() + 40 + login % 7
+            await db.batch([(keep_until, b"%c%d" % (side, login), when) for side in b"ahq"])
+
+    hosts, sizes = await spread(fleet, keep_until, now), set()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(write, hosts[1].server)
+        for _ in range(25):
+            await trio.sleep(0.03)
+            async with hosts[0].server.snapshot() as view:
+                logins = Counter(key[1:] for key, _ in await pairs(view.scan()))
+                assert len({await view.query(now, key) for key in (b"a", b"h", b"q")}) == 1
+            assert {*logins.values()} <= {3}
+            sizes.add(len(logins))
+        nursery.cancel_scope.cancel()
+    assert max(sizes) > 0
+
+
+@simulated
+async def test_a_snapshot_waits_for_a_lock_that_keeps_a_key_from_expiring(fleet):
+    db = (await spread(fleet, keep_until))[0].server
+    await db.batch([(keep_until, key, db.now_ms() + 500) for key in (b"a", b"b")])
+    locked, attempts = trio.Event(), count()
+
+    async def hold(tx):
+        await tx.get(b"a")
+        tx.put(b"c", await tx.get(b"c") or b"")
+        if next(attempts) < 2:  # an attempt locks its keys after conflicts
+            await db.put(b"c", b"conflict")
+        elif not locked.is_set():
+            locked.set()
+            await trio.sleep(1)
+
+    fleet.nursery.start_soon(outcome_of, db.transact(hold))
+    await locked.wait()
+    await trio.sleep(0.6)
+    async with db.snapshot(b"a", b"c") as view:
+        assert await pairs(view.scan()) == []
 
 
 @simulated

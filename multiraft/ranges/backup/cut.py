@@ -3,7 +3,7 @@
 In a round, every host pins the ranges that it leads, after a read barrier. If two consecutive rounds cover
 all keys, meet no intents and find the same marks, the pins are the state between those rounds. Pausing the
 writers only makes such a pair likely. A snapshot needs only the ranges of its span,
-and for one range one round.
+and for one range one round. Its ranges must also agree on which items have expired.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from multiraft.errors import MultiraftError, NoLeader
 from multiraft.ranges.backup.protocol import (
     CALL,
     CUT,
+    MOMENT,
     PIN,
     READ,
     RELEASE,
@@ -37,10 +38,10 @@ from multiraft.ranges.backup.protocol import (
     encode_error,
 )
 from multiraft.ranges.model.errors import BackupFailed, Conflict, TooManySnapshots, UpgradeInProgress
-from multiraft.ranges.model.limits import FIRST_KEY
+from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
 from multiraft.ranges.model.spans import EVERYTHING, Span, lower
 from multiraft.ranges.requests.peers import PROTOCOL
-from multiraft.ranges.requests.tasks import Tasks
+from multiraft.ranges.requests.tasks import Tasks, gather
 from multiraft.types import DIRECTORY, GroupId
 
 PAUSES_MAX: Final = 3
@@ -115,9 +116,11 @@ class Cuts:
         """Returns the number of the last round, and its pins. Only a snapshot has a `span`."""
         rounds, timeout_s = count(1), max(ROUND_S, pause_s)
 
-        def is_final(earlier: Sequence[Pin], pins: Sequence[Pin]) -> bool:
-            return first_gap(pins, span) is None and is_cut(
-                pins if span and len(pins) == 1 else earlier, pins
+        async def is_final(earlier: Sequence[Pin], pins: Sequence[Pin]) -> bool:
+            return (
+                first_gap(pins, span) is None
+                and is_cut(pins if span and len(pins) == 1 else earlier, pins)
+                and (span is None or await self._agree_on_time(id_, number, pins, span))
             )
 
         for attempt in range(PAUSES_MAX):
@@ -135,7 +138,7 @@ class Cuts:
                     raise NoLeader(f"no leader has pinned the range of key {gap!r}")
                 await self._router.at_key(gap or FIRST_KEY, BARRIER, None, again=True)
                 await trio.sleep(SEARCH_S)
-            if is_final((), pins):
+            if await is_final((), pins):
                 return number, pins
             if span:  # any write to a range changes its mark
                 spans = [span, (pins[0].start, pins[-1].end)]
@@ -144,7 +147,7 @@ class Cuts:
                 while True:
                     number, left_s = next(rounds), deadline - trio.current_time()
                     earlier, pins = pins, await self._round(addresses, id_, number, left_s, timeout_s, *spans)
-                    if is_final(earlier, pins):
+                    if await is_final(earlier, pins):
                         return number, pins
                     if trio.current_time() >= deadline:
                         break
@@ -152,6 +155,22 @@ class Cuts:
             finally:
                 self._tell(addresses, RESUME, id_, next(rounds))
         raise Conflict(f"the ranges kept changing during {PAUSES_MAX} pauses of {pause_s:g} s; raise pause_s")
+
+    async def _agree_on_time(self, id_: bytes, round_: int, pins: Sequence[Pin], span: Span) -> bool:
+        """Whether no pin shows an item that has expired by the latest of their times.
+
+        Each range has its own time. A backup need not ask: what it restores is read at a later time.
+        """
+        now = self._host.now_ms()
+        time = min(max(pin.time for pin in pins), now + SKEW_MS)  # a wrong clock must not spread
+        request = cbor2.dumps([MOMENT, id_, round_, time, now, span])
+
+        async def ask(address: str) -> bool:
+            with trio.move_on_after(ROUND_S), suppress(MultiraftError):
+                return decode(await self._host.call(address, self._call, request)) is not False
+            return False
+
+        return all(await gather(ask, sorted({pin.address for pin in pins})))
 
     async def _round(
         self,

@@ -9,7 +9,8 @@ From the copying side to any host:
 Between hosts, also `PIN round, pause_s, timeout_s` and `RESUME round`; READ has no address there.
 
 Snapshots use the same requests between hosts, under `SNAPSHOT_CALL`. Their PIN adds the span to pin and the
-span to pause. docs/client-protocol.md has the requests of their reading side.
+span to pause. `MOMENT round, time, now, span` asks whether a round's pins are also the state at that time;
+hosts before 0.4 answer null. docs/client-protocol.md has the requests of their reading side.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from multiraft.ranges.model.errors import BackupFailed, Conflict, TooManySnapsho
 CALL: Final = "ranges-backup"
 CUT, PIN, RESUME, READ, RENEW, RELEASE = "cut", "pin", "resume", "read", "renew", "release"
 SNAPSHOT_CALL: Final = "ranges-snapshot"
-CALLS, PAGE = "calls", "page"
+CALLS, PAGE, MOMENT = "calls", "page", "moment"
 LEASE_S: Final = 60.0
 """Pins keep RocksDB from deleting files, so they are dropped unless their backup renews them."""
 PAUSE_S_MAX: Final = 30.0

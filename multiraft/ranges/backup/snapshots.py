@@ -17,12 +17,22 @@ from multiraft.errors import ClusterMismatch, HostUnreachable, MultiraftError, O
 from multiraft.groups.group import Group
 from multiraft.ranges.backup.cut import ROUND_S, Cuts
 from multiraft.ranges.backup.pins import Pinned, Pinning
-from multiraft.ranges.backup.protocol import CALLS, CUT, PAGE, RELEASE, RENEW, SNAPSHOT_CALL, check_pause
+from multiraft.ranges.backup.protocol import (
+    CALLS,
+    CUT,
+    MOMENT,
+    PAGE,
+    RELEASE,
+    RENEW,
+    SNAPSHOT_CALL,
+    check_pause,
+)
 from multiraft.ranges.machine.execution import result_bytes, run_calls
+from multiraft.ranges.machine.expiry import shows_expired
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.machine.runner import Runner
-from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.commands import Call, Sweep, encode
 from multiraft.ranges.model.errors import SnapshotLost, TooManySnapshots
 from multiraft.ranges.model.functions import GET
 from multiraft.ranges.model.limits import FIRST_KEY
@@ -77,6 +87,32 @@ class SnapshotPins(Pinning[_Range]):
             if machine.keys.mixed and machine.keys.next_moment <= now:
                 await self._replicas.sweep(group, now, [machine.span.start or FIRST_KEY])
 
+    async def _serve(self, method: str, id_: bytes, *arguments: Any) -> object:
+        if method == MOMENT:
+            return await self._check_moment(self._renew(id_), *arguments)
+        return await super()._serve(method, id_, *arguments)
+
+    async def _check_moment(
+        self, pinned: Pinned[_Range] | None, round_: int, time: int, now: int, span: Span
+    ) -> bool:
+        """Whether the pins are the state at `time`. Ranges that are behind catch up for the next round."""
+        if pinned is None or round_ != pinned.pinned_round:
+            return False
+        ranges = pinned.ranges = {
+            group: attrs.evolve(pin, clock_ms=max(time, now)) for group, pin in pinned.ranges.items()
+        }
+        mixed = {group: pin for group, pin in ranges.items() if pin.keys.mixed}
+        behind = await self._tasks.in_thread(partial(_behind, mixed, time, span)) if mixed else []
+
+        async def advance(group_id: GroupId) -> None:
+            # Through the log, or a later read could see the items again. And in spite of the pause.
+            with suppress(MultiraftError):
+                entry = Sweep(ranges[group_id].span.start, time, ())
+                await self._host.group(group_id).propose(encode(entry))
+
+        await gather(advance, [group for group in behind if ranges[group].keys.time < time])
+        return not behind
+
     def _capture(self, machine: RangeMachine, other: _Range | None) -> _Range:
         keys, in_use = machine.keys.pinned(), threading.Lock()
         if other is not None:
@@ -103,6 +139,15 @@ class SnapshotPins(Pinning[_Range]):
                 )
         except Rejected as rejected:
             return dumps([rejected.outcome, None])
+
+
+def _behind(ranges: dict[GroupId, _Range], time: int, span: Span) -> list[GroupId]:
+    found = []
+    for group, pin in ranges.items():
+        with pin.in_use:
+            if shows_expired(pin.keys, time, span):
+                found.append(group)
+    return found
 
 
 def _alone(read: Callable[..., object], pin: _Range, *arguments: object) -> bytes:

@@ -13,7 +13,7 @@ from multiraft.ranges.machine.keyspace import PURGE_KEYS, Keyspace
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.limits import KEYS_MAX, TIME_MAX
 from multiraft.ranges.model.locks import Footprint, Lock
-from multiraft.ranges.model.spans import within
+from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.timing import Timing
 from multiraft.ranges.state.rows import KEY_AT, NUMBER
 
@@ -79,6 +79,15 @@ def next_expiry(keys: Keyspace, footprint: Footprint) -> int:
                 earliest = min(earliest, expires)
                 break
     return earliest
+
+
+def shows_expired(pinned: Keyspace, time: int, span: Span) -> bool:
+    """Whether a span has an item that is due by `time`, but is kept by the range's time or by a lock."""
+    first = 0 if pinned._pinned_locks else pinned.time + 1
+    return first <= time and any(
+        within(key, *span) and not pinned.has_expired(key, expires)
+        for expires, key in _index(pinned, first, time)
+    )
 
 
 def is_outdated(keys: Keyspace, items: Iterable[Item], timing: Timing, range_time: int) -> bool:
