@@ -53,6 +53,7 @@ from multiraft.host.runner import Receiver, Runner
 from multiraft.host.sync_watch import SyncWatch
 from multiraft.host.tombstones import Tombstones
 from multiraft.host.upgrade.directory import upgrade_directory
+from multiraft.host.upgrade.hooks import warn_of_hooks
 from multiraft.host.upgrade.snapshots import ConvertingImporter
 from multiraft.host.workers import RightOfWay, ThreadExecutor
 from multiraft.interfaces import Executor, Files, MachineFactory, Tracer
@@ -63,6 +64,7 @@ from multiraft.poller import current_poller
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.files import OsFiles
 from multiraft.storage.native_writer import NativeWriter
+from multiraft.storage.reached import NAME as LOG_END
 from multiraft.storage.repair import Repair
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import Store, open_store
@@ -138,6 +140,7 @@ class _Opening:
         config, files, data_dir = self._config, self._files, self._data_dir
         # This comes first, so that wrong files leave no trace in the data folder.
         tls = None if config.tls is None else await run_in_thread(load_tls, config.tls)
+        is_older = not await run_in_thread(os.path.exists, f"{data_dir}/{LOG_END}")  # 0.3 has none
         store = await self._open_log()
         identity = await self._start_identity(store)
         self._receiver.end_for_good = self._end_for_good
@@ -180,6 +183,8 @@ class _Opening:
             registry.load_groups()
         except OSError as error:
             raise StorageFailed(f"reading the snapshots in {data_dir} failed: {error}") from error
+        if is_older:
+            warn_of_hooks(group.machine for group in scheduler.groups.values())
         young = Young(scheduler.groups)
         self._stack.callback(young.close)
         nursery = await self._run(scheduler, store, clock, young, identity)

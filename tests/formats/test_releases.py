@@ -6,6 +6,7 @@ import re
 import sys
 import tarfile
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -33,7 +34,17 @@ from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import open_kv
 from multiraft.storage.reached import Reached
 from multiraft.storage.store import read_log
-from tests.formats.record import EXPIRES_MS, ITEMS, KEYS, SMALL, SURFACE_PATHS, hooks, machines, surface
+from tests.formats.record import (
+    EXPIRES_MS,
+    ITEMS,
+    KEYS,
+    SMALL,
+    SURFACE_PATHS,
+    Items,
+    hooks,
+    machines,
+    surface,
+)
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
 
 pytestmark = pytest.mark.slow
@@ -131,6 +142,21 @@ async def test_a_library_directory_opens_and_its_snapshot_restores(release, tmp_
     async with open_host(library_config(tmp_path / "new"), machines) as host:
         group = await host.restore_group(9, snapshot=tmp_path / "library.snap")
         assert await group.query(None) == ITEMS[:5]
+
+
+@pytest.mark.parametrize("method", [None, "close", "find_receipt"])
+@pytest.mark.parametrize("kind", ["library", "cluster"])
+async def test_the_first_start_after_0_2_warns_of_methods_that_became_hooks(kind, method, tmp_path, caplog):
+    machine = type("Ledger", (Items,), {method: lambda *_: None} if method else {})
+    extract("0ee34067", tmp_path)
+    host = attrs.evolve(library_config(tmp_path / kind), listen=free_addresses(1)[0])
+    opener = (
+        partial(open_host, host) if kind == "library" else partial(open_cluster, ClusterConfig(host=host))
+    )
+    for expected in ([f"Ledger.{method}"] if method else [], []):
+        caplog.clear()
+        async with opener(lambda _: machine()):
+            assert re.findall(r"(\S+) is a hook since", caplog.text) == expected
 
 
 @pytest.mark.parametrize("release", WITH_CLUSTERS)
