@@ -33,7 +33,7 @@ from multiraft.errors import ConfigError, MultiraftError, NoLeader, OutcomeUnkno
 from multiraft.failover import CLUSTER_HEADER, MISDIRECTED, PAUSE_S_MIN, Failover
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.model.errors import Compacted
-from multiraft.stamps import TIME_HEADER, Stamps, as_key
+from multiraft.stamps import ATTEMPT_HEADER, TIME_HEADER, Stamps, as_key
 from multiraft.transport.tls import load_tls
 
 CBOR: Final = "application/cbor"
@@ -196,7 +196,14 @@ class Client:
         conditions = [{"key": key, "value": value} for key, value in (expect or {}).items()]
         body = {"if": conditions, "writes": _operations(writes)}
         with self._named(idempotency_key) as once:
-            await self._ask("POST", BATCH, once=once, repeatable=once is not None, content=cbor2.dumps(body))
+            await self._ask(
+                "POST",
+                BATCH,
+                once=once,
+                repeatable=once is not None,
+                conditional=bool(conditions and body["writes"]),
+                content=cbor2.dumps(body),
+            )
         self._deduplicates |= bool(once and body["writes"])
 
     async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
@@ -215,6 +222,17 @@ class Client:
             yield as_key(*stamp)
         finally:
             self._stamps.release(stamp)
+
+    @contextmanager
+    def _attempt(self, conditional: bool) -> Iterator[str | None]:
+        """A failed condition leaves no record, so only a stamp keeps a late copy from succeeding."""
+        # This machine's clock may be ahead of the cluster's, and later stamps must not inherit that.
+        stamps = Stamps() if self._clock_offset_us is None else self._stamps
+        stamp = stamps.take(self._clock_offset_us or 0) if conditional else None
+        try:
+            yield None if stamp is None else as_key(*stamp)
+        finally:
+            stamps.release(stamp)
 
     def _key(self, given: str | UUID | None) -> str | None:
         if given is None:
@@ -303,7 +321,14 @@ class Client:
             await anyio.sleep(PAUSE_S_MIN)
 
     async def _ask(
-        self, method: str, path: str, *, repeatable: bool = False, once: str | None = None, **request: Any
+        self,
+        method: str,
+        path: str,
+        *,
+        repeatable: bool = False,
+        once: str | None = None,
+        conditional: bool = False,
+        **request: Any,
     ) -> httpx.Response:
         """Ask the best host, and the next one after each failure, until one did it."""
         failover, failures, reason, asked = self._failover, 0, "no host answered", False
@@ -312,7 +337,8 @@ class Client:
             while True:
                 host, asked, asked_at = failover.hosts[0], True, time.monotonic()
                 try:
-                    return await self._try(host, method, path, once, request)
+                    with self._attempt(conditional) as attempt:
+                        return await self._try(host, method, path, once, attempt, request)
                 except _NotApplied as error:
                     failover.failed(host)
                     reason, asked = error.reason, False
@@ -334,12 +360,20 @@ class Client:
         raise NoLeader(f"not done within {self._patience_s:g} s: {reason}")
 
     async def _try(
-        self, host: str, method: str, path: str, once: str | None, request: dict[str, Any]
+        self,
+        host: str,
+        method: str,
+        path: str,
+        once: str | None,
+        attempt: str | None,
+        request: dict[str, Any],
     ) -> httpx.Response:
         """Ask one host, once. Raises: _NotApplied, and what the caller is to be told."""
         headers = {"Accept": CBOR, "Content-Type": CBOR, CLUSTER_HEADER: self._failover.cluster}
         if once is not None:
             headers["Idempotency-Key"] = f'"{once}"'
+        if attempt is not None:
+            headers[ATTEMPT_HEADER] = attempt
         try:
             built = self._http.build_request(method, host + path, headers=headers, **request)
             answer = await self._http.send(built, stream=True)

@@ -10,6 +10,8 @@ from typing import Any, Final
 SLOT_BYTES: Final = 12
 TIME_HEADER: Final = "Multiraft-Time"
 """The cluster's time in milliseconds. A host sends it with its identity once all hosts take stamps."""
+ATTEMPT_HEADER: Final = "Multiraft-Attempt"
+"""A stamp for one attempt of a conditional batch, so that a proxy's copy of it does not run."""
 _AS_KEY: Final = re.compile(rb"multiraft-stamp:([0-9a-f]{24}):([1-9][0-9]{0,17})")
 
 

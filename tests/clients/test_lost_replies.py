@@ -18,7 +18,7 @@ import pytest
 import trio
 
 from multiraft import OutcomeUnknown, errors, stamps
-from multiraft.client import Client
+from multiraft.client import Client, ConditionFailed
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import Abort, connect
 from multiraft.ranges.remote import link, wire
@@ -71,6 +71,7 @@ class Proxy:
     def __init__(self, served, when):
         self.served, self.when, self.script, self.rest, self.spoiled = served, when, [], None, None
         self.keys = [b"%b%d" % (first, next(NUMBERS)) for first in (b"a", b"z")]
+        self.delivered = []
         self._undone, self._lock = Counter(), trio.StrictFIFOLock()
 
     @asynccontextmanager
@@ -107,6 +108,7 @@ class Proxy:
 
     async def deliver(self, request):
         self.last, (host, port) = request, self.served.http.split(":")
+        self.delivered.append(request)
         async with self._lock, await trio.open_tcp_stream(host, int(port)) as stream:
             await stream.send_all(request)
             answer = await read_message(stream)
@@ -196,7 +198,8 @@ def keyed(write):
 @pytest.mark.parametrize("has_key", [False, True])
 @pytest.mark.parametrize("write", [put, call, batch, blind_transaction, transaction])
 async def test_a_connected_write_survives_the_loss_of_any_request(served, write, has_key):
-    requests, write = 3 if write is transaction else 1, keyed(write) if has_key else write
+    requests = 3 if write is transaction else 2 if has_key and write is blind_transaction else 1
+    write = keyed(write) if has_key else write
     run = partial(attempt, served, connected, write)
     for at in range(requests):
         lost, dropped = [None] * at + [CLOSED], [None] * at + [DROPPED]
@@ -234,8 +237,10 @@ async def test_clear_is_repeated_only_if_it_was_not_applied(served):
     assert await run([CLOSED], "at once") == "unknown"
 
 
-@pytest.mark.parametrize("write", [call, keyed(call), blind_transaction, keyed(blind_transaction)])
-async def test_closing_the_connection_leaves_a_write_in_doubt(served, write):
+@pytest.mark.parametrize(
+    ("write", "before"), [(call, 0), (keyed(call), 0), (blind_transaction, 0), (keyed(blind_transaction), 1)]
+)
+async def test_closing_the_connection_leaves_a_write_in_doubt(served, write, before):
     async def run():
         with pytest.raises(OutcomeUnknown) as caught:
             await write(db, *proxy.keys)
@@ -243,7 +248,7 @@ async def test_closing_the_connection_leaves_a_write_in_doubt(served, write):
 
     proxy = Proxy(served, "at once")
     async with proxy.running() as address, trio.open_nursery() as nursery, connected([address]) as db:
-        proxy.rest = HANGS
+        proxy.script, proxy.rest = [None] * before, HANGS
         nursery.start_soon(run)
         await until(lambda: proxy.spoiled)
     assert await proxy.times_applied() == 1
@@ -360,3 +365,58 @@ async def test_a_timeout_of_the_store_client_leaves_a_write_in_doubt(served):
         while ending is None:  # on a busy machine the time can be up before the request has left
             ending = await attempt(served, client, put, [fault], "at once", UNAVAILABLE)
         assert ending == "unknown"
+
+
+# --- a refusal is final ---------------------------------------------------------------------------
+
+
+async def withdraw_in_a_transaction(db, a, z, **once):
+    async def body(tx):
+        tx.call(add, a, -1)
+        tx.call(add, z, -1)
+
+    await db.transact(body, **once)
+
+
+WITHDRAWALS = {
+    "call": (connected, lambda db, a, _z, **once: db.call(add, a, -1, **once)),
+    "batch": (connected, lambda db, a, z, **once: db.batch([(add, z, -1), (add, a, -1)], **once)),
+    "transaction": (connected, withdraw_in_a_transaction),
+    "first condition": (store, lambda db, a, _z, **once: db.batch([(a, b"4")], expect={a: b"5"}, **once)),
+    "condition": (
+        partial(store, has_written=True),
+        lambda db, a, z, **once: db.batch([(a, b"4")], expect={z: b"5"}, **once),
+    ),
+}
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+@pytest.mark.parametrize("kind", WITHDRAWALS)
+async def test_a_copy_of_a_refused_write_is_refused_and_its_key_stays_free(served, kind, has_key):
+    (client, withdraw), proxy = WITHDRAWALS[kind], Proxy(served, "never")
+    once, a = {"idempotency_key": "payment"} if has_key else {}, proxy.keys[0]
+    async with proxy.running() as address, client([address]) as db:
+        with pytest.raises((Abort, ConditionFailed)):
+            await withdraw(db, *proxy.keys, **once)
+        await served.db.put_many(dict.fromkeys(proxy.keys, b"5"))
+        for request in [*proxy.delivered]:
+            await proxy.deliver(request)
+        assert await served.db.get(a) == b"5"
+        for _ in range(1 + has_key):
+            await withdraw(db, *proxy.keys, **once)
+            assert await served.db.get(a) == b"4"
+
+
+async def test_a_keyed_write_that_one_host_dropped_and_the_next_refused_stays_refused(served):
+    proxy = Proxy(served, "late")
+    async with proxy.running() as address, connected([address]) as db:
+        proxy.script = [DROPPED]
+        with pytest.raises(Abort):
+            await db.call(add, proxy.keys[0], -1, idempotency_key="payment")
+    await served.db.put(proxy.keys[0], b"5")
+    await proxy.deliver(proxy.spoiled)
+    assert await served.db.get(proxy.keys[0]) == b"5"
+
+
+async def test_a_keyed_write_is_sent_without_a_stamp_to_a_host_that_lacks_the_method(served):
+    assert await attempt(served, connected, keyed(call), [told(TypeError("unknown"))], "never") == "done"

@@ -53,6 +53,7 @@ from multiraft.kv.ranges import encode_key
 from multiraft.kv.types import keys, strings
 from multiraft.kv.types.tags import STRING
 from multiraft.ranges import KEYS_MAX, Abort, Database, Function, Refused, TransactionTooLarge, serve_clients
+from multiraft.stamps import ATTEMPT_HEADER, stamp_in
 
 POST_BYTES_MAX: Final = 4 << 20
 """Body of one POST."""
@@ -122,7 +123,10 @@ def make_app(
     app.url_map.merge_slashes = False
     app.url_map.converters["key"] = KeyConverter
     app.guards[""] = lambda header: key_guard.refusal(header("host"), header("authorization")) is None
-    store = _Store(app, db, not_ready, request_timeout_s)
+    service = serve_clients(
+        app, db, functions or {}, refusal=partial(_refusal, key_guard), not_ready=not_ready
+    )
+    store = _Store(app, db, not_ready, request_timeout_s, service.begin_attempt)
     changes = partial(store.changes, Streams(app, db))
     for rule, method, handler in (
         ("/kv/<key:_>", "GET", partial(store.bounded, store.get)),
@@ -139,15 +143,20 @@ def make_app(
         app.add_url_rule(rule, f"{method} {rule}", _answering(handler, key_guard), methods=[method])
     db.node.install_admin(app, guard)
     admin.install(app, host, guard)
-    serve_clients(app, db, functions or {}, refusal=partial(_refusal, key_guard), not_ready=not_ready)
     app.register_error_handler(HTTPException, cast("Any", _http_error))
     return app
 
 
 class _Store:
     def __init__(
-        self, app: HttpApp, db: Database, not_ready: Callable[[], str | None], timeout_s: float
+        self,
+        app: HttpApp,
+        db: Database,
+        not_ready: Callable[[], str | None],
+        timeout_s: float,
+        begin_attempt: Callable[[bytes, Sequence[Any]], Awaitable[None]],
     ) -> None:
+        self._begin_attempt = begin_attempt
         self.app, self.db, self.host = app, db, db.cluster.host
         self.not_ready = not_ready
         self.timeout_s = timeout_s
@@ -295,6 +304,9 @@ class _Store:
                 if batch.writes and not batch.conditions:
                     await self._put(batch.writes, once)  # so a PUT and its batch repeat each other
                 else:
+                    stamp = stamp_in(request.headers.get(ATTEMPT_HEADER, "").encode())
+                    if stamp and batch.conditions and batch.writes:
+                        await self._begin_attempt(batch.conditions[0][0], stamp)
                     await self.db.batch(batch.calls(), idempotency_key=once if batch.writes else None)
         except Abort as abort:
             reason = (

@@ -24,7 +24,7 @@ from multiraft.ranges.model.functions import Function, by_name
 from multiraft.ranges.model.limits import FIRST_KEY, KEY_BYTES_MAX, check_bytes
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.driver import DriverFlag, TrioDriver
-from multiraft.ranges.remote.failures import Failed, uncertain
+from multiraft.ranges.remote.failures import TRANSIENT, Failed, uncertain
 from multiraft.ranges.remote.hosts import Hosts, Retry
 from multiraft.ranges.remote.keys import encode_key
 from multiraft.ranges.remote.link import POLLS, Remote, Request
@@ -165,7 +165,8 @@ class RemoteBackend:
     ) -> Awaitable[Any]:
         hosts, watched = self._hosts(), [each.encode() for each in seen] if seen else ()
         if key is not None:
-            return _resend(hosts, ["write", calls, watched, encode_key(key)], is_idempotent=True)
+            anchor = calls[0][1] if calls else seen[0].key
+            return _keyed(hosts, anchor, ["write", calls, watched, encode_key(key)])
         if self.catalog.writes(calls):
             return _write(hosts, calls, watched)
         return hosts.repeat(["read", calls, watched, False])
@@ -248,6 +249,34 @@ async def _write(hosts: Hosts, calls: Sequence[Call], watched: Sequence[object])
                     return results
             finally:
                 hosts.stamps.release(name)
+
+
+async def _keyed(hosts: Hosts, anchor: bytes, request: Sequence[Any]) -> Any:
+    """Resend a write with the caller's key. Over POST, which a proxy can repeat, attempts are stamped."""
+    retry, takes_stamps, in_doubt, has_started = Retry(hosts), True, False, False
+    try:
+        async with hosts.writes:
+            while True:
+                is_stamped = takes_stamps and hosts.remote.is_current and hosts.link().frames is None
+                stamp = hosts.stamps.take(hosts.remote.clock_offset_us) if is_stamped else None
+                try:
+                    return await hosts.send(["attempt", anchor, stamp, request] if stamp else request, retry)
+                except TypeError:
+                    if stamp is None:
+                        raise
+                    takes_stamps = False  # an older host lacks the method
+                except Failed as failure:
+                    in_doubt |= failure.is_unknown
+                    if stamp is None or in_doubt:
+                        await retry.after(failure)
+                    else:  # the refusal may have answered one copy while another is still on its way
+                        has_started |= bool(await hosts.settle(["settle", anchor, stamp], failure, retry))
+                finally:
+                    hosts.stamps.release(stamp)
+    except Exception as error:
+        if in_doubt or (has_started and not isinstance(error, TRANSIENT)):
+            raise uncertain(error) from error
+        raise
 
 
 async def _once(hosts: Hosts, anchor: bytes, request: Sequence[Any], *, is_idempotent: bool) -> None:

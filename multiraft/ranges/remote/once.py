@@ -2,6 +2,9 @@
 
 A failed write leaves no record, so a late copy of it could succeed. Its stamp is therefore *barred*, by
 storing a marker in place of results, before the client hears of the failure.
+
+A write with the caller's own idempotency key cannot be barred, because the caller may try that key again.
+Each attempt *claims* a stamp before it starts instead, so only the first copy of an attempt runs.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from multiraft.ranges.requests.eager import in_task
 from multiraft.stamps import SLOT_BYTES
 
 DEPENDS_ON_DATA: Final = (Abort, Conflict, FunctionFailed, TransactionTooLarge)
+REPEATED: Final = "an earlier copy of the request has started, or was barred"
 ERROR_BYTES_MAX: Final = 4096
 """A marker keeps an error up to this size, for a copy of the request whose reply the client gets."""
 
@@ -76,14 +80,17 @@ class Once:
                 f"the write failed, but a copy of it may still be applied: {cause}"
             ) from None
 
+    async def claim(self, token: Token) -> bool:
+        """Use a stamp up. Returns False if it was used before."""
+        try:
+            return not isinstance(await self.store(token, [None]), Replayed)
+        except IdempotencyError as error:
+            raise OutcomeUnknown(str(error)) from None
+
     async def run(self, token: Token, job: Callable[[], Awaitable[object]]) -> None:
         """Start a job at most once. A second record tells later copies that it has finished."""
         finished = token._replace(key=token.key + b"+")
-        try:
-            is_repeat = isinstance(await self.store(token, [None]), Replayed)
-        except IdempotencyError as error:
-            raise OutcomeUnknown(str(error)) from None
-        if not is_repeat:
+        if await self.claim(token):
             await job()
             with suppress(MultiraftError):
                 await self.store(finished, [None])
@@ -91,7 +98,7 @@ class Once:
         with suppress(MultiraftError):
             if await self.settle(finished):
                 return
-        raise OutcomeUnknown("an earlier copy of the request has started, or was barred")
+        raise OutcomeUnknown(REPEATED)
 
 
 def barred(token: Token, results: Sequence[Any]) -> Exception | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final, cast
@@ -25,7 +25,7 @@ from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.arguments import Arguments, checked_tag, watches
 from multiraft.ranges.remote.coordination import Coordination
-from multiraft.ranges.remote.once import Once, barred
+from multiraft.ranges.remote.once import REPEATED, Once, barred
 from multiraft.ranges.remote.sessions import Session, Sessions
 from multiraft.ranges.remote.wire import POLL_S
 from multiraft.ranges.requests.scans import PAGE_BYTES, Page, check_span
@@ -130,6 +130,9 @@ class Service:
                 return await self._once.settle(self._once.token(anchor, stamp))
             case ["once", anchor, list(stamp), ["clear" | "retain", *_] as inner]:
                 return await self._once.run(self._once.token(anchor, stamp), partial(self.run, inner))
+            case ["attempt", bytes(anchor), list(stamp), ["write", *_] as inner]:
+                await self.begin_attempt(anchor, stamp)
+                return await self.run(inner)
             case ["scan", start, end, int(limit), int(size), None | int() as tag, bool(stale), *options]:
                 async with self._scans:
                     return await self._scan(start, end, limit, size, checked_tag(tag), stale, *options)
@@ -164,6 +167,11 @@ class Service:
             case ["tx-read" | "tx-scan" | "tx-end" as method, bytes(name), token, *rest] if len(name) <= 16:
                 return await self._transactions.legacy_step(name, token, [method[3:], *rest], owned)
         raise TypeError("the request has an unknown method, or an argument of the wrong type")
+
+    async def begin_attempt(self, anchor: bytes, stamp: Sequence[Any]) -> None:
+        """Call before a write that depends on data. Raises OutcomeUnknown for all copies but the first."""
+        if self._backend.peers.current and not await self._once.claim(self._once.token(anchor, stamp)):
+            raise OutcomeUnknown(REPEATED)
 
     async def _scan(
         self,

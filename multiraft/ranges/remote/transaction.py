@@ -104,6 +104,8 @@ class _Session:
         else:
             calls, stored = tx._calls, self.result if self._has_key else None
             verdict = "commit" if calls or self._has_key else "validate"
+        if verdict == "commit" and self._has_key and tx.attempt is None:
+            await self._name_attempt(tx)
         self.is_committing = verdict == "commit" and self._failure is None
         try:
             state, value = await self.step(tx, "end", calls[0][1] if calls else None, verdict, calls, stored)
@@ -113,6 +115,11 @@ class _Session:
             raise
         self.is_committing = False
         return state, value, error
+
+    async def _name_attempt(self, tx: _ClientTransaction) -> None:
+        """A commit without a stamp must name its attempt, or a proxy's copy of it would begin a new one."""
+        if self._link.frames is None:
+            await self.step(tx, "read", None, [])
 
     async def step(self, tx: _ClientTransaction, method: str, near: bytes | None, *arguments: object) -> Any:
         if not self._has_key and not self._has_sent:
@@ -199,6 +206,9 @@ class _LegacySession(_Session):
 
     def settlement(self) -> list[Any]:
         return ["tx-settle", self._token]
+
+    async def _name_attempt(self, tx: _ClientTransaction) -> None:
+        pass
 
     def _tie_to_client(self) -> None:
         pass
