@@ -23,6 +23,7 @@ from multiraft.ranges.backup import pins, snapshots
 from multiraft.ranges.everyday import bulk
 from multiraft.ranges.model.standard import ttl_ms
 from multiraft.ranges.transactions import reads
+from multiraft.ranges.transactions.coordinator import OPTIMISTIC_ATTEMPTS
 from tests.ranges.hosts import FUNCTIONS, add, listed, push, reshape, until
 from tests.ranges.simulated_cluster import outcome_of, simulated
 
@@ -137,7 +138,7 @@ async def test_a_snapshot_waits_for_a_lock_that_keeps_a_key_from_expiring(fleet)
     async def hold(tx):
         await tx.get(b"a")
         tx.put(b"c", await tx.get(b"c") or b"")
-        if next(attempts) < 2:  # an attempt locks its keys after conflicts
+        if next(attempts) < OPTIMISTIC_ATTEMPTS:  # an attempt locks its keys after conflicts
             await db.put(b"c", b"conflict")
         elif not locked.is_set():
             locked.set()
