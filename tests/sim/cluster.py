@@ -170,17 +170,32 @@ class Cluster:
         return self._outcome()
 
     def _look_for_leftovers(self, deadline: float) -> None:
-        """Groups that have divided forget their halves by and by, which takes entries of their own."""
+        """An entry rightly counts until it is applied. Once none is in flight, nothing may be left.
+
+        Groups that have divided forget their halves by and by, which takes entries of their own.
+        """
         while True:
             try:
                 for host in self.hosts:
                     state_rules.nothing_is_left_over(host)
             except Violation:
-                if not self.plan.split_every_s or self.world.now >= deadline:
+                if (
+                    not (self.plan.split_every_s or self._has_entries_in_flight())
+                    or self.world.now >= deadline
+                ):
                     raise
                 self._run(0.1)
             else:
                 return
+
+    def _has_entries_in_flight(self) -> bool:
+        """Such as the calls that a lossy network has delayed, or the reports that follow a merge."""
+        return any(
+            group.removed is None and group.applied < group.raft.last_index
+            for host in self.hosts
+            if host.scheduler is not None
+            for group in host.scheduler.leading
+        )
 
     def _run(self, seconds: float, stop: Callable[[], bool] | None = None) -> bool:
         found = self.world.run_until(self.world.now + seconds, stop)

@@ -532,6 +532,30 @@ def power_is_cut_while_a_half_is_taken_back(operations: int, durable: str, *, bl
     return through and merged
 
 
+def reports_of_a_merge_count_until_they_are_applied() -> None:
+    """Each host reports that it has deleted the right group, when no call is pending any more."""
+    cast = _cast()
+    stage, left = cast.stage, cast.stage.group(cast.left)
+    cast.ask()
+    stage.until(lambda: bool(left.membership.unions and left.raft.uncommitted_bytes))
+    stage.cluster._look_for_leftovers(stage.world.now + stage.election_s)
+    _require(not left.raft.uncommitted_bytes, "the room is given back")
+
+
+def entries_behind_a_refused_union_are_applied() -> None:
+    """They are committed together with it, and no later entry comes to their aid."""
+    cast = _cast()
+    stage, left = cast.stage, cast.stage.group(cast.left)
+    stage.hold((cast.left, cast.other))
+    unite = Unite(RIGHT, stage.group(cast.left, RIGHT).generation, 1, 1, None)
+    stale = Change(expected=left.membership.version + 1, merging=unite).conf_change()
+    left.host.mark_dirty(left)
+    left.raft.propose(Run.of([stale.encode()], kind=EntryKind.CONF_CHANGE_V2))
+    stage.write(cast.left)
+    stage.let_go((cast.left, cast.other))
+    stage.until(lambda: stage.group(cast.other).applied == left.applied, stage.election_s)
+
+
 SCENES |= {
     name: scene
     for name, scene in list(globals().items())

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from multiraft.liveness import session_changes
 from multiraft.liveness.leader_balance import first_voter
 from multiraft.messages import PLACED, Lane, Message, MessageType
@@ -111,6 +113,21 @@ def a_word_for_a_leader_that_fell_is_given_back() -> None:
     stage.let_go((b, a))
     stage.run(0.1)
     _require(stage.group(b).attached_to is None, "B does not follow a leader that fell")
+
+
+def forwarded_proposals_count_until_they_are_applied() -> None:
+    """The call is pending on B, and its bytes are counted on A. Only what stays counted is a leak."""
+    stage = Stage()
+    a, b, _ = stage.cast()
+    proposals = stage.group(a).proposals
+    stage.cluster.clients.propose(b, 1)
+    stage.until(lambda: proposals.carried_bytes > 0)
+    stage.cluster._look_for_leftovers(stage.world.now + stage.election_s)
+    _require(not proposals.carried_bytes, "the room is given back")
+    proposals.carried_bytes, now = 1, stage.world.now
+    with pytest.raises(Violation, match="1 of others"):
+        stage.cluster._look_for_leftovers(now + stage.election_s)
+    _require(stage.world.now == now, "a leak gets no time to go away")
 
 
 def followers_of_a_dead_host_elect_another() -> None:

@@ -292,6 +292,29 @@ def power_is_cut_while_a_group_divides(operations: int, durable: str, *, blockin
     return through
 
 
+def a_snapshot_arrives_while_a_group_divides() -> None:
+    """C's worker is still at the split, with an entry behind it. The snapshot is installed after both."""
+    stage = Stage(blocking=True, durable="lazy", **SHORT_LOG)
+    a, _, c = stage.cast()
+    group = stage.group(c)
+    stage.write(c)
+    c.work_stuck_until = stage.world.now + 8 * stage.election_s
+    _split(stage, a)
+    stage.until(lambda: group.restoring)
+    stage.write(a)
+    stage.until(lambda: bool(group.apply_queue))
+    stage.cut_off(c)
+    while stage.group(a).raft.first_index <= group.raft.last_index + 1:
+        stage.write(a)
+    stage.cluster.network.heal()
+    stage.until(lambda: group.on_drained is not None)
+    assert group.restoring, "the split is not done"
+    assert group.apply_queue
+    stage.until(lambda: group.applied == stage.group(a).applied, 20 * stage.election_s)
+    _writes(stage, c)
+    stage.until(lambda: all(c.machines[each].state == a.machines[each].state for each in (1, NEW)))
+
+
 SCENES |= {
     name: scene
     for name, scene in list(globals().items())

@@ -111,7 +111,10 @@ def nothing_disturbs_an_install(host: SimHost, group: Group) -> None:
         for path in scheduler._snapshots._pinned.get(group, ()):
             if not host.files.exists(path):
                 raise Violation(f"{host.name}: group {group.id} is to install {path}, which is gone")
-    if group.restoring and group in scheduler._installer.installing and group.apply_queue:
+    # A split or merge sets `restoring` too. Until it and the entries behind it are applied, the snapshot
+    # waits in `on_drained`, and the state is not being replaced yet.
+    replacing = group.restoring and group in scheduler._installer.installing and group.on_drained is None
+    if replacing and group.apply_queue:
         raise Violation(f"{host.name}: entries of group {group.id} wait while its state is replaced")
 
 
