@@ -6,7 +6,6 @@ import traceback
 import uuid
 from contextlib import suppress
 from email.mime.text import MIMEText
-from random import Random
 
 import pytest
 import trio
@@ -16,7 +15,8 @@ from multiraft.admin import metrics
 from multiraft.ranges import Abort, FunctionFailed, Item, TransactionTooLarge, function, open_database
 from multiraft.ranges.machine.keyspace import ReadFailed
 from multiraft.ranges.machine.watchdog import Interrupted, Watchdog
-from multiraft.ranges.model import commands, effects
+from multiraft.ranges.model import commands
+from multiraft.ranges.model.limits import BYTES_MAX
 from multiraft.ranges.model.outcomes import Rejected
 from multiraft.ranges.requests import previews
 from multiraft.ranges.requests.peers import Peers
@@ -195,23 +195,20 @@ async def test_long_work_runs_in_a_worker_and_commits_once(tmp_path):
             await db.call(issue, b"large", 600_000)
 
 
+@pytest.mark.parametrize("size", [100_000, (1 << 20) - 100, BYTES_MAX - 3])
 @simulated
-async def test_a_small_change_of_a_large_value_is_a_small_entry(fleet):
-    (host,) = await fleet.start(1, functions=FUNCTIONS)
-    await host.server.put(b"k", bytes(100_000))
-    await host.server.call(append, b"k", b"!")
-    log = host.node.host.group(1).raft.log
-    assert log.runs(log.last_index, log.last_index, 1 << 20)[0].size < 200
-    assert await host.server.get(b"k") == bytes(100_000) + b"!"
+async def test_a_value_of_any_size_can_be_changed_though_it_is_logged_whole(fleet, size):
+    (host,) = await fleet.start(1, [b"m"], functions=FUNCTIONS)
+    db = host.server
 
+    async def body(tx):
+        tx.call(append, b"k", b"3")
 
-def test_a_splice_restores_the_value_or_notices_another_one():
-    random = Random(1)
-    for _ in range(500):
-        old, new = (bytes(random.choices(b"ab", k=random.randrange(6))) for _ in range(2))
-        packed = [b"k", effects.splice(old, new), 0, 0, 0, False, [], []]
-        assert effects.unpack_spliced(packed, old).value == new
-        assert (effects.unpack_spliced(packed, b"cccccc") is None) == any(packed[1][:2])
+    await db.put(b"k", bytes(size))
+    await db.call(append, b"k", b"1", idempotency_key="once")
+    await db.batch([(append, b"k", b"2"), (listed, b"z")])
+    await db.transact(body)
+    assert await db.get(b"k") == bytes(size) + b"123"
 
 
 @pytest.mark.parametrize("kept_bytes", [0, 1 << 20])

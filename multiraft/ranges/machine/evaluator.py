@@ -30,7 +30,7 @@ from multiraft.ranges.model.commands import (
     may_have_functions,
     used_keys,
 )
-from multiraft.ranges.model.effects import SPLICE_BYTES, splice, unpack
+from multiraft.ranges.model.effects import unpack
 from multiraft.ranges.model.item import Effect, Item
 from multiraft.ranges.model.limits import BYTES_MAX, FIELDS_MAX
 from multiraft.ranges.model.outcomes import AGAIN, ALONE, BLOCKED, LATE, SLOW, TOO_LARGE, Rejected
@@ -245,8 +245,6 @@ class Evaluator:
                 effects.append(unpack(packed))
                 value = packed[1] or b""
                 size += item._written_bytes + len(value) - (len(old) if intent and old else 0)
-                if len(value) > SPLICE_BYTES and old and not intent:
-                    packed[1] = splice(old, value)
                 logged.append(packed)
         if size > (max(BYTES_MAX, len(body.data)) if body.max_bytes is None else body.max_bytes):
             raise Rejected(TOO_LARGE, f"a call or transaction can write at most {BYTES_MAX} bytes")

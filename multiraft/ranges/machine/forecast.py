@@ -180,8 +180,8 @@ class Forecast:
         for each in packed if holds else ():
             if type(each[1]) is not list:
                 effects.append(unpack(each))
-            elif (effect := unpack_spliced(each, self.load(each[0])._value or b"")) is not None:
-                effects.append(effect)
+            else:
+                effects.append(unpack_spliced(each, self.load(each[0])._value or b"")[0])
         if len(effects) < len(packed):
             self.refuse(body)
             return

@@ -9,12 +9,15 @@ from __future__ import annotations
 
 from typing import Any
 
+from multiraft.logs import get_logger
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.receipts import Pending
 from multiraft.ranges.model.commands import Body, Clear, Evaluation, Expected, are_built_in
 from multiraft.ranges.model.effects import unpack, unpack_spliced
 from multiraft.ranges.model.item import Effect
 from multiraft.ranges.model.outcomes import AGAIN, STALE, Rejected
+
+log = get_logger("multiraft.ranges")
 
 
 def recorded(
@@ -31,10 +34,13 @@ def recorded(
     for each in packed:
         if type(each[1]) is not list:
             effects.append(unpack(each))
-        elif (effect := unpack_spliced(each, keys.load(each[0])._value or b"")) is not None:
-            effects.append(effect)
-        else:
-            raise ValueError(f"this replica's value of key {each[0]!r} differs from the leader's")
+            continue
+        # The damaged value may be the leader's, so stopping could stop every healthy replica. Replicas with
+        # equal values get equal results, and the consistency check finds the one that differs.
+        effect, is_same = unpack_spliced(each, keys.load(each[0])._value or b"")
+        if not is_same:
+            log.error("a value differs from the leader's; run `multiraft check`", group=keys.group)
+        effects.append(effect)
     return outcome, effects, size
 
 

@@ -1,8 +1,8 @@
 """Effects as entries and messages carry them, and as a layer over stored items. No I/O.
 
-A *packed* effect is `[key, value, tag, expires_ms, field count, replaced, field names, field values]`. In an
-evaluated request, a large value can be a *splice* of the item's old value: `[prefix length, suffix length,
-the bytes between them, CRC-32 of the result]`.
+A *packed* effect is `[key, value, tag, expires_ms, field count, replaced, field names, field values]`. In a
+request that version 0.3 evaluated, a large value can be a *splice* of the item's old value: `[prefix length,
+suffix length, the bytes between them, CRC-32 of the result]`. Splices are only read.
 """
 
 from __future__ import annotations
@@ -19,8 +19,6 @@ from multiraft.ranges.model.limits import BYTES_MAX, DELETED_BYTES_MAX, TIME_MAX
 
 Packed = Sequence[Any]
 
-SPLICE_BYTES: Final = 1024
-"""Smaller values are always logged whole."""
 FIELD_ALLOWANCE: Final = 16
 FIELD_BYTES_MIN: Final = 8
 """A field's position, score or checksum does not count towards `BYTES_MAX`, down to this size."""
@@ -110,18 +108,11 @@ def check_effect_bytes(written: int, deleted: int) -> None:
         )
 
 
-def splice(old: bytes, new: bytes) -> list[Any]:
-    view, most = memoryview(new), min(len(old), len(new))
-    prefix = bisect_left(range(most), True, key=lambda n: not old.startswith(view[: n + 1]))
-    suffix = bisect_left(range(most - prefix), True, key=lambda n: not old.endswith(view[-n - 1 :]))
-    return [prefix, suffix, new[prefix : len(new) - suffix], crc32(new)]
-
-
-def unpack_spliced(packed: Packed, old: bytes) -> Effect | None:
-    """None if it is a splice of another value than `old`."""
+def unpack_spliced(packed: Packed, old: bytes) -> tuple[Effect, bool]:
+    """Splice `old`. Also returns whether that gives the value which the leader computed."""
     prefix, suffix, between, crc = packed[1]
-    value = b"".join((old[:prefix], between, old[len(old) - suffix :]))
-    return unpack((packed[0], value, *packed[2:])) if crc32(value) == crc else None
+    value = b"".join((old[:prefix], between, old[max(len(old) - suffix, 0) :]))
+    return unpack((packed[0], value, *packed[2:])), crc32(value) == crc
 
 
 class Layer:

@@ -1,0 +1,63 @@
+"""What a damaged leader logs never stops the healthy replicas."""
+
+from contextlib import closing
+from zlib import crc32
+
+import pytest
+import trio
+
+from multiraft import MultiraftError
+from multiraft.ranges.model import commands as c
+from multiraft.ranges.model.values import dumps
+from multiraft.types import Entry
+from tests.ranges.hosts import push
+from tests.ranges.replay import open_machines
+from tests.ranges.simulated_cluster import outcome_of, simulated
+from tests.ranges.test_functions import append
+
+VALUE = b"." * 2000
+HEAD_BYTES = {"kind": 0, "version": 8, "tag": 9, "birth": 17, "field count": 25, "value": 100}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", HEAD_BYTES)
+@simulated
+async def test_a_wrong_byte_on_the_leader_leaves_the_others_running_and_equal(fleet, part):
+    hosts = await fleet.start(3, functions=[append, push])
+    await fleet.place(1, *hosts)
+    await hosts[0].server.batch([(append, b"k", VALUE), (push, b"k", b"field")])
+    await trio.sleep(1)
+    leader = next(each for each in hosts if each.node.host.group(1).leader.address == each.address)
+    healthy = [each for each in hosts if each is not leader]
+    machine = leader.node.host.group(1).machine
+    machine.sync()
+    row = machine.keys.parts.of(b"k").keys + b"k"
+    stored = bytearray(leader.drive.rows.get(row))
+    stored[HEAD_BYTES[part]] ^= 2
+    leader.drive.rows.write({row: bytes(stored)})
+    for host in hosts:
+        for call in (append, push):
+            outcome = await outcome_of(host.server.call(call, b"k", b"more"))
+            assert not isinstance(outcome, Exception) or isinstance(outcome, MultiraftError)
+    leader.stop(power_lost=True)
+    await trio.sleep(5)
+    await healthy[0].server.put(b"other", b"1")
+    await trio.sleep(1)
+    one, other = ([*each.node.host.group(1).machine.canonical_state()] for each in healthy)
+    assert one == other
+    assert await healthy[1].server.get(b"other") == b"1"
+
+
+@pytest.mark.parametrize("own", [b"right", b"wrong"])
+@pytest.mark.parametrize("leaders", [b"right", b"wrong"])
+def test_a_splice_of_release_0_3_changes_each_replicas_own_value(tmp_path, own, leaders):
+    effect = [b"k", [5, len(VALUE), b"!", crc32(leaders + b"!" + VALUE)], 0, 0, 0, False, [], []]
+    body = c.evaluated_body(c.body_of([]), [[b"k", 1, True, 0]], dumps([None]), [effect], 2006)
+    log = [
+        c.Write(b"k", 0, b"1", [], [(b"k", own + VALUE)]),
+        c.Write(b"k", 0, b"2", [], [body], expected=c.Expected(2, 0, 1)),
+    ]
+    with closing(open_machines(tmp_path)) as machines:
+        machine = machines(1)
+        machine.apply([Entry(at, 1, c.encode(each, c.FORMAT_EFFECTS)) for at, each in enumerate(log, 1)])
+        assert machine.keys.load(b"k").value == own + b"!" + VALUE
