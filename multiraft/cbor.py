@@ -6,7 +6,7 @@ also builds as many objects as it is sent. Either lets a small input cost second
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NoReturn
 
 import cbor2
@@ -15,6 +15,8 @@ from multiraft.native import try_loads
 
 DEPTH_MAX: Final = 32
 ITEMS_MAX: Final = 1 << 20
+SET_TAG: Final = b"\xd9\x01\x02"
+_ARRAY: Final = 4
 
 
 class InvalidCBOR(cbor2.CBORDecodeError, ValueError):
@@ -68,6 +70,26 @@ def loads(
         )
     except (cbor2.CBORDecodeError, ValueError, TypeError, OverflowError, MemoryError) as error:
         raise InvalidCBOR(f"{error} ({error.__cause__})" if error.__cause__ else str(error)) from None
+
+
+def sort_sets(data: bytes) -> bytes:
+    """Reorder the sets in a value that this process has encoded, so that all processes get the same bytes.
+
+    Unlike canonical CBOR, it keeps the order of maps, which a caller can see.
+    """
+    if SET_TAG not in data:
+        return data
+    try:
+        return cbor2.dumps(cbor2.loads(data), encoders={set: _encode_set, frozenset: _encode_set})
+    except (cbor2.CBORError, ValueError, RecursionError):  # not every value survives a second encoding
+        return data
+
+
+def _encode_set(encoder: cbor2.CBOREncoder, value: Iterable[object]) -> None:
+    members = sorted(map(encoder.encode_to_bytes, value))
+    encoder.write(SET_TAG)
+    encoder.encode_length(_ARRAY, len(members))
+    encoder.write(b"".join(members))
 
 
 def unsigned(value: object) -> int:

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import attrs
 import cbor2
 
+from multiraft.cbor import sort_sets
 from multiraft.errors import IdempotencyError
 from multiraft.groups.contract import PromiseBroken, results_of
 from multiraft.interfaces import StateMachine
@@ -61,7 +62,7 @@ class KeyedEntry(Entry):
     def receipt(self, result: object) -> Receipt:
         encoded: bytes | str
         try:
-            encoded = cbor2.dumps(result)
+            encoded = sort_sets(cbor2.dumps(result))
         except (cbor2.CBOREncodeError, ValueError, RecursionError):
             encoded = f"of type {type(result).__name__}"
         token = self.token

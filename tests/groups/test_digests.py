@@ -53,6 +53,11 @@ def test_the_first_differing_keys_are_found(monkeypatch, limit):
         ("AABbba", None, "mismatch", "01", "234"),
         ("AAb", "2", "mismatch", "", "012"),
         ("AAV", None, "incomplete", "01", ""),
+        ("Ab", None, "mismatch", "", "01"),
+        ("Abb", None, "mismatch", "", "012"),
+        ("Aab", None, "mismatch", "0", "2"),
+        ("AABbb", None, "mismatch", "", "01234"),
+        ("Abb", "0", "mismatch", "0", "12"),
     ],
 )
 def test_only_a_majority_of_all_voters_or_the_operator_decides(states, keep, verdict, good, wrong):
@@ -67,6 +72,13 @@ def test_only_a_majority_of_all_voters_or_the_operator_decides(states, keep, ver
     kept = trusted(result.replicas, keep)
     names = ["".join(each.address for each in some) for some in (kept, suspects(result.replicas, kept))]
     assert [result.verdict, *names] == [verdict, good, wrong]
+
+
+def test_a_difference_under_an_outdated_version_is_no_mismatch():
+    answers = {Member(n + 1, str(n)): Answer(5, 1, [state]) for n, state in enumerate([b"A"] * 3 + [b"B"])}
+    assert compare(1, answers, 1).verdict == "mismatch"
+    assert compare(1, answers, 2).verdict == "incomplete"
+    assert compare(1, answers | {Member(5, "4"): Answer(5, 2, [b"C"])}, 1).verdict == "incomplete"
 
 
 def test_only_a_mismatch_needs_the_new_record_format():

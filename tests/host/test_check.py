@@ -1,6 +1,7 @@
 """The consistency check of plain state machines, on real hosts with manually placed groups."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import cbor2
 import pytest
@@ -97,6 +98,16 @@ async def test_a_faulty_hook_fails_only_the_check(tmp_path):
         assert not once
         with pytest.raises(GroupNotFound):
             await hosts[0].check_group(2)
+
+
+async def test_nothing_is_removed_unless_the_same_replicas_differ_twice(tmp_path):
+    async with three(tmp_path) as (hosts, groups):
+        # Each round after the first captures the state twice.
+        for group, states in zip(groups, ["xaaaa", "axxaa", "aaaxx"], strict=True):
+            group.machine.canonical_state = partial(next, iter([[each.encode()] for each in states]))
+        result = await hosts[0].check_group(1)
+        assert (result.verdict, result.removed) == ("mismatch", ())
+        assert "run the check again" in result.reason
 
 
 async def test_the_command_removes_the_minority_and_leaves_the_rest_to_the_operator(tmp_path, capsys):

@@ -14,12 +14,13 @@ import trio
 from multiraft import cbor
 from multiraft.errors import GroupNotFound, HostUnreachable, MultiraftError
 from multiraft.groups.checks import CHECK_PROTOCOL
+from multiraft.groups.contract import inner
 from multiraft.groups.digests import Key, differing_keys, uncommon_blocks
 from multiraft.groups.group import Group
 from multiraft.groups.meta import decode_members, encode_members
 from multiraft.host.calls import Calls
 from multiraft.host.check.replica import CALL, LEASE_S, NotChecked, ReplicaService
-from multiraft.host.check.verdict import Answer, compare, suspects, trusted
+from multiraft.host.check.verdict import Answer, compare, sides, suspects, trusted
 from multiraft.logs import get_logger
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.status import CheckResult, ReplicaCheck
@@ -84,11 +85,12 @@ class Checks:
     async def _run(self, group: Group, repair: bool, keep: str | None, pause_s: float) -> CheckResult:
         if (older := group.older_host(CHECK_PROTOCOL)) is not None:
             return CheckResult(group.id, "incomplete", reason=f"the host at {older} runs an older release")
-        confirming, failures = False, 0
+        mismatches: list[set[frozenset[Member]]] = []
+        failures = 0
         while True:
             round_ = _Round(self._calls, group, self._token(), pause_s)
             try:
-                result = await round_.compare(find_keys=confirming)
+                result = await round_.compare(find_keys=bool(mismatches))
             except MultiraftError as error:
                 failures += 1
                 if failures == ATTEMPTS or group.cut_off:
@@ -99,9 +101,13 @@ class Checks:
                 await round_.record([])
             if result.verdict != "mismatch":
                 return result
-            if confirming:
+            # Only the same difference twice in a row confirms which replicas are wrong.
+            if mismatches and mismatches[-1] == sides(result.replicas):
                 return await round_.resolve(result, repair, keep)
-            confirming = True
+            mismatches.append(sides(result.replicas))
+            if len(mismatches) == ATTEMPTS:
+                await round_.record(suspects(result.replicas, []))
+                return attrs.evolve(result, reason="other replicas differed each time; run the check again")
 
 
 class _Round:
@@ -142,8 +148,11 @@ class _Round:
                 hashed, late = await _gather(opened, partial(self._hash, None))
                 answers = {member: Answer(*each) for member, each in hashed.items()}
                 failed |= late
+                version = inner(group.machine).canonical_version
                 result = compare(
-                    group.id, {each: answers.get(each) or failed[each] for each in self._members}
+                    group.id,
+                    {each: answers.get(each) or failed[each] for each in self._members},
+                    version if type(version) is int else 0,
                 )
                 if find_keys and result.verdict == "mismatch":
                     result = attrs.evolve(result, keys=await self._find_keys(result, answers))
@@ -184,7 +193,7 @@ class _Round:
         unchecked = [each.member for each in result.replicas if each.digest is None and keep is not None]
         alive = [each.address for each in unchecked if self._calls.silent_s(each.address) < DEAD_S]
         if not good and keep is None:
-            reason = "no majority of the voters agrees; choose a state with `multiraft check --keep HOST`"
+            reason = "no majority of the replicas agrees; choose a state with `multiraft check --keep HOST`"
         elif not good:
             reason = f"{keep} has no checked replica of this group, or no voter agrees with it"
         elif not repair:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import cbor2
 
+from multiraft.cbor import sort_sets
 from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.model.outcomes import REPLAYED, REUSED, Rejected
 from multiraft.ranges.model.tokens import Token
@@ -51,13 +52,14 @@ def remember(keys: Keyspace, token: Token, results: bytes) -> None:
         for each in token.results:
             remember(keys, Token(*each), dumps([]))
         return
+    # Each replica has decoded these results, so their sets are in the order of its process.
+    elsewhere = _NONE if token.results is None else sort_sets(dumps(token.results))
     if not token.digest:
         assert keys.pending is not None
-        elsewhere = _NONE if token.results is None else dumps(token.results)
         keys.pending.own_clients().remember(token.key, token.issued_ms, (elsewhere, results))
         return
     keys.allocate_side()
-    record = cbor2.dumps((token.digest, token.issued_ms, dumps(token.results), results))
+    record = cbor2.dumps((token.digest, token.issued_ms, elsewhere, results))
     keys.state.writes[_row(keys, token.anchor, token.key)] = NUMBER.pack(token.expires_ms) + record
     keys.next_token_expiry = min(keys.next_token_expiry, token.expires_ms)
 
