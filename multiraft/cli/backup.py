@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import fcntl
 import io
 import os
 import shutil
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 import click
 
@@ -32,7 +34,15 @@ from multiraft.cli.host import for_each
 from multiraft.cli.output import print_json
 from multiraft.counts import count
 from multiraft.errors import ConfigError, SnapshotInvalid
-from multiraft.host.saved import first_lacking, has_group_snapshots, overlapping, range_files, why_incomplete
+from multiraft.host.saved import (
+    complete_groups,
+    first_lacking,
+    has_group_snapshots,
+    overlapping,
+    range_files,
+    saved_heads,
+    why_incomplete,
+)
 from multiraft.types import DIRECTORY
 
 MADE_FIRST_INDEX = 2
@@ -176,34 +186,61 @@ def verify(folder: Path, as_json: bool) -> int:
 
 
 def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
-    if not has_group_snapshots(folder):
-        for left in range_files(folder):  # by an interrupted consistent backup
-            left.unlink(missing_ok=True)
     try:
         folder.mkdir(0o700, parents=True, exist_ok=True)
+        descriptor = os.open(folder, os.O_RDONLY)
     except OSError as error:
         raise ConfigError("FOLDER", f"{folder}: {error.strerror}") from None
+    try:
+        # Wait for a consistent backup that is running: its files must not be taken for an interrupted one's.
+        with suppress(OSError):  # network file systems may not lock directories
+            fcntl.flock(descriptor, fcntl.LOCK_SH)
+        if read_manifest(folder) is not None:
+            return _keep(folder, as_json)
+        left = range_files(folder)
+        for file in () if has_group_snapshots(folder) else left:
+            file.unlink(missing_ok=True)
+        return _save_missing_groups(folder, timeout_s, api, as_json)
+    finally:
+        os.close(descriptor)
 
-    def save(group_id: int) -> str | None:
-        file = file_of(folder, group_id)
-        if file.exists():
+
+def _save_missing_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
+    def save(target: Path, group_id: int) -> str | None:
+        if file_of(folder, group_id).exists():
             return None
         taken = api.post(f"groups/{group_id}/snapshot", {"latest": True}, timeout_s)
-        _copy(Path(taken["path"]), file, api.place)
+        _copy(Path(taken["path"]), file_of(target, group_id), api.place)
         return "saved"
 
+    def save_all(target: Path) -> int:
+        status = for_each(ids, partial(save, target), as_json, nothing=_saved_before(folder))
+        if _ranges(api) != ranges or (not ranges and _divided(ids, api)):
+            raise HostRefused(
+                f"ranges split or merged during the backup: start again with another directory than {folder}"
+            )
+        return status
+
     # The directory describes the old cluster alone.
-    ids = [row["id"] for row in api.groups() if row["id"] != DIRECTORY]
-    ranges = _ranges(api)
+    rows = {row["id"]: row for row in api.groups() if row["id"] != DIRECTORY}
+    ids, ranges = [*rows], _ranges(api)
     all_keys = bool(ranges) and not api.get("cluster", "groups").get("sparse")
-    # Before the snapshots, so that an interrupted backup is recognised as incomplete.
-    if ids:
-        _extend_index(folder, ids, all_keys=all_keys)
-    status = for_each(ids, save, as_json, nothing=_saved_before(folder))
-    if _ranges(api) != ranges or (not ranges and _divided(ids, api)):
-        raise HostRefused(
-            f"ranges split or merged during the backup: start again with another directory than {folder}"
-        )
+    complete = complete_groups(folder)
+    if not complete:
+        # Before the snapshots, so that an interrupted backup is recognised as incomplete.
+        if ids:
+            _extend_index(folder, ids, all_keys=all_keys)
+        status = save_all(folder)
+    elif rows.keys() <= complete.keys():
+        status = save_all(folder)
+    else:
+        # The groups of another host may belong here, but nothing changes until they are known to fit.
+        try:
+            with TemporaryDirectory(prefix="adding-", dir=folder) as staging:
+                status = save_all(Path(staging))
+                _add_groups(folder, Path(staging), rows, api)
+        except OSError as error:
+            raise HostRefused(f"cannot add groups to {folder}: {error}") from None
     if ids and status == DONE:
         _check_keys(folder, "start again with another directory")
     missing = sum(not file_of(folder, group_id).exists() for group_id in ranges)
@@ -221,6 +258,47 @@ def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int
             "with another directory"
         )
     return DONE
+
+
+def _add_groups(folder: Path, staging: Path, rows: dict[int, Any], api: Api) -> None:
+    """Move snapshots into a complete backup, which is restorable after each step. Raises: HostRefused."""
+    added = {group: file for group in rows if (file := file_of(staging, group)).exists()}
+    if not added:
+        return
+    _extend_index(staging, [*added], all_keys=False)
+    saved = groups_in(folder)
+    if (reason := why_incomplete(staging) or _why_unfit(saved, added, rows, api)) is not None:
+        raise HostRefused(
+            f"{folder} already has a backup, and nothing was added to it: {reason}. Start again with another "
+            "directory"
+        )
+    for group, file in added.items():
+        file.rename(file_of(folder, group))
+    sync_directory(folder)  # the files must be durable before the index demands them
+    _extend_index(folder, [*saved, *added], all_keys=False)
+
+
+def _why_unfit(saved: dict[int, Path], added: dict[int, Path], rows: dict[int, Any], api: Api) -> str | None:
+    """Why the groups that a host has in `rows` cannot be restored together with those that were saved."""
+    if (twice := overlapping(saved | added)) is not None:
+        return f"groups {twice[0]} and {twice[1]} have some of the same keys"
+    old, new = saved_heads(saved), saved_heads(added)
+    # Groups without a key range show no overlap. A split changes the version of the group that is split.
+    may_be_split_off = any(
+        each.key_range is None and rows[group]["first_index"] > MADE_FIRST_INDEX
+        for group, (_, each) in new.items()
+    )
+    shared = sorted(old.keys() & rows.keys())
+    for group in shared:
+        (generation, membership), now = old[group], api.group(group)
+        if generation != now["generation"]:
+            return f"its group {group} is of another cluster, or from before a recovery"
+        if may_be_split_off and membership.version < now["version"]:
+            return f"group {group} may have split since it was saved"
+    have_keys = {all(each.key_range is not None for _, each in some.values()) for some in (old, new)}
+    if len(have_keys) > 1 and not shared:
+        return "a cluster cannot be restored together with groups that have no key range"
+    return None
 
 
 @click.command("restore")

@@ -17,6 +17,7 @@ from multiraft.backup import (
     INDEX,
     MANIFEST,
     SUFFIX,
+    BackupIndex,
     SavedRange,
     file_of,
     groups_in,
@@ -84,11 +85,34 @@ def range_files(folder: Path) -> list[Path]:
 
 def has_group_snapshots(folder: Path) -> bool:
     """Whether the directory has snapshots that were copied group by group."""
+    if os.path.exists(folder / INDEX):
+        return True
     files = [file for file in range_files(folder) if file.suffix == SUFFIX]
     for file in files:
         with suppress(MultiraftError, ValueError, OSError):
             return bool(Membership.decode(open_snapshot_file(_ReadOnly(), str(file)).snapshot.data).members)
-    return bool(files) or os.path.exists(folder / INDEX)
+    return bool(files)
+
+
+def complete_groups(folder: Path) -> dict[GroupId, Path]:
+    """The files of a per-group backup that lacks no group and no key; otherwise none. Only heads are read."""
+    try:
+        files = groups_in(folder)
+    except ConfigError:
+        return {}
+    index = read_index(folder) or BackupIndex(all_keys=True)
+    lacks = index.groups - files.keys() or (index.all_keys and first_lacking(files) is not None)
+    return {} if lacks else files
+
+
+def saved_heads(files: Mapping[GroupId, Path]) -> dict[GroupId, tuple[int, Membership]]:
+    """The generation and the membership of each group whose file has a readable head."""
+    found = {}
+    for group, file in files.items():
+        with suppress(MultiraftError, ValueError, OSError):
+            head = open_snapshot_file(_ReadOnly(), str(file))
+            found[group] = head.generation, Membership.decode(head.snapshot.data)
+    return found
 
 
 def why_incomplete(folder: Path, *, all_keys: bool = False) -> str | None:
@@ -170,10 +194,9 @@ def first_lacking(files: Mapping[GroupId, Path]) -> bytes | None:
 
 def _keys_of(files: Mapping[GroupId, Path]) -> list[tuple[KeyRange, GroupId]]:
     """What groups have that are for certain keys, in the order of these. Only the heads are read."""
-    found: list[tuple[KeyRange, GroupId]] = []
-    for group, file in files.items():
-        with suppress(MultiraftError, ValueError, OSError):
-            keys = Membership.decode(open_snapshot_file(_ReadOnly(), str(file)).snapshot.data).key_range
-            if keys is not None:
-                found.append((keys, group))
+    found = [
+        (each.key_range, group)
+        for group, (_, each) in saved_heads(files).items()
+        if each.key_range is not None
+    ]
     return sorted(found, key=lambda each: each[0].start)

@@ -1,6 +1,8 @@
 """The backup commands, and the program on their page."""
 
+import fcntl
 import json
+import os
 import re
 import subprocess
 import sys
@@ -10,11 +12,12 @@ import httpx
 import pytest
 import trio
 
-from multiraft import ConfigError, Host, HostConfig, StorageFull
-from multiraft.cli import main
+from multiraft import ConfigError, Host, HostConfig, Member, StorageFull
+from multiraft.cli import backup, main
 from multiraft.cluster import ClusterConfig
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import open_database
+from tests.api.programs import Accounts, change, open_hosts
 
 pytestmark = pytest.mark.slow
 
@@ -108,3 +111,85 @@ async def test_every_bad_file_is_named(tmp_path, capsys, options):
         capsys.readouterr()
         assert await cli("restore", folder, "--host", served.http) == 1
     assert {*re.findall(r"(\d)\.snap", capsys.readouterr().err)} == {*"1245"}
+
+
+def contents(folder):
+    return {each.name: each.read_bytes() for each in folder.iterdir()}
+
+
+def plain_hosts(folder, names):
+    return open_hosts(folder, names, machines=lambda _: Accounts(), http="127.0.0.1:0")
+
+
+async def create(host, group_id):
+    group = await host.create_group(group_id, [Member(1, host.address)])
+    await group.propose(change(ann=1, zoe=2))
+    return group
+
+
+async def test_no_later_backup_changes_a_complete_one(tmp_path):
+    folders = _, old, full, more = [tmp_path / name for name in ("indexed", "old", "full", "more")]
+    async with (
+        open_kv(host_config(tmp_path / "one")) as one,
+        open_kv(host_config(tmp_path / "other"), groups=3) as other,
+        plain_hosts(tmp_path, "a") as (plain,),
+    ):
+        await create(plain, 7)
+        for folder, options in zip(folders, [["--per-group"]] * 2 + [[], ["--base", full]], strict=True):
+            assert await cli("backup", folder, *options, "--host", one.http) == 0
+        (old / "groups.json").unlink()
+        before = [*map(contents, folders)]
+        assert await cli("split", 1, "--at", "m", "--id", 2, "--host", one.http) == 0
+        for folder in folders:
+            for address in (one.http, other.http, plain.http_address):
+                for options in ([], ["--per-group"], ["--base", full]):
+                    status = await cli("backup", folder, *options, "--host", address)
+                    assert (status == 0) == (folder in (full, more) and "--base" not in options)
+            with pytest.raises(ConfigError, match="already has a backup"):
+                await one.db.backup(folder)
+        assert [*map(contents, folders)] == before
+
+
+async def test_a_complete_backup_gains_only_whole_groups_that_fit(tmp_path, monkeypatch, capsys):
+    folder = tmp_path / "backup"
+    async with plain_hosts(tmp_path, "ab") as (a, b):
+        group, _ = await create(a, 5), await create(b, 6)
+        assert await cli("backup", folder, "--host", a.http_address) == 0
+        before, real = contents(folder), backup._copy
+        for copy in (
+            lambda _, *rest: real(tmp_path / "on another machine", *rest),
+            lambda source, file, _: file.write_bytes(source.read_bytes()[:-9]),
+        ):
+            monkeypatch.setattr(backup, "_copy", copy)
+            assert await cli("backup", folder, "--host", b.http_address) == 1
+            assert contents(folder) == before
+        monkeypatch.undo()
+        assert await cli("backup", folder, "--host", b.http_address) == 0
+        await group.split(b"m")
+        assert await cli("backup", folder, "--host", a.http_address) == 1
+        assert "group 5 may have split" in capsys.readouterr().err
+    assert sorted(contents(folder)) == ["5.snap", "6.snap", "groups.json"]
+    (folder / "6.snap").unlink()
+    assert await cli("verify", folder) == 1
+
+
+async def test_a_per_group_backup_waits_for_a_consistent_one_in_its_directory(tmp_path, monkeypatch):
+    folder, real = tmp_path / "backup", fcntl.flock
+    async with open_kv(host_config(tmp_path / "a")) as served:
+        await served.db.backup(folder)
+        before = contents(folder)
+        # As just before its end: it holds the lock, and only the manifest is missing.
+        (folder / "manifest.json").unlink()
+        fcntl.flock(running := os.open(folder, os.O_RDONLY), fcntl.LOCK_EX)
+
+        def finish_when_waited_for(descriptor, operation):
+            monkeypatch.undo()
+            with pytest.raises(BlockingIOError):
+                real(descriptor, operation | fcntl.LOCK_NB)
+            (folder / "manifest.json").write_bytes(before["manifest.json"])
+            os.close(running)
+            real(descriptor, operation)
+
+        monkeypatch.setattr(fcntl, "flock", finish_when_waited_for)
+        assert await cli("backup", folder, "--per-group", "--host", served.http) == 0
+        assert contents(folder) == before
