@@ -9,6 +9,7 @@ import trio
 from multiraft import MultiraftError
 from multiraft.ranges.model import commands as c
 from multiraft.ranges.model.values import dumps
+from multiraft.ranges.state.rows import EXPIRES
 from multiraft.types import Entry
 from tests.ranges.hosts import push
 from tests.ranges.replay import open_machines
@@ -19,6 +20,19 @@ VALUE = b"." * 2000
 HEAD_BYTES = {"kind": 0, "version": 8, "tag": 9, "birth": 17, "field count": 25, "value": 100}
 
 
+def leader_of(hosts):
+    return next(each for each in hosts if each.node.host.group(1).leader.address == each.address)
+
+
+def damage(host, at, bits):
+    machine = host.node.host.group(1).machine
+    machine.sync()
+    row = machine.keys.parts.of(b"k").keys + b"k"
+    stored = bytearray(host.drive.rows.get(row))
+    stored[at] ^= bits
+    host.drive.rows.write({row: bytes(stored)})
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("part", HEAD_BYTES)
 @simulated
@@ -27,14 +41,9 @@ async def test_a_wrong_byte_on_the_leader_leaves_the_others_running_and_equal(fl
     await fleet.place(1, *hosts)
     await hosts[0].server.batch([(append, b"k", VALUE), (push, b"k", b"field")])
     await trio.sleep(1)
-    leader = next(each for each in hosts if each.node.host.group(1).leader.address == each.address)
+    leader = leader_of(hosts)
     healthy = [each for each in hosts if each is not leader]
-    machine = leader.node.host.group(1).machine
-    machine.sync()
-    row = machine.keys.parts.of(b"k").keys + b"k"
-    stored = bytearray(leader.drive.rows.get(row))
-    stored[HEAD_BYTES[part]] ^= 2
-    leader.drive.rows.write({row: bytes(stored)})
+    damage(leader, HEAD_BYTES[part], 2)
     for host in hosts:
         for call in (append, push):
             outcome = await outcome_of(host.server.call(call, b"k", b"more"))
@@ -46,6 +55,21 @@ async def test_a_wrong_byte_on_the_leader_leaves_the_others_running_and_equal(fl
     one, other = ([*each.node.host.group(1).machine.canonical_state()] for each in healthy)
     assert one == other
     assert await healthy[1].server.get(b"other") == b"1"
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_row_that_cannot_be_read_stops_its_own_replica_and_is_not_sent(fleet):
+    *hosts, new = await fleet.start(4)
+    await fleet.place(1, *hosts)
+    await hosts[0].server.put(b"k", b"1")
+    await trio.sleep(1)
+    leader = leader_of(hosts)
+    damage(leader, 0, EXPIRES)
+    await hosts[0].node.move(1, [each.address for each in (*hosts, new)])
+    await trio.sleep(30)
+    assert "damaged" in str(leader.node.host.groups[1].failed)
+    assert new.node.host.group(1).machine.keys.load(b"k").value == b"1"
 
 
 @pytest.mark.parametrize("own", [b"right", b"wrong"])

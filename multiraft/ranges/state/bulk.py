@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
+import struct
 from typing import Any, Final
 from zlib import crc32
 
-from multiraft.ranges.state.rows import EXPIRES, NUMBER, SUM_BYTES, Block, Record, Space
+from multiraft.ranges.state.rows import (
+    EXPIRES,
+    HEAD_BYTES,
+    NUMBER,
+    STRING,
+    SUM_BYTES,
+    Block,
+    Head,
+    Record,
+    Space,
+)
 
 BLOCK_BYTES: Final = 256 << 10
 BLOCK_ROWS: Final = 1024
@@ -26,6 +37,19 @@ def read_block(iterator: Any) -> Block:
         room -= len(row) + len(data)
         advance()
     return rows, values
+
+
+def check_items(rows: list[bytes], values: list[bytes]) -> None:
+    """Raise `ValueError` if a block has an item that cannot be decoded."""
+    plain, head_bytes = STRING, HEAD_BYTES
+    for at, row in enumerate(rows):
+        data = values[at]
+        is_item = len(row) > 1 and row.startswith(b"k")  # the bootstrap record has no head
+        if is_item and (len(data) < head_bytes or data[0] != plain):
+            try:
+                Head.decode(data)
+            except (struct.error, IndexError):
+                raise ValueError(f"this replica's row of key {row[1:]!r:.100} is damaged") from None
 
 
 def index_rows(space: Space, rows: list[bytes], values: list[bytes]) -> list[bytes]:

@@ -27,7 +27,7 @@ import cbor2
 
 from multiraft import cbor
 from multiraft.errors import LaterVersion, SnapshotInvalid
-from multiraft.ranges.state.bulk import BLOCK_BYTES, BLOCK_ROWS
+from multiraft.ranges.state.bulk import BLOCK_BYTES, BLOCK_ROWS, check_items
 from multiraft.ranges.state.rows import NUMBER, STANDING, Block, Row
 from multiraft.types import Index
 
@@ -78,6 +78,7 @@ def write_stream(
     yield stream_header(standing, receipts=receipts, switched=switched)
     total = 0
     for rows, values in blocks:
+        check_items(rows, values)  # better to stop this replica than the healthy one that would receive it
         flat = rows + values
         flat[::2], flat[1::2] = rows, values
         total += len(rows)
