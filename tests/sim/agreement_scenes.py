@@ -37,6 +37,24 @@ def a_lease_ends_when_members_with_shorter_timers_may_vote() -> None:
     stage.finish_reads()
 
 
+def a_commit_may_be_on_its_way_for_as_long_as_the_session_lasts() -> None:
+    """A tells B of a commit and rests. Their session has B's election timeout, which is ten times A's."""
+    stage = Stage(**SHORT)
+    a, b, _ = stage.cast()
+    stage.restart(b, election_ticks=50)
+    stage.run(1.0)
+    stage.until(stage.at_rest)
+    leader, follower = stage.group(a), stage.group(b)
+    stage.write(a)
+    stage.until(lambda: leader.raft.progress[follower.member_id].match == leader.raft.last_index)
+    stage.part(a, b)
+    stage.run(6 * stage.election_s)
+    assert not leader.awake
+    assert follower.raft.committed < leader.raft.committed
+    stage.let_go((a, b), (b, a))
+    stage.until(lambda: follower.raft.committed == leader.raft.committed, 0.1)
+
+
 def _restarted_behind_a_lease(times: int, **settings: Any) -> None:
     stage = Stage(**LEASING)
     a, b, c = stage.cast()
@@ -108,6 +126,7 @@ SCENES |= {
     scene.__name__: scene
     for scene in (
         a_lease_ends_when_members_with_shorter_timers_may_vote,
+        a_commit_may_be_on_its_way_for_as_long_as_the_session_lasts,
         a_restart_with_shorter_timers_takes_no_promise_back,
         a_restart_without_leases_takes_no_promise_back,
         two_restarts_take_no_promise_back,

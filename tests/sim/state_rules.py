@@ -130,7 +130,10 @@ def who_rests_has_told_all(host: SimHost, group: Group, history: GroupHistory) -
         if there is None or there.member_id != member or there.raft.committed >= committed:
             continue
         attachment = cast("Attachment | None", progress.attachment)
-        if attachment is not None and not attachment.session.over and place.serves:
+        if attachment is None or attachment.session.over or not place.serves:
+            continue
+        # A session has the longer of the two hosts' election timeouts, and a beat must go unanswered first.
+        if group.host.ticks - group.state_since >= 2 * attachment.session.patience_ticks:
             raise Violation(
                 f"{host.name}: the leader of group {group.id} rests at commit {committed}, and {member} "
                 f"knows of {there.raft.committed}"
