@@ -23,7 +23,7 @@ from multiraft.ranges.model.errors import TRACEBACK, Abort
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.item import Item, OverLimit
 from multiraft.ranges.model.outcomes import ABORTED, FAILED, SLOW, Rejected
-from multiraft.ranges.model.values import SCALARS, copied, dumps
+from multiraft.ranges.model.values import SCALARS, copied, dumps, unshared
 
 TURN_S: Final = 0.05
 """Time for functions in one turn of the event loop."""
@@ -90,6 +90,8 @@ class Runner:
         usage.calls += 1
         try:
             try:
+                if arguments:  # the function may change them, and the request may run or be sent again
+                    arguments = unshared(arguments)
                 if watchdog is None:
                     result = function.run(item, *arguments)
                 else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from io import BytesIO
 from typing import Any, Final
 
@@ -13,6 +14,7 @@ from multiraft.native import try_dumps, try_loads
 REFUSED_TAG: Final = 25501
 SCALARS: Final = frozenset({bytes, int, bool, float, type(None)})
 """Types that come back from CBOR unchanged, whatever the value."""
+_IMMUTABLE: Final = SCALARS | {str}
 
 
 @attrs.frozen
@@ -55,6 +57,18 @@ def copied(value: object) -> Any:
     if b"\xd8\x1d" in data:  # tag 29, a reference, can decode to a cycle that cannot be encoded again
         dumps(wrapped)
     return wrapped[0][0][0][0][0][0]
+
+
+def unshared(value: Any) -> Any:
+    """Return a decoded value with copies of all its mutable parts. It is cheaper than `copied`."""
+    kind = type(value)
+    if kind is list:
+        return value.copy() if _IMMUTABLE.issuperset(map(type, value)) else [*map(unshared, value)]
+    if kind is dict:
+        return dict(zip(value, map(unshared, value.values()), strict=True))
+    if kind is set:
+        return value.copy()
+    return deepcopy(value) if hasattr(value, "__dict__") else value  # such as a MIME message
 
 
 def _encode(encoder: cbor2.CBOREncoder, value: object) -> None:

@@ -34,7 +34,7 @@ from multiraft.ranges.model.legacy import LOCKED, OPERATIONS, READS, TWO_GROUPS,
 from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.model.outcomes import BARRED, Rejected
 from multiraft.ranges.model.spans import lower
-from multiraft.ranges.model.values import Refused, copied
+from multiraft.ranges.model.values import Refused, copied, unshared
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.request import Read, Request
 from multiraft.ranges.state.rows import HASH, SUM_BYTES
@@ -178,7 +178,8 @@ class LegacyClient:
         now, functions = self._router.host.now_ms(), self._peers.functions
         items = {key: _item(key, now, each) for key, each in zip(_keys(request), found, strict=True)}
         return [
-            _result(call, copied(functions[call[0]].run(items[call[1]], *call[2:]))) for call in request.calls
+            _result(call, copied(functions[call[0]].run(items[call[1]], *map(unshared, call[2:]))))
+            for call in request.calls
         ]
 
     async def ask(self, operation: Call, *, stale: bool) -> Any:

@@ -15,7 +15,6 @@ from multiraft.ranges.model.effects import Layer
 from multiraft.ranges.model.functions import EFFECT, GET, PUT, VERSION
 from multiraft.ranges.model.outcomes import AGAIN, Rejected, error_of
 from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.model.values import copied
 from multiraft.ranges.requests.previews import Preview, Previewed, grown, preview_items
 from multiraft.ranges.requests.replica import INLINE_FIELDS
 from multiraft.ranges.requests.request import Request
@@ -160,10 +159,6 @@ class Rider(HostTransaction):
             items[key] = own[key].cover(item) if key in own else item
         if time is None:
             raise Restart("an item has expired")
-        try:  # a function may change its arguments, which the next attempt needs
-            calls = [[*map(copied, call)] for call in calls]
-        except TypeError as error:
-            raise Restart(str(error)) from None
         try:
             previewed = preview_items(
                 machines.functions, calls, items, time, keys, INLINE_FIELDS, machines.runner

@@ -23,7 +23,7 @@ from multiraft.ranges.model.outcomes import AGAIN, error_of
 from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.timing import Window
-from multiraft.ranges.model.values import dumps
+from multiraft.ranges.model.values import dumps, unshared
 from multiraft.ranges.requests.previews import Preview, Previewed, preview_ranges
 from multiraft.ranges.requests.request import (
     OVERHEAD_BYTES,
@@ -332,7 +332,7 @@ class Copy:
 
     def preview(self, function: AnyFunction, now_ms: int, *args: Any) -> Any:
         tx, key, item = self._tx, self._key, self._layer.cover(Item(self._key, now_ms))
-        expires_ms, result = item.expires_ms, function(item, *args)
+        expires_ms, result = item.expires_ms, function(item, *map(unshared, args))
         if function.read_only:
             return result
         if item._writes and (
