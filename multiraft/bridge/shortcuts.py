@@ -35,13 +35,12 @@ def _submit(waiter: Waiter, db: Database, call: Call, write: bool) -> bool:
 
 
 def get(waiter: Waiter, db: Database, key: bytes) -> bool:
-    check_key(key)
+    key = check_key(key)
     return _submit(waiter, db, (GET, key), False)
 
 
 def put(waiter: Waiter, db: Database, key: bytes, value: bytes) -> bool:
-    check_key(key)
-    check_bytes(value, "a value")
+    key, value = check_key(key), check_bytes(value, "a value")
     return _submit(waiter, db, (PUT, key, value), True)
 
 

@@ -27,8 +27,8 @@ from multiraft.ranges.model.item import Item, Pair
 from multiraft.ranges.model.limits import check_bytes, check_key, checked_keys
 from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.tokens import IdempotencyKey, digest_of
-from multiraft.ranges.requests.request import Invocation, Request, Seen, check_key_count, check_seen
-from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, check_span
+from multiraft.ranges.requests.request import Invocation, Request, Seen, check_key_count, checked_seen
+from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, checked_span
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.state.rows import SUMS
 from multiraft.ranges.transactions.transaction import Transaction
@@ -94,7 +94,7 @@ class Database:
 
     async def get(self, key: bytes, *, stale: bool = False) -> bytes | None:
         """Return a key's value, or None. The read is linearizable; with `stale`, the nearest replica's."""
-        check_key(key)
+        key = check_key(key)
         value: bytes | None = (await self._backend.read((GET, key), stale))[0]
         return value
 
@@ -112,9 +112,8 @@ class Database:
         Raises:
             WatchConflict: A key in `watch` has changed.
         """
-        check_key(key)
-        check_bytes(value, "a value")
-        seen = _checked(watch) if watch else ()
+        key, value = check_key(key), check_bytes(value, "a value")
+        seen = checked_seen(watch) if watch else ()
         if ttl is None:
             await self._backend.request([(PUT, key, value)], seen, idempotency_key)
         else:
@@ -124,8 +123,8 @@ class Database:
         self, key: bytes, *, watch: Sequence[Seen] = (), idempotency_key: IdempotencyKey | None = None
     ) -> None:
         """Delete an item, if it exists. `watch` is as for `put`."""
-        check_key(key)
-        await self._backend.request([(PUT, key, None)], _checked(watch), idempotency_key)
+        key = check_key(key)
+        await self._backend.request([(PUT, key, None)], checked_seen(watch), idempotency_key)
 
     async def insert(
         self,
@@ -137,10 +136,9 @@ class Database:
         idempotency_key: IdempotencyKey | None = None,
     ) -> bool:
         """`put` unless the key exists. Returns whether it did."""
-        check_key(key)
-        check_bytes(value, "a value")
+        key, value = check_key(key), check_bytes(value, "a value")
         call = INSERT, key, value, 0 if ttl is None else ttl_ms(ttl)
-        return bool(await self._standard("insert()", call, _checked(watch), idempotency_key))
+        return bool(await self._standard("insert()", call, checked_seen(watch), idempotency_key))
 
     async def add(
         self,
@@ -155,9 +153,9 @@ class Database:
         Raises:
             FunctionFailed: The value or the total is not a signed 64-bit integer. A missing key counts as 0.
         """
-        check_key(key)
+        key = check_key(key)
         call = ADD, key, checked_amount(amount)
-        return int(await self._standard("add()", call, _checked(watch), idempotency_key))
+        return int(await self._standard("add()", call, checked_seen(watch), idempotency_key))
 
     async def _standard(self, what: str, call: Call, seen: Sequence[Seen], key: IdempotencyKey | None) -> Any:
         await self._backend.require_current(what)
@@ -233,8 +231,7 @@ class Database:
             TransactionTooLarge: It has more than 10,000 keys or 8 MiB.
             Abort, FunctionFailed, UnknownFunction: As for `call`. No call is applied.
         """
-        made, seen = [*map(self._catalog.make_call, calls)], [*watch]
-        check_seen(seen)
+        made, seen = [*map(self._catalog.make_call, calls)], checked_seen(watch)
         if not made and not seen:
             await self._backend.checkpoint()
             return []
@@ -262,13 +259,12 @@ class Database:
 
     async def watch(self, key: bytes) -> Seen:
         """Return a key's current version, for `batch(watch=...)` and `wait`."""
-        check_key(key)
+        key = check_key(key)
         return Seen.of(key, (await self._backend.read((VERSION, key), False))[0])
 
     async def wait(self, seen: Iterable[Seen]) -> None:
         """Return once one of the keys has another version than `watch` found."""
-        seen = [*seen]
-        check_seen(seen)
+        seen = checked_seen(seen)
         if not seen:
             raise ValueError("wait() needs at least one result of watch()")
         await self._backend.wait(seen)
@@ -298,7 +294,7 @@ class Database:
         def read(start: bytes, end: bytes | None, count: int) -> Awaitable[Page]:
             return self._backend.scan_page(start, end, count, PAGE_BYTES, None, False, reverse=bool(reverse))
 
-        return Scan(read, check_span(start, end, limit), end, reverse, limit)
+        return Scan(read, *checked_span(start, end, limit), reverse, limit)
 
     async def delete_range(self, start: bytes, end: bytes | None) -> int:
         """Delete any number of keys with `start <= key < end`, and return how many. It is not atomic.
@@ -306,7 +302,7 @@ class Database:
         Raises:
             OutcomeUnknown: Some may remain.
         """
-        return await Bulk(self._backend).delete(check_span(start, end), end)
+        return await Bulk(self._backend).delete(*checked_span(start, end))
 
     def snapshot(self, start: bytes = b"", end: bytes | None = None, pause_s: float = 2) -> Snapshot:
         """Return a context manager for reading `start <= key < end` as of one moment, without a size limit.
@@ -333,7 +329,7 @@ class Database:
 
         The scan is over when `page.end == end`. A page can exceed `max_bytes` only with a single item.
         """
-        start = check_span(start, end, limit)
+        start, end = checked_span(start, end, limit)
         if not limit or (end is not None and end <= start):
             return Page([], start if end is None or start < end else end, 0)
         return await self._backend.scan_page(start, end, limit, max_bytes, tag, stale)
@@ -371,7 +367,7 @@ class Database:
         Raises:
             OutcomeUnknown: It may be set for only a part of the span. Call it again.
         """
-        await self._backend.retain_changes(check_span(start, end), end, seconds)
+        await self._backend.retain_changes(*checked_span(start, end), seconds)
 
     def changes(
         self, start: bytes = b"", end: bytes | None = None, *, after: bytes | None = None, follow: bool = True
@@ -388,7 +384,7 @@ class Database:
             Compacted: Changes after the cursor are gone, or it is from another cluster.
             ValueError: The span is not retained, or `after` is not a cursor that covers it.
         """
-        return self._backend.changes(check_span(start, end), end, after, follow)
+        return self._backend.changes(*checked_span(start, end), after, follow)
 
     async def backup(
         self,
@@ -478,9 +474,9 @@ class Pipeline:
 
     def put(self, key: bytes, value: bytes | None, waiter: Waiter) -> None:
         """Like `Database.put`; None deletes. It is cheaper than a function call."""
-        check_key(key)
+        key = check_key(key)
         if type(value) is not bytes and value is not None:
-            check_bytes(value, "a value")
+            value = check_bytes(value, "a value")
         self._sender.submit(Request(((PUT, key, value),), True, waiter), self._order)
 
     def put_many(
@@ -493,22 +489,20 @@ class Pipeline:
         """`put` for one or more keys, atomically and within the limits of a batch."""
         if not writes:
             raise ValueError("put_many() needs at least one write")
-        for key, value in writes:
-            check_key(key)
-            if value is not None:
-                check_bytes(value, "a value")
-        sender, calls, token = self._sender, [(PUT, *each) for each in writes], None
+        calls = [
+            (PUT, check_key(key), None if value is None else check_bytes(value, "a value"))
+            for key, value in writes
+        ]
+        sender, token = self._sender, None
         if idempotency_key is not None:
-            token = token_for(sender, idempotency_key, writes[0][0], calls)
+            token = token_for(sender, idempotency_key, calls[0][1], calls)
         sender.submit(Request(calls, True, waiter, (), token), self._order)
 
     def batch(self, calls: Iterable[Invocation], waiter: Waiter, *, watch: Sequence[Seen] = ()) -> None:
         """Like `Database.batch`, with at least one call or watched key."""
         peers = self._sender.peers
-        made, watch = [*map(peers.make_call, calls)], tuple(watch)
-        if watch:
-            check_seen(watch)
-        self._sender.submit(Request(made, peers.writes(made), waiter, watch), self._order)
+        made, seen = [*map(peers.make_call, calls)], checked_seen(watch) if watch else ()
+        self._sender.submit(Request(made, peers.writes(made), waiter, seen), self._order)
 
     def chain(self, key: bytes) -> bool:
         """Order the next request, for `key`, after all unfinished ones, whatever their keys.
@@ -524,9 +518,3 @@ class Pipeline:
     def resume(self) -> None:
         """End a `pause`, if there is one."""
         self._sender.batcher.resume(self._order)
-
-
-def _checked(watch: Iterable[Seen]) -> list[Seen]:
-    seen = [*watch]
-    check_seen(seen)
-    return seen

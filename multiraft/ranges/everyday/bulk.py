@@ -36,8 +36,7 @@ class _Filling:
 
     def add(self, key: bytes, value: bytes) -> bool:
         """Returns whether the window is full."""
-        check_key(key)
-        check_bytes(value, "a value")
+        key, value = check_key(key), check_bytes(value, "a value")
         self._pairs[key] = value
         self._count += 1
         self._size += len(key) + len(value)

@@ -41,7 +41,7 @@ class Lock(Lease):
     token: int
 
     def __init__(self, backend: Backend, key: bytes, ttl: float) -> None:
-        check_key(key)
+        key = check_key(key)
         if len(key + LEASE) > KEY_BYTES_MAX:
             raise ValueError(f"a lock's key can have at most {KEY_BYTES_MAX - len(LEASE)} bytes")
         self._key, self._lease, self._ttl_ms = key, key + LEASE, ttl_ms(ttl)

@@ -25,28 +25,30 @@ FIRST_KEY: Final = b"\0"
 """The lowest key. The empty key is reserved for the bootstrap record."""
 
 
-def check_key(key: bytes) -> None:
-    """Raise `TypeError` or `ValueError` unless `key` is 1 to 4,096 bytes."""
-    if not isinstance(key, bytes):
-        raise TypeError(f"a key must be bytes, not {type(key).__name__}")
+def check_key(key: bytes) -> bytes:
+    """Return `key` as plain `bytes`. Raise `TypeError` or `ValueError` unless it is 1 to 4,096 bytes."""
+    if type(key) is not bytes:
+        key = check_bytes(key, "a key")
     if not key:
         raise ValueError("the key is empty")
     if len(key) > KEY_BYTES_MAX:
         raise ValueError(f"the key has {len(key)} bytes; at most {KEY_BYTES_MAX} are allowed")
+    return key
 
 
-def check_bytes(value: bytes, what: str) -> None:
+def check_bytes(value: bytes, what: str) -> bytes:
+    """Return it as plain `bytes`. The protocol tells keys from spans by exact type, which a subclass lacks."""
+    if type(value) is bytes:
+        return value
     if not isinstance(value, bytes):
         raise TypeError(f"{what} must be bytes, not {type(value).__name__}")
+    return memoryview(value).tobytes()
 
 
 def checked_keys(keys: Iterable[bytes]) -> list[bytes]:
     if isinstance(cast("object", keys), (bytes, str)):
         raise TypeError("expected several keys, such as a list, not one")
-    keys = [*keys]
-    for key in keys:
-        check_key(key)
-    return keys
+    return [*map(check_key, keys)]
 
 
 def key_before(end: bytes | None) -> bytes:

@@ -17,6 +17,7 @@ from uuid import UUID
 import attrs
 import cbor2
 
+from multiraft.ranges.model.limits import check_bytes
 from multiraft.ranges.model.values import dumps, loads
 
 IdempotencyKey = bytes | str | UUID
@@ -63,7 +64,7 @@ def make_token(
     """Without an `anchor`, the key's own hash is the anchor. Raises: TypeError, ValueError."""
     if not isinstance(key, (bytes, str, UUID)):
         raise TypeError(f"an idempotency key must be bytes, a string or a UUID, not {type(key).__name__}")
-    raw = key if isinstance(key, bytes) else str(key).encode()
+    raw = check_bytes(key, "a key") if isinstance(key, bytes) else str(key).encode()
     if not 0 < len(raw) <= KEY_BYTES_MAX:
         raise ValueError(f"an idempotency key must have 1 to {KEY_BYTES_MAX} bytes, not {len(raw)}")
     text = raw.hex().encode() if len(raw) == 16 else raw

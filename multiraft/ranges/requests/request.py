@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
@@ -156,11 +156,15 @@ def check_size(size: int, limit: int = BYTES_MAX) -> None:
         raise TransactionTooLarge(f"a transaction can write at most {limit} bytes")
 
 
-def check_seen(seen: Sequence[Seen]) -> None:
+def checked_seen(seen: Iterable[Seen]) -> list[Seen]:
+    """Return watches with plain `bytes` and `int`, as replicas accept them."""
+    checked = []
     for each in seen:
         if not (isinstance(each, Seen) and all(isinstance(number, int) for number in each.encode()[1:])):
             raise TypeError(f"expected a result of watch(), not {each!r:.80}")
-        check_key(each.key)
+        mark = None if each.version or each.mark is None else int(each.mark)
+        checked.append(Seen(check_key(each.key), int(each.version), mark))
+    return checked
 
 
 def make_call(

@@ -35,14 +35,17 @@ class Page(NamedTuple):
     mark: int
 
 
-def check_span(start: bytes, end: bytes | None, limit: int | None = None) -> bytes:
-    """Check a scan's arguments, and return the first key that it can find."""
-    check_bytes(start, "start")
-    if end is not None:
-        check_bytes(end, "end")
+def checked_span(start: bytes, end: bytes | None, limit: int | None = None) -> Span:
+    """Check a scan's arguments, and return the first key that it can find, and its end."""
+    start, end = check_bytes(start, "start"), None if end is None else check_bytes(end, "end")
     if limit is not None and (type(limit) is not int or limit < 0):
         raise ValueError(f"limit must be a non-negative integer, not {limit!r}")
-    return start or FIRST_KEY
+    return start or FIRST_KEY, end
+
+
+def check_span(start: bytes, end: bytes | None, limit: int | None = None) -> bytes:
+    """The start of `checked_span`, for a span that is encoded before it is used."""
+    return checked_span(start, end, limit)[0]
 
 
 def rest_of(span: Span, page: Page, reverse: bool) -> Span | None:

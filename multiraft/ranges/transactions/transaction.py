@@ -32,10 +32,10 @@ from multiraft.ranges.requests.request import (
     Seen,
     SeenSpan,
     check_key_count,
-    check_seen,
+    checked_seen,
     check_size,
 )
-from multiraft.ranges.requests.scans import Page, check_span, read_page, rest_of
+from multiraft.ranges.requests.scans import Page, checked_span, read_page, rest_of
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Attempt
 from multiraft.ranges.transactions.reads import read_ranges
@@ -95,7 +95,7 @@ class Transaction(ABC):
         Raises:
             ValueError: The key has a buffered `call`.
         """
-        check_key(key)
+        key = check_key(key)
         if key in self._written:
             await self._checkpoint()
             return self._writes.value(key)
@@ -118,7 +118,7 @@ class Transaction(ABC):
         Raises:
             ValueError: A key in the span has a buffered `call`.
         """
-        start = check_span(start, end, limit)
+        start, end = checked_span(start, end, limit)
         self._use(())
         if reverse:
             self._check_current("a reverse scan")
@@ -135,7 +135,7 @@ class Transaction(ABC):
 
     async def insert(self, key: bytes, value: bytes, *, ttl: float | None = None) -> bool:
         """`put` unless the key exists. Returns whether it did, so it counts as a read."""
-        check_bytes(value, "a value")
+        value = check_bytes(value, "a value")
         self._check_current("insert()")
         return bool(await self.preview(STANDARD[INSERT], key, value, 0 if ttl is None else ttl_ms(ttl)))
 
@@ -160,7 +160,7 @@ class Transaction(ABC):
         call = self._catalog.make_call((function, key, *args))
         if self._catalog.writes([call]):
             raise ValueError(f"function {call[0]!r} is not read_only; use call() or preview()")
-        if key in self._written:
+        if call[1] in self._written:
             raise ValueError(f"key {key!r} was written in this transaction; use preview()")
         result: R = (await self._run([call]))[0]
         return result
@@ -237,7 +237,7 @@ class Transaction(ABC):
 
     async def check(self, seen: Sequence[Seen]) -> None:
         """Raise `WatchConflict` if a key has changed since `Database.watch`. Counts as a read of the keys."""
-        check_seen(seen)
+        seen = checked_seen(seen)
         versions = await self._run([(VERSION, each.key, *each.encode()[2:]) for each in seen])
         for each, version in zip(seen, versions, strict=True):
             if each.version != max(version, 0):
@@ -245,8 +245,7 @@ class Transaction(ABC):
 
     def put(self, key: bytes, value: bytes, *, ttl: float | None = None) -> None:
         """Replace the whole item by a value, which expires after `ttl` seconds."""
-        check_key(key)
-        check_bytes(value, "a value")
+        key, value = check_key(key), check_bytes(value, "a value")
         if ttl is not None:
             self._check_current("put(ttl=)")
         self._buffer((PUT, key, value) if ttl is None else (PUT_TTL, key, value, ttl_ms(ttl)))
@@ -258,7 +257,7 @@ class Transaction(ABC):
 
     def delete(self, key: bytes) -> None:
         """Delete the item."""
-        check_key(key)
+        key = check_key(key)
         self._buffer((PUT, key, None))
 
     def call(self, function: Callable[[Item, *Ts], Any], key: bytes, *args: *Ts) -> None:
