@@ -10,6 +10,14 @@ import structlog
 
 from multiraft.logs import _line
 from tests import tiers
+from tests.unexpected import nothing_unexpected
+
+
+@pytest.fixture(autouse=True)
+def unexpected():
+    """A test that injects exceptions into requests must take them out of this list."""
+    with nothing_unexpected() as errors:
+        yield errors
 
 
 def pytest_configure() -> None:

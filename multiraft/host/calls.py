@@ -534,7 +534,7 @@ async def _work(name: str, found: Awaitable[bytes]) -> tuple[int, bytes]:
 
 def _failed(name: str, error: Exception) -> tuple[int, bytes]:
     log.error("a call failed", name=name, exc_info=error)
-    return FAILED, f"{type(error).__name__}: {error}".encode()
+    return FAILED, f"{type(error).__name__}: {error}".encode(errors="replace")
 
 
 def _row(body: bytes, shape: tuple[type, ...]) -> list[Any] | None:

@@ -38,6 +38,7 @@ from tests.sim.fleet_plan import FleetPlan, draw_fleet_plan
 from tests.sim.fleet_splits import FleetSplits
 from tests.sim.host import SimHost
 from tests.sim.pieces import small_pieces
+from tests.unexpected import nothing_unexpected
 
 SETTLED_S: Final = 60.0
 """Within so long of healing everything is where it is to be."""
@@ -317,6 +318,7 @@ def run_fleet(fleet: Fleet, lines: int = 60) -> Outcome:
             stack.enter_context(small_pieces(wanted=drawn.clock_step_s > 0))
             patch = stack.enter_context(pytest.MonkeyPatch.context())
             stack.enter_context(without_real_resources())
+            stack.enter_context(nothing_unexpected())
             patch.setattr("multiraft.cluster.voters.SILENT_S", 5.0)
             patch.setattr(reconciler, "PIECE_GROUPS", 2)  # these hosts have few
             if seed % 2:  # what a host knows of keys may be old; then those behind the log are asked

@@ -4,6 +4,7 @@ from libc.stdint cimport int64_t
 from multiraft.cluster.routing.range_map cimport RangeMap
 
 cdef class Routed:
+    cdef public Batch batch
     cdef public Stream stream
     cdef public bint write, alone
     cdef public int64_t size

@@ -19,7 +19,8 @@ from collections import deque
 from typing import Any, Final, Protocol
 
 from multiraft.cluster.routing.range_map import Range, RangeMap
-from multiraft.errors import ProposalDropped
+from multiraft.errors import OutcomeUnknown, ProposalDropped
+from multiraft.host.unexpected import log_unexpected
 
 BATCH_REQUESTS: Final = 256
 BATCH_BYTES: Final = 1 << 18
@@ -35,7 +36,10 @@ IDLE_STREAMS_MAX: Final = 16
 
 
 class Waiter(Protocol):
-    """Gets an outcome: exactly one method is called, once. It must not block or raise."""
+    """Gets an outcome: exactly one method is called, once. It must not block.
+
+    If `resolve` raises, that is logged and `fail` is called too.
+    """
 
     def resolve(self, value: object, /) -> None: ...
 
@@ -50,14 +54,16 @@ class Routed:
         span: All its keys lie in this span; None if it has only one.
         alone: It needs a batch of its own.
         carried: For a read that may join a batch of writes, its form there.
+        batch: The batch that owes it an outcome, if any.
     """
 
-    __slots__ = ("alone", "carried", "key", "size", "span", "stream", "waiter", "write")
+    __slots__ = ("alone", "batch", "carried", "key", "size", "span", "stream", "waiter", "write")
     key: bytes
     span: tuple[bytes, bytes | None] | None
     size: int
     write: bool
     alone: bool
+    batch: Batch | None
     carried: Any
     waiter: Waiter
     stream: Stream | None
@@ -238,7 +244,7 @@ class Batcher:
                 batches[range_] = batch
             else:
                 batch.requests.append(request)
-                batch.room = -1
+                request.batch, batch.room = batch, -1
             self.unsent.append(batch)
         self.schedule()
         return batch
@@ -246,12 +252,18 @@ class Batcher:
     # --- outcomes ---------------------------------------------------------------------------------
 
     def finish(self, request: Routed, value: object) -> None:
-        request.waiter.resolve(value)
+        request.batch = None
+        try:
+            request.waiter.resolve(value)
+        except Exception as error:
+            log_unexpected(error)
+            _tell(request, OutcomeUnknown(f"the result could not be delivered: {error!a:.200}"))
         self._ended(request)
 
     def fail(self, request: Routed, error: Exception, behind: Exception | None = None) -> None:
         """With `behind`, the unsent requests of its stream fail with that, and do not each wait in turn."""
-        request.waiter.fail(error)
+        request.batch = None
+        _tell(request, error)
         stream = request.stream
         if behind is not None and stream is not None:
             queued, stream.queue, stream.returned = stream.queue, [], 0
@@ -262,7 +274,7 @@ class Batcher:
 
     def retry(self, request: Routed) -> None:
         """The request was certainly not applied."""
-        stream = request.stream
+        stream, request.batch = request.stream, None
         if stream is None:
             self._add(request, self._ranges.find(request.key))
             return
@@ -322,6 +334,13 @@ class Batcher:
         return True
 
 
+def _tell(request: Routed, error: Exception) -> None:
+    try:
+        request.waiter.fail(error)
+    except Exception as unexpected:
+        log_unexpected(unexpected)
+
+
 def _joins(request: Routed, batch: Batch) -> bool:
     """Add a request to a batch if it fits."""
     if request.alone or request.size > batch.room or len(batch.requests) >= BATCH_REQUESTS:
@@ -329,5 +348,6 @@ def _joins(request: Routed, batch: Batch) -> bool:
     if request.span is not None and not batch.range.covers(*request.span):
         return False
     batch.requests.append(request)
+    request.batch = batch
     batch.room -= request.size
     return True

@@ -28,6 +28,7 @@ from multiraft.errors import (
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.host.host import Host
+from multiraft.host.unexpected import failure
 from multiraft.types import GroupId, KeyRange, Member, Role
 
 CALL: Final = "cluster-at"
@@ -289,8 +290,8 @@ class Routes:
             or is_early
             or not self.serves(group, stale=False, may_write=verb not in self._reading)
         ):
-            failure = None if group is None else group.failed
-            answer.later.resolve(encode_elsewhere(self._now(group_id), failure))
+            failed = None if group is None else group.failed
+            answer.later.resolve(encode_elsewhere(self._now(group_id), failed))
             return answer.later
         try:
             found = self.verbs[verb](group, arguments)
@@ -349,10 +350,10 @@ class _Asked:
     def resolve(self, answer: Any) -> None:
         try:
             value, leader = decode(answer)
+            self._router.answered(self._group, self._asked[-1], leader)
         except Exception as error:  # what came of it there
             self.fail(error)
         else:
-            self._router.answered(self._group, self._asked[-1], leader)
             self.later.resolve(value)
 
     def fail(self, error: Exception) -> None:
@@ -360,9 +361,12 @@ class _Asked:
         if undelivered or isinstance(error, (Elsewhere, OutcomeUnknown)):
             self._router.forget(self._group, self._asked[-1])
         if isinstance(error, Elsewhere) and error.row is not None and error.row.id == self._group:
-            self._router.learn(error.row)
-            if self.ask_next():
-                return
+            try:
+                self._router.learn(error.row)
+                if self.ask_next():
+                    return
+            except Exception as unexpected:
+                error = failure(unexpected, may_be_applied=True)
         self.later.fail(Elsewhere() if undelivered else error)
 
 
@@ -380,13 +384,20 @@ class _Answer:
     def resolve(self, value: object) -> None:
         try:
             answer = self._router.answer(self._group, self._key, value)
-        except Exception as error:  # CBOR does not have it, for one
+        except cbor2.CBOREncodeError as error:
             self.fail(error)
+        except Exception as error:
+            self.fail(failure(error, may_be_applied=True))
         else:
             self.later.resolve(answer)
 
     def fail(self, error: Exception) -> None:
-        self.later.resolve(self._router.refusal(self._group, error))
+        try:
+            answer = self._router.refusal(self._group, error)
+        except Exception as unexpected:
+            self.later.fail(unexpected)  # the caller gets `OutcomeUnknown`
+        else:
+            self.later.resolve(answer)
 
     async def wait(self, found: Awaitable[object]) -> bytes:
         """The same in a task."""

@@ -111,18 +111,19 @@ def encode_elsewhere(row: GroupRow | None, error: BaseException | None = None) -
 def encode_error(error: Exception) -> bytes:
     if isinstance(error, ProposalTooLarge):
         return cbor2.dumps([ERROR, "ProposalTooLarge", [error.size, error.limit]])
+    text = str(error).encode(errors="replace").decode()
     if isinstance(error, OutcomeUnknown):
-        return cbor2.dumps([ERROR, "OutcomeUnknown", [str(error)]])
+        return cbor2.dumps([ERROR, "OutcomeUnknown", [text]])
     if isinstance(
         error, NotLeader
     ):  # forwarding is off there, and on here: a moment later there is another leader
-        return cbor2.dumps([ERROR, "NoLeader", [str(error)]])
+        return cbor2.dumps([ERROR, "NoLeader", [text]])
     if isinstance(error, cbor2.CBOREncodeError):  # of the answer
         return cbor2.dumps([ERROR, "TypeError", [_stays(error)]])
     name = type(error).__name__
     if name in _KINDS and isinstance(error, MultiraftError):  # and not a TypeError of the program's
-        return cbor2.dumps([ERROR, name, [str(error)]])
-    return cbor2.dumps([ERROR, "", [f"{name}: {error}"]])
+        return cbor2.dumps([ERROR, name, [text]])
+    return cbor2.dumps([ERROR, "", [f"{name}: {text}"]])
 
 
 def decode(answer: bytes) -> tuple[Any, str | None]:

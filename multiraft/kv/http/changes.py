@@ -11,7 +11,7 @@ from quart import Response
 from quart.wrappers.response import ResponseBody
 
 from multiraft.admin.web import HttpApp
-from multiraft.errors import MultiraftError
+from multiraft.host.unexpected import failure
 from multiraft.kv.http.answers import Failure, failure_of
 from multiraft.kv.http.bodies import JSON, BadRequest, Format
 from multiraft.kv.types.changed import visible
@@ -131,8 +131,8 @@ class _Stream(ResponseBody):
             event = END
         except ValueError as error:
             event = _failed(Failure(400, "bad_request", str(error), "no"))
-        except MultiraftError as error:
-            event = _failed(failure_of(error))
+        except Exception as error:
+            event = _failed(failure_of(failure(error, may_be_applied=False)))
         finally:
             self._event, self._ended, self._reading = event, ended, None
             done.set()

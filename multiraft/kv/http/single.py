@@ -26,6 +26,7 @@ import trio
 from multiraft.admin.memory import SMALL_BYTES, Pool, Reservation
 from multiraft.errors import MultiraftError
 from multiraft.failover import CLUSTER_HEADER, is_same_cluster
+from multiraft.host.unexpected import contained
 from multiraft.kv.http.access import OPEN, KeyGuard
 from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, timed_out, wrong_type
 from multiraft.kv.http.bodies import JSON, BadRequest, Format
@@ -135,7 +136,7 @@ class Singles:
             answered, self._answered = self._answered, []
             for client in answered:
                 if not client.send():
-                    self.nursery.start_soon(client.send_rest)
+                    self.nursery.start_soon(contained, client.send_rest)
                 elif client.ends:
                     client.close()
             await trio.lowlevel.checkpoint()
@@ -391,7 +392,7 @@ class _Client:
         if self.singles.replies.try_reserve(self.reservation, size):
             return True
         assert self.reply is not None
-        self.singles.nursery.start_soon(self._read_later, self.reply, self.reservation, size)
+        self.singles.nursery.start_soon(contained, self._read_later, self.reply, self.reservation, size)
         return False
 
     async def _read_later(self, reply: _Reply, reservation: Reservation, size: int) -> None:

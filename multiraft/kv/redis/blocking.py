@@ -13,7 +13,8 @@ from typing import Any, Final
 import attrs
 import trio
 
-from multiraft.errors import MultiraftError, fresh
+from multiraft.errors import fresh
+from multiraft.host.unexpected import failure
 from multiraft.kv.redis.commands.plan import Blocking, Plan
 from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
 from multiraft.kv.types import keys, lists, sorted_sets
@@ -58,8 +59,8 @@ class _Pop:
                 pipeline.batch(self._plan.calls, self, watch=earlier)
             else:
                 self._end(await db.transact(self._plan.run))
-        except MultiraftError as error:
-            self._end(error)
+        except Exception as error:
+            self._end(failure(error, may_be_applied=True))
 
     def resolve(self, results: Any) -> None:
         assert isinstance(self._plan, Plan)
@@ -143,7 +144,8 @@ class BlockedClients:
                         await self._serve_queue(key, queue, length)
                     else:
                         await self._db.wait([Seen(key, version)])
-                except MultiraftError as error:
+                except Exception as raised:
+                    error = failure(raised, may_be_applied=False)
                     for client in queue.clients:
                         client.unblock(fresh(error))
                     await trio.lowlevel.checkpoint()

@@ -24,6 +24,7 @@ from multiraft.admin.guard import is_loopback
 from multiraft.admin.memory import MemoryBudget
 from multiraft.admin.web import clients_max
 from multiraft.compiled import task_entry
+from multiraft.host.unexpected import contained, log_unexpected
 from multiraft.kv.redis.budget import Shares
 from multiraft.kv.redis.connection import Broken, Connection, has_hung_up
 from multiraft.kv.redis.intake import Intake
@@ -147,7 +148,10 @@ class Port:
             client = self._clients.get(number)
             if client is None:
                 if number in self._listeners:
-                    self._accept(self._listeners[number])
+                    try:
+                        self._accept(self._listeners[number])
+                    except Exception as unexpected:
+                        log_unexpected(unexpected)
                 continue
             try:
                 self._served(client, events)
@@ -287,7 +291,7 @@ class Port:
             if listener.fileno() >= 0:  # else the port was closed meanwhile
                 self._epoll.register(listener, system.READABLE)
 
-        self._nursery.start_soon(task_entry, resume)
+        self._nursery.start_soon(contained, resume)
 
     def _queue(self, client: Connection) -> None:
         if not client.queued:
@@ -346,7 +350,7 @@ class Port:
         if session.deferred and client not in self._reserving:
             if session.wanted_bytes:
                 self._reserving.add(client)
-                self._nursery.start_soon(task_entry, self._reserve, client)
+                self._nursery.start_soon(contained, self._reserve, client)
             elif self.server.buffered.replies - session.reply_bytes > TOTAL_REPLY_BYTES_HIGH:
                 self._starved[client] = None
             else:
@@ -394,7 +398,7 @@ class Port:
             with suppress(Broken):
                 client.send(client.session.ready() + error(f"ERR {reason}"))
             self._parting += 1
-            self._nursery.start_soon(task_entry, self._part, client)
+            self._nursery.start_soon(contained, self._part, client)
         else:
             client.close()
         client.release()

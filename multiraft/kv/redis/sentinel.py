@@ -13,6 +13,7 @@ import cbor2
 import trio
 
 from multiraft.admin.guard import is_loopback
+from multiraft.host.unexpected import contained
 from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
 from multiraft.kv.redis.words import Words, Wrong
 from multiraft.kv.siblings import ask_each
@@ -104,14 +105,16 @@ class Sentinel:
     async def _disconnect_when_stranded(self) -> None:
         """Clients ask for the master again only when their connection ends."""
         seconds = 0
-        while seconds < CUT_OFF_S:
-            await trio.sleep(1)
-            seconds = seconds + 1 if await self._is_stranded() else 0
+        try:
+            while seconds < CUT_OFF_S:
+                await trio.sleep(1)
+                seconds = seconds + 1 if await self._is_stranded() else 0
+        finally:
+            self._watching = False
         log.warning("most hosts are unreachable; disconnecting Redis clients so that they fail over")
         for session in [*self._server.sessions.values()]:
             session.close()
             session.wake()
-        self._watching = False
 
     async def answer(self, words: Words, client: str) -> Reply:
         """Raises: Wrong."""
@@ -126,7 +129,7 @@ class Sentinel:
         master = await self._master(own)
         if master is not None and not self._watching:
             self._watching = True
-            self._server.nursery.start_soon(self._disconnect_when_stranded)
+            self._server.nursery.start_soon(contained, self._disconnect_when_stranded)
         if subcommand == b"GET-MASTER-ADDR-BY-NAME":
             return NULL_ARRAY if master is None else [master[0].encode(), b"%d" % master[1]]
         if subcommand == b"CKQUORUM":

@@ -16,8 +16,8 @@ from typing import Final
 import trio
 
 from multiraft.admin.memory import LARGE_BYTES, Reservation
-from multiraft.compiled import task_entry
 from multiraft.errors import MultiraftError, ProposalDropped
+from multiraft.host.unexpected import contained, log_unexpected
 from multiraft.kv.redis import clients, listing, pubsub, scripts, sentinel
 from multiraft.kv.redis.arity import WRITES, check_command
 from multiraft.kv.redis.blocking import Blocked
@@ -48,7 +48,6 @@ from multiraft.kv.redis.wire import ReplyTooLarge, encode, error
 from multiraft.kv.redis.words import Words, Wrong
 from multiraft.kv.redis.workspace import Workspace, turn_for
 from multiraft.kv.types import keys, strings
-from multiraft.logs import get_logger
 from multiraft.ranges import KEY_BYTES_MAX, Refused
 
 WATCHED_MAX: Final = 1_000
@@ -69,8 +68,6 @@ _DIVISIBLE: Final = frozenset({b"MSET", b"MGET", b"DEL", b"UNLINK", b"EXISTS", b
 _RETURN_VALUES: Final = frozenset(
     name for name in COMMANDS if name.startswith(b"GET") or b"POP" in name or name == b"LMOVE"
 )
-
-log = get_logger("multiraft.redis")
 
 
 def _returns_value(name: bytes, words: Words) -> bool:
@@ -416,7 +413,7 @@ class Session:
             return False
         self._alone = True
         self.server.nursery.start_soon(
-            task_entry, self._run, partial(self._run_plan, reply.request, reply.write), reply
+            contained, self._run, partial(self._run_plan, reply.request, reply.write), reply
         )
         return True
 
@@ -434,7 +431,7 @@ class Session:
             self._check_ready()
         pending = Pending(self, write)
         self._alone, self._sent_bytes = True, size
-        self.server.nursery.start_soon(task_entry, self._run, job, pending)
+        self.server.nursery.start_soon(contained, self._run, job, pending)
         return pending
 
     async def _run(self, job: Callable[[], Awaitable[Reply]], pending: Pending) -> None:
@@ -447,7 +444,7 @@ class Session:
         except (MultiraftError, ReplyTooLarge) as cause:
             pending.fail(cause)
         except Exception as cause:  # a bug, which must not stop the host
-            log.exception("a command failed unexpectedly", client=self.number)
+            log_unexpected(cause)
             pending.fail(cause)
         finally:
             memory.running.release(work)

@@ -68,7 +68,7 @@ class Pinning(ABC, Generic[T]):
     async def _serve(self, method: str, id_: bytes, *arguments: Any) -> object:
         if method == PIN and id_ not in self._pinned:
             self._pinned[id_] = Pinned()
-            self._tasks.nursery.start_soon(self._keep, id_, self._pinned[id_])
+            self._tasks.start(self._keep, id_, self._pinned[id_])
         if (pinned := self._renew(id_)) is None:
             return None
         if method == PIN:
@@ -125,7 +125,7 @@ class Pinning(ABC, Generic[T]):
         if pause_s > 0 and (pinned.pause is None or pinned.pause.cancel_called):
             pinned.pause = trio.CancelScope(deadline=trio.current_time() + pause_s)
             self._replicas.pause.begin(paused)
-            self._tasks.nursery.start_soon(self._hold, pinned.pause, paused)
+            self._tasks.start(self._hold, pinned.pause, paused)
         current = await pass_barriers(self._led(wanted), timeout_s)
         if round_ != pinned.round:
             return []

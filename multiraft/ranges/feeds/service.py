@@ -11,6 +11,7 @@ import trio
 
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.groups.group import Group
+from multiraft.host.unexpected import log_unexpected
 from multiraft.ranges.feeds.cursors import Cursor, Piece, advanced, has_reached, pieces_from
 from multiraft.ranges.feeds.pages import COMPACTED, NOT_RETAINED, PageReader, find_problem, first_unread
 from multiraft.ranges.machine.history import position_after
@@ -123,14 +124,16 @@ class Feeds:
         """Call `watcher` after one long poll. Readers with the same cursor share it."""
         if (key := tuple(pieces)) not in self._watchers:
             self._watchers[key] = {}
-            self.tasks.nursery.start_soon(self._watch, key)
+            self.tasks.start(self._watch, key)
         self._watchers[key][watcher] = None
 
     async def _watch(self, pieces: tuple[Piece, ...]) -> None:
         should_read, position = True, 0
         try:
             should_read, position = await self._polls.ask(pieces[0][0], WATCH, [pieces])
-        except MultiraftError:
+        except Exception as error:
+            if not isinstance(error, MultiraftError):
+                log_unexpected(error)
             await trio.sleep(RETRY_S)  # the read that follows reports an error that lasts
         finally:
             moved = advanced(pieces, position)

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
+from multiraft.errors import MultiraftError
+from multiraft.logs import get_logger
 from multiraft.ranges.machine.execution import packed_effect, run_calls
 from multiraft.ranges.machine.expiry import is_outdated
 from multiraft.ranges.machine.forecast import Forecast, is_predictable
@@ -33,7 +35,7 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.effects import unpack
 from multiraft.ranges.model.item import Effect, Item
 from multiraft.ranges.model.limits import BYTES_MAX, FIELDS_MAX
-from multiraft.ranges.model.outcomes import AGAIN, ALONE, BLOCKED, LATE, SLOW, TOO_LARGE, Rejected
+from multiraft.ranges.model.outcomes import AGAIN, ALONE, BLOCKED, FAILED, LATE, SLOW, TOO_LARGE, Rejected
 from multiraft.ranges.model.timing import timing_in
 from multiraft.ranges.model.values import dumps
 
@@ -42,6 +44,8 @@ if TYPE_CHECKING:
 
 CARRIED_BYTES_MAX: Final = 4000
 """The result of a read that travels with writes, whose `max_bytes` is 0. A larger one is not logged."""
+
+log = get_logger("multiraft")
 
 
 def _decoded(data: bytes) -> Command | None:
@@ -167,6 +171,12 @@ class Evaluator:
             if rejected.code == SLOW:
                 return self._send_back(body, SLOW)
             made, effects = evaluated_body(body, guards, rejected.outcome, (), 0), []
+        except MultiraftError:
+            raise
+        except Exception as error:  # nothing is stored yet, so the replica need not stop
+            log.error("a request failed unexpectedly", exc_info=error)
+            outcome = [FAILED, f"the leader failed with {error!a:.200}"]
+            made, effects = evaluated_body(body, guards, outcome, (), 0), []
         for item in items.values():
             if item._version_used and item._version == forecast.mark:
                 return self._send_back(body, AGAIN, ALONE)

@@ -37,7 +37,7 @@ def check_key(key: bytes) -> bytes:
 
 
 def check_bytes(value: bytes, what: str) -> bytes:
-    """Return it as plain `bytes`. The protocol tells keys from spans by exact type, which a subclass lacks."""
+    """Return it as plain `bytes`. Locks and compiled code go by exact type, so no subclass may pass."""
     if type(value) is bytes:
         return value
     if not isinstance(value, bytes):

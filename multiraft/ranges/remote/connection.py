@@ -15,7 +15,7 @@ import trio
 from multiraft.admin.memory import BUSY, DECODED_FACTOR, LARGE_BYTES, SMALL_BYTES, MemoryBudget, Reservation
 from multiraft.admin.upgrade import Upgraded
 from multiraft.errors import HostClosed, ProposalDropped
-from multiraft.logs import get_logger
+from multiraft.host.unexpected import log_unexpected
 from multiraft.poller import Standby
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
@@ -29,8 +29,6 @@ TASK_BYTES: Final = 4 << 10
 STALL_S: Final = 60
 """How long a client may take to send one message, or to read on."""
 BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
-
-log = get_logger("multiraft.ranges")
 
 
 class Connection:
@@ -156,7 +154,7 @@ class Connection:
                     or self._service.submit_step(request.message, request, self._sessions)
                 ):
                     self._in_task(request)
-        except wire.REPORTED as error:
+        except Exception as error:
             request.fail(error)
 
     def _charge(self, request: _Request, size: int) -> None:
@@ -183,7 +181,7 @@ class Connection:
                         reply_bytes, reply = len(reply), None
         except Exception as error:
             if not isinstance(error, wire.REPORTED):
-                log.exception("a client's request failed")
+                log_unexpected(error)
             reply = wire.encode_error(error)
         finally:
             self._memory.running.release(running)
@@ -217,7 +215,9 @@ class Connection:
             request.fail(error)
 
     def reply(self, request: _Request, reply: bytes | None, reservation: Reservation | None = None) -> None:
-        del self._requests[request.id]
+        if self._requests.pop(request.id, None) is None:  # its first reply has raised
+            self._scope.cancel()
+            return
         self._drop(request.size)
         self._writer.wake()
         if reply is None or self._scope.cancel_called:
@@ -303,5 +303,5 @@ class _Request:
 
     def fail(self, error: Exception) -> None:
         if not isinstance(error, wire.REPORTED):
-            log.error("a client's request failed", reason=repr(error))
+            log_unexpected(error)
         self._connection.reply(self, wire.encode_error(error))

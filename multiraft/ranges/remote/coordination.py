@@ -84,7 +84,7 @@ class Coordination:
                         reply = await self._end(session, tx, verdict, calls, result)
                     else:
                         reply = await self._commit(session, tx, calls, stamp, is_blind=type(attempt) is list)
-                except wire.REPORTED as error:
+                except Exception as error:
                     session.scope.cancel()
                     self._keep(which, wire.encode_error(error))
                     raise

@@ -306,14 +306,12 @@ class Service:
 
 async def _tell(step: Awaitable[object], waiter: Waiter) -> None:
     try:
-        result = await step
+        waiter.resolve(await step)
     except Exception as error:
         waiter.fail(error)
     except BaseException:
         waiter.fail(OutcomeUnknown("the host is closing"))
         raise
-    else:
-        waiter.resolve(result)
 
 
 class _Stamped:
@@ -342,11 +340,9 @@ class _Stamped:
 
     async def _bar(self, error: Exception) -> None:
         try:
-            results = await self._once.failed(self._token, error)
+            self._waiter.resolve(await self._once.failed(self._token, error))
         except Exception as final:
             self._waiter.fail(final)
-        else:
-            self._waiter.resolve(results)
 
 
 def is_poll(request: object) -> bool:

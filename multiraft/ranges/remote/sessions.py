@@ -92,7 +92,7 @@ class Sessions:
         session = self.open[name] = Session(anchor, set() if owned is None else owned)
         # Its first attempt opens here, so that the first step does not have to wait for the task.
         rest = eager.begun(session.steps.run(transact), self._tasks.jobs)
-        self._tasks.nursery.start_soon(self._run, name, self.use(name), rest)
+        self._tasks.start(self._run, name, self.use(name), rest)
 
     async def _run(self, name: bytes, session: Session, rest: Awaitable[None] | None) -> None:
         try:

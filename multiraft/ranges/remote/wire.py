@@ -95,7 +95,7 @@ def describe(error: Exception) -> list[Any]:
     if not isinstance(error, REPORTED):
         error = OutcomeUnknown(f"the host failed with {error!r}")
     name = next(kind.__name__ for kind in type(error).__mro__ if kind.__name__ in _ERRORS)
-    args = [*map(_encodable, error.args)] if isinstance(error, MultiraftError) else [str(error)]
+    args = [*map(_encodable, error.args)] if isinstance(error, MultiraftError) else [_encodable(str(error))]
     fields = {field: _encodable(value) for field, value in vars(error).items() if field != "proposal"}
     return [name, args, fields, isinstance(error, OutcomeUnknown)]
 

@@ -15,6 +15,7 @@ import trio
 
 from multiraft.errors import fresh
 from multiraft.host.calls import Later
+from multiraft.host.unexpected import contained, log_unexpected
 
 _TO_TASK: Final = object()
 
@@ -46,10 +47,6 @@ def _rest_of(coroutine: Coroutine[Any, Any, None]) -> Generator[Any, Any, None]:
     yield from coroutine.__await__()
 
 
-async def _continue(coroutine: Coroutine[Any, Any, None]) -> None:
-    await _rest_of(coroutine)
-
-
 def begun(coroutine: Coroutine[Any, Any, None], jobs: Jobs) -> Awaitable[None] | None:
     """Run a coroutine up to `in_task()`, which must be its first wait. Returns the rest, for a task."""
     outer, current.jobs = current.jobs, jobs
@@ -68,7 +65,7 @@ async def _raise(error: BaseException) -> None:
 
 
 class Jobs:
-    """The coroutines of one database that have no task. What they raise goes to the nursery."""
+    """The coroutines of one database that have no task. An `Exception` ends only its coroutine."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.nursery = nursery
@@ -105,6 +102,10 @@ class _Job:
             assert reason is _TO_TASK or type(reason) is Later, "in_task() is missing before a trio call"
         except StopIteration:
             reason = None
+        except Exception as unexpected:
+            reason = None
+            log_unexpected(unexpected)
+            self.coroutine.close()
         except BaseException as unexpected:
             reason = None
             jobs.nursery.start_soon(_raise, unexpected)
@@ -115,4 +116,4 @@ class _Job:
             return
         del jobs.waiting[self]
         if reason is _TO_TASK:
-            jobs.nursery.start_soon(_continue, self.coroutine)
+            jobs.nursery.start_soon(contained, _rest_of, self.coroutine)

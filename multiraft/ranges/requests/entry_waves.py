@@ -11,9 +11,9 @@ from typing import Final
 
 import trio
 
-from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
+from multiraft.host.unexpected import failure
 
 IN_FLIGHT_MIN: Final = 16
 """With fewer entries in flight, nothing waits."""
@@ -61,8 +61,8 @@ class EntryWaves:
             if later.listening:
                 try:
                     group.start_proposal(data, later)
-                except MultiraftError as error:
-                    failed.append((later, error))
+                except Exception as error:
+                    failed.append((later, failure(error, may_be_applied=True)))
                 else:
                     self._in_flight.add(later)
         while failed:  # last, because a waiter may propose again at once

@@ -56,7 +56,7 @@ class Expiry:
         group = self._host.groups.get(group_id)
         if group is not None and leads(group) and (group_id, job) not in self._running:
             self._running.add((group_id, job))
-            self._tasks.nursery.start_soon(self._run, group, job)
+            self._tasks.start(self._run, group, job)
 
     async def _run(self, group: Group, job: Job) -> None:
         try:

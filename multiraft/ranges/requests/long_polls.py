@@ -51,7 +51,7 @@ class LongPolls:
             return
         if not self._checking:
             self._checking = True
-            self._tasks.nursery.start_soon(self._check)
+            self._tasks.start(self._check)
         held = self._held.setdefault((group, state), {})
         held[woken] = None
         self._served += is_remote
@@ -75,10 +75,12 @@ class LongPolls:
 
     async def _check(self) -> None:
         """One check for each replica, however many polls it holds."""
-        while self._held:
-            await trio.sleep(CHECK_S)
-            for (group, state), held in self._held.items():
-                if self._state_of(group) != state:
-                    for woken in held:
-                        woken.set()
-        self._checking = False
+        try:
+            while self._held:
+                await trio.sleep(CHECK_S)
+                for (group, state), held in self._held.items():
+                    if self._state_of(group) != state:
+                        for woken in held:
+                            woken.set()
+        finally:
+            self._checking = False

@@ -12,9 +12,10 @@ import trio
 from multiraft.cluster.machines import NOT_MINE
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import is_stranded
-from multiraft.errors import GroupMerged, NoLeader, OutcomeUnknown, SnapshotUnavailable
+from multiraft.errors import GroupMerged, MultiraftError, NoLeader, OutcomeUnknown, SnapshotUnavailable
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
+from multiraft.host.unexpected import failure, log_unexpected
 from multiraft.ranges.machine import idempotency
 from multiraft.ranges.machine.execution import run_calls, validate
 from multiraft.ranges.machine.expiry import delaying_expiry, next_expiry, report
@@ -40,7 +41,7 @@ from multiraft.ranges.model.functions import BUILT_IN_NAMES, VERSION
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.legacy import encode_operations
 from multiraft.ranges.model.locks import Footprint, Lock
-from multiraft.ranges.model.outcomes import AGAIN, BARRED, BLOCKED, SLOW, UNKNOWN_FUNCTION, Rejected
+from multiraft.ranges.model.outcomes import AGAIN, ALONE, BARRED, BLOCKED, SLOW, UNKNOWN_FUNCTION, Rejected
 from multiraft.ranges.model.timing import timing_in
 from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.model.values import dumps, loads
@@ -198,6 +199,10 @@ class Replicas:
                 return NOT_MINE
             except Rejected as rejected:
                 return [rejected.outcome]
+            except MultiraftError:
+                raise
+            except Exception as error:
+                raise failure(error, may_be_applied=not reads) from error
 
         self.router.register(name, verb, reads=reads, relayed=relayed)
 
@@ -225,7 +230,12 @@ class Replicas:
         if (span is not None and key not in span) or is_stranded(group):
             return Later.of(NOT_MINE)
         later = Later()
-        reachable(group).start_proposal(entry, later)
+        try:
+            reachable(group).start_proposal(entry, later)
+        except MultiraftError:
+            raise
+        except Exception as error:
+            raise failure(error, may_be_applied=True) from error
         return later
 
     async def _propose_in_turn(self, group: Group, key: bytes, data: bytes, age: bytes) -> object:
@@ -371,7 +381,7 @@ class _Reads:
         except (NotHere, SnapshotUnavailable):
             outcomes = NOT_MINE
         except Exception as error:
-            self.answer.fail(error)
+            self.answer.fail(failure(error, may_be_applied=False))
             return
         self.answer.resolve(outcomes)
 
@@ -385,6 +395,11 @@ class _Reads:
                 results = dumps(read_now(machine, body, now))
             except Rejected as rejected:
                 outcomes.append(rejected.outcome)
+            except MultiraftError:
+                raise
+            except Exception as error:
+                log_unexpected(error)
+                outcomes.append([AGAIN, ALONE])  # an outcome cannot say this, but `READ_ONE` can
             else:
                 outcomes.append(results)
                 size += len(results)

@@ -16,8 +16,9 @@ cdef class Sender:
     cdef public object reads, writes, legacy, _flusher
 
     cpdef submit(self, Request request, Order order=*)
-    @cython.locals(first=Request)
     cpdef send(self, Batch batch)
+    @cython.locals(first=Request, writes=_Writes)
+    cpdef _send(self, Batch batch)
     @cython.locals(request=Request, at=Py_ssize_t)
     cpdef finish(self, Batch batch, outcomes)
 
@@ -25,6 +26,7 @@ cdef class Sender:
 cdef class _Writes:
     cdef public Sender _sender
     cdef public Write _entry
+    cdef public object _data
     cdef public Batch _batch
 
     cpdef start(self)
@@ -38,5 +40,6 @@ cdef class _Reads:
     cdef public object _group
 
     cpdef start(self)
-    @cython.locals(sender=Sender, requests=list, request=Request)
     cpdef resolve(self, outcomes)
+    @cython.locals(sender=Sender, requests=list, request=Request)
+    cpdef _serve(self, outcomes)

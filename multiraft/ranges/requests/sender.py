@@ -29,6 +29,7 @@ from multiraft.errors import (
 )
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
+from multiraft.host.unexpected import failure
 from multiraft.poller import Standby
 from multiraft.ranges.model.commands import (
     Body,
@@ -161,6 +162,12 @@ class Sender:
             read.size = len(read.carried.data) + OVERHEAD_BYTES
 
     def send(self, batch: Batch) -> None:
+        try:
+            self._send(batch)
+        except Exception as error:
+            self.abandon(batch, error)
+
+    def _send(self, batch: Batch) -> None:
         first = batch.requests[0]
         if self.tasks.closed:
             self.fail(batch, HostClosed("the database is closed"))
@@ -178,7 +185,12 @@ class Sender:
         ):
             self.in_task(batch, partial(self._coordinate, first), is_eager=batch.write)
         elif batch.write:
-            _Writes(self, batch).start()
+            try:
+                writes = _Writes(self, batch)
+            except Exception as error:
+                self.abandon(batch, error, is_sent=False)
+            else:
+                writes.start()
         else:
             _Reads(self, batch).start()
 
@@ -207,18 +219,18 @@ class Sender:
         self.batcher.finish(request, await self._coordinator(request))
 
     def in_task(self, batch: Batch, job: Callable[[], Awaitable[None]], *, is_eager: bool = False) -> None:
-        """Run a job that either ends every request of the batch, or raises before it has ended any."""
+        """Run a job that ends the requests of the batch. If it raises, the remaining ones fail."""
         if self.tasks.closed:
             self._closed(batch)
         elif is_eager:
             self.tasks.jobs.start(self._run_job(batch, job))
         else:
-            self.tasks.nursery.start_soon(task_entry, self._run_job, batch, job)
+            self.tasks.start(self._run_job, batch, job)
 
     async def _run_job(self, batch: Batch, job: Callable[[], Awaitable[None]]) -> None:
         try:
             await job()
-        except (MultiraftError, MemoryError, RecursionError) as error:
+        except Exception as error:
             self.fail(batch, error)
         except (trio.Cancelled, GeneratorExit):
             self._closed(batch)
@@ -231,29 +243,63 @@ class Sender:
     # --- outcomes ---------------------------------------------------------------------------------
 
     def fail(self, batch: Batch, error: Exception) -> None:
-        is_unknown = isinstance(error, OutcomeUnknown)
-        if len(batch.requests) > 1 and isinstance(error, (ProposalTooLarge, StorageFull)) and not is_unknown:
-            for request in batch.requests:  # some of them may be small enough, or deletions
-                request.alone = True
-                self.batcher.retry(request)
-            return
+        if not isinstance(error, MultiraftError):
+            self.abandon(batch, error)
+        elif (
+            len(batch.requests) > 1
+            and isinstance(error, (ProposalTooLarge, StorageFull))
+            and not isinstance(error, OutcomeUnknown)
+        ):
+            self._separate(batch)  # some of them may be small enough, or deletions
+        else:
+            self._fail(batch, _owed(batch), error)
+
+    def abandon(self, batch: Batch, error: Exception, *, is_sent: bool = True) -> None:
+        """After an unexpected exception. Requests that cannot have been applied get their own attempts."""
+        self.waves.ended(batch)
+        may_be_applied = batch.write and is_sent
+        reason = failure(error, may_be_applied=may_be_applied)
+        if may_be_applied:  # even a definite error is now about the handling, and not about the entry
+            reason = outcome_unknown(reason, str(reason))
+        if len(batch.requests) > 1 and not may_be_applied:
+            self._separate(batch)
+        else:
+            self._fail(batch, _owed(batch), reason)
+
+    def _separate(self, batch: Batch) -> None:
+        for request in _owed(batch):
+            request.alone = True
+            self.batcher.retry(request)
+
+    def _fail(self, batch: Batch, requests: Sequence[Request], error: MultiraftError) -> None:
         behind = ProposalDropped(f"an earlier request for the same range failed: {error}")
-        for request in batch.requests:
+        ends_stream = isinstance(error, (OutcomeUnknown, NoLeader))
+        for request in requests:
             own = fresh(error if request.write is batch.write else behind)
-            self.batcher.fail(request, own, behind if is_unknown or isinstance(error, NoLeader) else None)
+            self.batcher.fail(request, own, behind if ends_stream else None)
+
+    def fail_one(self, batch: Batch, request: Request, error: Exception) -> None:
+        reason = failure(error, may_be_applied=request.write)
+        if request.batch is batch:
+            self.batcher.fail(request, outcome_unknown(reason, str(reason)) if request.write else reason)
 
     def finish(self, batch: Batch, outcomes: Sequence[Any]) -> None:
         assert len(outcomes) == len(batch.requests)
         for at, request in enumerate(batch.requests):
             outcome = outcomes[at]
-            if outcome is None:
-                self.batcher.finish(request, PUT_RESULTS)
-            elif not batch.write and request.stream is not None and request.stream.returned:
-                self.batcher.retry(request)  # it must not see an earlier state than the read before it
-            elif type(outcome) is bytes:
-                self.batcher.finish(request, loads(outcome))
-            else:
-                self.rejected(request, *outcome)
+            if request.batch is not batch:  # abandoned
+                continue
+            try:
+                if outcome is None:
+                    self.batcher.finish(request, PUT_RESULTS)
+                elif not batch.write and request.stream is not None and request.stream.returned:
+                    self.batcher.retry(request)  # it must not see an earlier state than the read before it
+                elif type(outcome) is bytes:
+                    self.batcher.finish(request, loads(outcome))
+                else:
+                    self.rejected(request, *outcome)
+            except Exception as error:
+                self.fail_one(batch, request, error)
 
     def finish_legacy(self, batch: Batch, answers: Sequence[Answer]) -> None:
         for request, answer in zip(batch.requests, answers, strict=True):
@@ -284,10 +330,14 @@ class Sender:
         self.batcher.retry(request)
 
 
+def _owed(batch: Batch) -> list[Request]:
+    return [request for request in batch.requests if request.batch is batch]
+
+
 class _Writes:
     """One entry on its way."""
 
-    __slots__ = ("_batch", "_entry", "_sender")
+    __slots__ = ("_batch", "_data", "_entry", "_sender")
 
     def __init__(self, sender: Sender, batch: Batch) -> None:
         self._sender, self._batch = sender, batch
@@ -308,14 +358,14 @@ class _Writes:
             bodies,
             streams,
         )
+        self._data = encode(self._entry, sender.peers.format)
 
     def start(self) -> None:
         sender, batch = self._sender, self._batch
-        first = batch.requests[0]
+        first, data, self._data = batch.requests[0], self._data, b""
         if first.alone and first.age:
             sender.in_task(batch, self._route)
             return
-        data = encode(self._entry, sender.peers.format)
         group = sender.router.local(batch.range, may_write=True)
         sender.waves.sent(batch)
         if group is None:
@@ -334,13 +384,16 @@ class _Writes:
         self._sender.batcher.schedule()
 
     def resolve(self, outcomes: Any) -> None:
-        self._ended()
-        if type(outcomes) is Refused:
-            self._sender.fail(self._batch, OutcomeUnknown(outcomes.reason))
-        elif outcomes is NOT_MINE or code_of(outcomes[0]) == AHEAD:
-            self._sender.in_task(self._batch, self._route)
-        else:
-            self._finish(outcomes)
+        try:
+            self._ended()
+            if type(outcomes) is Refused:
+                self._sender.fail(self._batch, OutcomeUnknown(outcomes.reason))
+            elif outcomes is NOT_MINE or code_of(outcomes[0]) == AHEAD:
+                self._sender.in_task(self._batch, self._route)
+            else:
+                self._finish(outcomes)
+        except Exception as error:
+            self._sender.abandon(self._batch, error)
 
     def fail(self, error: Exception) -> None:
         self._ended()
@@ -404,6 +457,12 @@ class _Reads:
         return [requests[0].key, dumps([request.body for request in requests])]
 
     def resolve(self, outcomes: Any) -> None:
+        try:
+            self._serve(outcomes)
+        except Exception as error:
+            self._sender.abandon(self._batch, error)
+
+    def _serve(self, outcomes: Any) -> None:
         sender, group, requests = self._sender, self._group, self._batch.requests
         if group is None:
             sender.finish(self._batch, outcomes)
@@ -416,6 +475,8 @@ class _Reads:
         group.host.tally.reads[group.id] += len(requests) - 1
         now, batcher = sender.host.now_ms(), sender.batcher
         for request in requests:
+            if request.batch is not self._batch:  # abandoned
+                continue
             if request.stream is not None and request.stream.returned:
                 batcher.retry(request)
                 continue
@@ -423,8 +484,8 @@ class _Reads:
                 results = read_now(machine, request.body, now)
             except Rejected as rejected:
                 sender.rejected(request, rejected.code, rejected.detail)
-            except (MultiraftError, MemoryError, RecursionError) as error:
-                batcher.fail(request, error)
+            except Exception as error:
+                sender.fail_one(self._batch, request, error)
             else:
                 batcher.finish(request, results)
 

@@ -10,6 +10,7 @@ import trio
 
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
 from multiraft.host.calls import Later
+from multiraft.host.unexpected import contained, log_unexpected
 from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.partial_reads import PartialReads
 
@@ -80,6 +81,10 @@ class Tasks:
         if self.closed:
             raise HostClosed("the database is closed")
 
+    def start(self, job: Callable[[*Ts], Awaitable[object]], *arguments: *Ts) -> None:
+        """Start a task for some requests. What it raises is logged."""
+        self.nursery.start_soon(contained, job, *arguments)
+
     def try_soon(self, job: Callable[[*Ts], Awaitable[object]], *arguments: *Ts) -> None:
         """Start cleanup work. If it fails, a range's leader or a later request does it again."""
         if not self.closed:
@@ -97,6 +102,8 @@ class Tasks:
             await job(*arguments)
         except MultiraftError:
             pass
+        except Exception as error:
+            log_unexpected(error)
         finally:
             self.running -= 1
 

@@ -11,6 +11,7 @@ import trio
 
 from multiraft.errors import MultiraftError, fresh
 from multiraft.groups.group import Group
+from multiraft.host.unexpected import failure
 from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.requests.long_polls import LongPolls
 from multiraft.ranges.requests.request import Seen
@@ -41,7 +42,7 @@ class Waiting:
         for each in seen:
             if each not in self._polls:
                 self._polls[each] = _Poll()
-                self._sender.tasks.nursery.start_soon(self._poll, each, self._polls[each])
+                self._sender.tasks.start(self._poll, each, self._polls[each])
             polls[each] = self._polls[each]
             polls[each].callers[woken] = None
         try:
@@ -70,8 +71,8 @@ class Waiting:
                 while max(0, *await self._sender.request([(VERSION, seen.key)], False)) == seen.version:
                     while not (await self._long_polls.ask(seen.key, WAIT, seen.encode()[:2]))[0]:
                         pass
-        except MultiraftError as error:
-            poll.error = error
+        except Exception as error:
+            poll.error = failure(error, may_be_applied=False)
         finally:
             self._end(seen, poll)
 

@@ -10,7 +10,8 @@ import trio
 
 from multiraft.cluster.routing.range_map import Range
 from multiraft.cluster.standing import is_member, key_range
-from multiraft.errors import OutcomeUnknown
+from multiraft.errors import MultiraftError, OutcomeUnknown
+from multiraft.host.unexpected import failure
 from multiraft.ranges.machine.execution import result_bytes
 from multiraft.ranges.machine.staging import RESULTS
 from multiraft.ranges.model.commands import (
@@ -111,6 +112,10 @@ class Attempt:
     def __exit__(self, *_: object) -> None:
         self._tasks.try_now(self._release)
 
+    @property
+    def may_have_committed(self) -> bool:
+        return self._committed is not False
+
     async def _release(self) -> None:
         spans = [*self._spans.values()]
         try:
@@ -180,15 +185,15 @@ class Attempt:
         await self._lock(Work(reads=[*reads], locks=[*frees]))
         self.window.check()
         previewed = [call for call in calls if call[1] in frees]
-        (failure, found, effects), _, ranges = await preview_ranges(
+        (failed, found, effects), _, ranges = await preview_ranges(
             self._proposer, Preview(previewed, (), None), self.age, self.window
         )
         self.window.check()
-        if failure is not None:
+        if failed is not None:
             # One read is consistent without the locks, and a runaway function must not run again.
             if (ranges > 1 or reads) and not await self.held_its_locks():
                 raise Restart("another request has aborted the transaction")
-            raise error_of(*failure)
+            raise error_of(*failed)
         for call in previewed:
             frees[call[1]] &= frees_space(call, self._proposer.peers.functions)
         results, others = iter(found), [call for call in calls if call[1] not in frees]
@@ -232,9 +237,11 @@ class Attempt:
             outcome, *rest = await self._proposer.write(
                 entry, self.age if self._must_wait(home, request) else None
             )
-            self._committed = code_of(outcome) is None
-            if self._committed:
+            is_applied = code_of(outcome) is None
+            if is_applied:  # first: with `_committed` alone, `_release` would drop the record of these locks
                 (self._unresolved,) = rest
+            self._committed = is_applied
+            if is_applied:
                 results = self._results | dict(zip(own.calls, loads(outcome), strict=True))
                 return [results[at] for at in range(len(calls))]
             if outcome[0] == REPLAYED:
@@ -380,6 +387,11 @@ class Attempt:
             if isinstance(error, trio.Cancelled):
                 raise
             raise Restart(str(error)) from None
+        except MultiraftError:
+            raise
+        except Exception as error:
+            self.failed = True
+            raise failure(error, may_be_applied=False) from error
         if code_of(outcome) is not None:
             self._check_retry(entry.key, outcome)
             return None

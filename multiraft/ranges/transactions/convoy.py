@@ -15,6 +15,7 @@ import trio
 
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, outcome_unknown
 from multiraft.host.calls import Later
+from multiraft.host.unexpected import failure
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer, field_bytes, pack, put_effect, unpack
@@ -127,6 +128,8 @@ class Round:
                 and self.layers[each.key].last.value is not None
             ):
                 raise Restart("a watch would miss an item that came and went within one commit")
+        # If something raises from here on, the round has a part of these writes and must not commit.
+        has_failed, self.attempt.failed = self.attempt.failed, True
         self.room -= size
         self._combined |= {each.key: None for each in effects if each.key in self.layers}
         if token is not None:
@@ -138,6 +141,7 @@ class Round:
                 self.layers[effect.key].add(effect)
             else:
                 self.layers[effect.key] = Layer(effect)
+        self.attempt.failed = has_failed
 
     async def commit(self) -> None:
         calls = [
@@ -195,7 +199,8 @@ class Convoys:
             while waiting:
                 try:
                     await self._round(key, waiting, riders)
-                except MultiraftError as error:
+                except Exception as raised:
+                    error = failure(raised, may_be_applied=True)
                     if isinstance(error, WatchConflict):
                         self._dissolve(key)
                     if not riders:  # the lock was refused
@@ -253,6 +258,8 @@ class Convoys:
                 except MultiraftError as error:
                     self._count_time(key, now, isinstance(error, Restart))
                     raise
+                except Exception as error:
+                    raise failure(error, may_be_applied=attempt.may_have_committed) from error
 
 
 async def _wait_for_body(seat: Seat, deadline: float) -> None:

@@ -10,8 +10,9 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.errors import HostClosed, OutcomeUnknown, ProposalDropped
+from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, ProposalDropped
 from multiraft.groups.proposals import listens
+from multiraft.host.unexpected import failure
 from multiraft.ranges.model.commands import Call, are_built_in
 from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict
 from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY, KEYS_MAX
@@ -302,6 +303,10 @@ class Coordinator:
             if isinstance(tx, Rider) and tx._seat is not None:
                 await tx._arrive()
             raise
+        except MultiraftError:
+            raise
+        except Exception as error:  # unlike the body's own, it does not show that nothing was applied
+            raise failure(error, may_be_applied=bool(tx._written or token)) from error
         return results if isinstance(results, Replayed) else [result]
 
     async def _finish(self, tx: HostTransaction, token: Token | None) -> Sequence[Any]:

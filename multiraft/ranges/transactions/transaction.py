@@ -32,8 +32,8 @@ from multiraft.ranges.requests.request import (
     Seen,
     SeenSpan,
     check_key_count,
-    checked_seen,
     check_size,
+    checked_seen,
 )
 from multiraft.ranges.requests.scans import Page, checked_span, read_page, rest_of
 from multiraft.ranges.requests.sender import Sender
