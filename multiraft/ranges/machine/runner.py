@@ -18,7 +18,8 @@ import trio
 
 from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import ReadFailed
-from multiraft.ranges.machine.watchdog import TICKS_MIN, Interrupted, Watchdog
+from multiraft.ranges.machine.safe_points import forget_partial_imports
+from multiraft.ranges.machine.watchdog import TICKS_MIN, TIMEOUT_S_MAX, Interrupted, Watchdog
 from multiraft.ranges.model.errors import TRACEBACK, Abort
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.item import Item, OverLimit
@@ -96,7 +97,7 @@ class Runner:
                     result = function.run(item, *arguments)
                 else:
                     limit_s = min(function.timeout_s, self.limit_s)
-                    result = watchdog.run(function.run, item, arguments, limit_s)
+                    result = watchdog.run(function.run, item, arguments, limit_s, function.timeout_s)
                 if ReadFailed.count != failed_reads:
                     raise StorageFailed("a read failed while the function ran")
                 if item._touched is not None:
@@ -123,12 +124,14 @@ class Runner:
     def _failure(self, function: AnyFunction, key: bytes, error: BaseException) -> Rejected:
         if not isinstance(error, Interrupted):
             text = describe(function.name, key, error)
-        elif function.timeout_s <= self.limit_s:
-            text = f"{function.name}({key!r:.100}) ran for more than timeout_s ({function.timeout_s:g} s)"
         else:
-            if function.timeout_s < inf:  # without a timeout, one long call says nothing about the next
+            was_importing, may_move = forget_partial_imports(error), function.timeout_s > self.limit_s
+            # Without a timeout, one long call says nothing about the next.
+            if (was_importing and self._loop is not None) or (may_move and function.timeout_s < inf):
                 self._slow_until[function.name] = perf_counter() + PENALTY_S
-            return Rejected(SLOW)
+            if may_move and not (was_importing and function.timeout_s <= TIMEOUT_S_MAX):
+                return Rejected(SLOW)
+            text = f"{function.name}({key!r:.100}) ran for more than timeout_s ({function.timeout_s:g} s)"
         self.usage[function.name].failures += 1
         return Rejected(FAILED, text + _traceback(error))
 

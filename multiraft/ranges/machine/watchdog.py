@@ -2,7 +2,8 @@
 
 Signals reach only the main thread, and tracing slows every line. This module must not be compiled: only the
 interpreter delivers such an exception. Time is counted in ticks of the watching thread, so a stopped process
-or a garbage collection is not held against a function.
+or a garbage collection is not held against a function. An interrupt waits for a safe point (safe_points.py),
+but not forever.
 """
 
 from __future__ import annotations
@@ -12,11 +13,17 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from multiraft.ranges.machine import safe_points
 from multiraft.ranges.model.item import Item
 
 TICKS_MIN: Final = 4
 IDLE_TICKS: Final = 40
 """The thread ends after this many ticks without a call."""
+IMPORT_S: Final = 10.0
+"""An import is interrupted this long after the function's timeout, or after `TIMEOUT_S_MAX`."""
+TIMEOUT_S_MAX: Final = 60.0
+LOCK_S: Final = 0.5
+"""For so long an interrupt waits for code that takes or releases a lock."""
 
 _raise_in: Final = ctypes.pythonapi["PyThreadState_SetAsyncExc"]
 
@@ -37,16 +44,27 @@ class Watchdog:
         self._target = ctypes.c_ulong(threading.get_ident())
         self._lock, self._closed = threading.Lock(), threading.Event()
         self._thread: threading.Thread | None = None
-        self._limit_s = 0.0
+        self._limit_s = self._timeout_s = 0.0
         self._number = 0
         """Grows when a call starts."""
         self._overdue = 0
         """The number of the last call that reached its limit."""
         self._armed = self._firing = False
 
-    def run(self, job: Callable[..., Any], item: Item, arguments: Sequence[Any], limit_s: float) -> Any:
-        """Return `job(item, *arguments)`. Raises: Interrupted, also if the job has caught that."""
-        self._limit_s = limit_s
+    def run(
+        self,
+        job: Callable[..., Any],
+        item: Item,
+        arguments: Sequence[Any],
+        limit_s: float,
+        timeout_s: float = 0.0,
+    ) -> Any:
+        """Return `job(item, *arguments)`. Raises: Interrupted, also if the job has caught that.
+
+        Args:
+            timeout_s: The function's own limit, if `limit_s` only moves it to another thread.
+        """
+        self._timeout_s, self._limit_s = timeout_s, limit_s
         self._number += 1
         if self._thread is None:
             self._start()
@@ -98,13 +116,20 @@ class Watchdog:
                 self._thread = thread
 
     def _watch(self) -> None:
-        number, ticks, fired = self._number, 0, 0
+        number, ticks, fired, locking = self._number, 0, 0, 0
         while not self._closed.wait(self._tick_s):
             if number != self._number:
-                number, ticks, fired = self._number, 0, 0
+                number, ticks, fired, locking = self._number, 0, 0, 0
             ticks += 1
             limit_s = self._limit_s
             if limit_s and ticks * self._tick_s >= limit_s and ticks >= fired + TICKS_MIN:
+                is_importing, is_locking = safe_points.hazards(self._target.value, Watchdog.run.__code__)
+                if is_importing:
+                    if ticks * self._tick_s < min(self._timeout_s, TIMEOUT_S_MAX) + IMPORT_S:
+                        continue
+                elif is_locking and (locking := locking + 1) * self._tick_s < LOCK_S:
+                    continue
+                # Nothing may block from here to the interrupt, or the function could move on.
                 fired = ticks
                 with self._lock:
                     self._overdue, self._firing = number, True
