@@ -13,7 +13,7 @@ from multiraft.ranges.machine import evaluator
 def nothing_unexpected():
     """Yields the exceptions that hosts of this process log. The first that is left is raised at the end."""
     errors = []
-    log = SimpleNamespace(error=lambda _, exc_info: errors.append(exc_info))
+    log = SimpleNamespace(exception=lambda _, exc_info: errors.append(exc_info))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(unexpected, "log", log)
         patch.setattr(evaluator, "log", log)

@@ -14,7 +14,7 @@ log = get_logger("multiraft")
 
 
 def log_unexpected(error: Exception) -> None:
-    log.error("a request failed unexpectedly", exc_info=error)
+    log.exception("a request failed unexpectedly", exc_info=error)
 
 
 def failure(error: Exception, *, may_be_applied: bool) -> MultiraftError:

@@ -464,6 +464,7 @@ class Pipeline:
     Requests that share a key take effect in the order of submission, and a slow range does not hold up the
     others. `waiter.resolve(results)` or `waiter.fail(error)` is called once for each request, perhaps before
     the method returns. A method that raises, for a bad argument or an unknown function, does not call it.
+    If `resolve` raises, that is logged, and `fail` is called too.
     """
 
     __slots__ = ("_order", "_sender")

@@ -13,6 +13,7 @@ from multiraft.logs import get_logger
 from multiraft.ranges.machine.execution import packed_effect, run_calls
 from multiraft.ranges.machine.expiry import is_outdated
 from multiraft.ranges.machine.forecast import Forecast, is_predictable
+from multiraft.ranges.machine.loaded import drop_beyond
 from multiraft.ranges.machine.runner import TURN_S
 from multiraft.ranges.model.commands import (
     FORMAT_EFFECTS,
@@ -174,7 +175,7 @@ class Evaluator:
         except MultiraftError:
             raise
         except Exception as error:  # nothing is stored yet, so the replica need not stop
-            log.error("a request failed unexpectedly", exc_info=error)
+            log.exception("a request failed unexpectedly", exc_info=error)
             outcome = [FAILED, f"the leader failed with {error!a:.200}"]
             made, effects = evaluated_body(body, guards, outcome, (), 0), []
         for item in items.values():
@@ -198,6 +199,7 @@ class Evaluator:
         """Fill `items` and return their guards. None if the request will probably be sent back."""
         functions, span = self._machine.functions, self._machine.span
         guards: dict[bytes, list[Any]] = {}
+        held = 0
         for call in body.calls:
             key, function = call[1], functions.get(call[0])
             if key not in items:
@@ -206,6 +208,8 @@ class Evaluator:
                 item = items[key] = forecast.load(key)
                 if not forecast.is_sure(item._version, forecast.base):
                     return None
+                if len(body.calls) > 1 and key not in forecast._layers:
+                    held = drop_beyond(held, item)
                 guards[key] = [key, item._version, False, 0]
             if function is None or not function.read_only:
                 guards[key][2] = True

@@ -8,12 +8,14 @@ from typing import Any, Final
 
 from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import Keyspace, ReadFailed
+from multiraft.ranges.machine.loaded import DROPPED, HELD_BYTES, restore
 from multiraft.ranges.machine.runner import Runner, describe
 from multiraft.ranges.model.commands import Call, Check
 from multiraft.ranges.model.effects import is_packed, pack
 from multiraft.ranges.model.errors import Abort
 from multiraft.ranges.model.functions import BUILT_IN_NAMES, EFFECT, UNRETAINED, VERSION, AnyFunction
 from multiraft.ranges.model.item import Effect, Item, OverLimit
+from multiraft.ranges.model.limits import BYTES_MAX
 from multiraft.ranges.model.outcomes import (
     ABORTED,
     CHANGED,
@@ -29,6 +31,9 @@ from multiraft.ranges.model.values import copied, dumps
 
 RESULT_BYTES_MAX: Final = 64 << 20
 """Values that the calls of one request return."""
+CHANGED_BYTES_MAX: Final = 8 * BYTES_MAX
+"""Changed values beyond its arguments. It is above the limit on writes, as later calls may delete some."""
+WRITES_TOO_MUCH: Final = f"a call or transaction can write at most {BYTES_MAX} bytes"
 LOCAL_ERRORS: Final = (StorageFailed, MemoryError, RecursionError, KeyboardInterrupt)
 """These can happen on one replica and not on another. As an outcome they would make replicas diverge
 in a range that has not switched."""
@@ -84,7 +89,7 @@ def run_calls(
     read_only: bool = False,
     results: list[object] | None = None,
 ) -> list[object]:
-    """Return the calls' results, and leave their changes in `items`.
+    """Return the calls' results, and leave their changes in `items`. Unchanged ones may lack their values.
 
     Args:
         now: A reader's clock.
@@ -99,10 +104,17 @@ def run_calls(
     """
     results = [] if results is None else results
     size, deadline_s = 0, inf if runner is None else runner.spent_s + runner.limit_s
+    loaded, changed, last = 0, 0, None
     for name, key, *arguments in calls:
         item = items.get(key)
-        if item is None:
-            item = items[key] = keys.load(key, now)
+        if item is None or (item._value is DROPPED and name != VERSION):
+            if loaded > HELD_BYTES and last is not None and last._value and not last._writes:
+                last._value = DROPPED
+            if item is None:
+                item = items[key] = keys.load(key, now)
+            else:
+                restore(keys, item)
+            loaded, last = loaded + len(item._value or b""), item
         if time is not None:
             item._now_ms = time
         if name == UNRETAINED:
@@ -117,6 +129,7 @@ def run_calls(
         function, writes, expires = functions.get(name), item._writes, item._expires_ms
         if function is None:  # in apply, `footprint_of` has stopped the replica
             raise Rejected(UNKNOWN_FUNCTION, f"a host of key {key!r} does not have function {name!r}")
+        before = len(item._value or b"") if writes else 0
         item._fields_max, item._touched = min(function.max_fields, inline_fields), None
         try:
             if runner is None or name in BUILT_IN_NAMES:
@@ -141,6 +154,10 @@ def run_calls(
                 and (0 < item._expires_ms <= keys.time if time is None else expires_at_once(function, item))
             ):
                 item.delete()
+            if len(calls) > 1 and runner is not None and name not in BUILT_IN_NAMES:
+                changed += len(item._value or b"") - before
+                if changed > CHANGED_BYTES_MAX and changed > CHANGED_BYTES_MAX + result_bytes(calls):
+                    raise Rejected(TOO_LARGE, WRITES_TOO_MUCH)
         inline_fields -= len(item._touched or ())
         if len(calls) > 1 and (size := size + result_bytes(result)) > RESULT_BYTES_MAX:
             raise Rejected(

@@ -6,17 +6,35 @@ what arrives, and ask for it again when it is their turn.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import trio
 
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.host.calls import Later
+from multiraft.ranges.machine.execution import RESULT_BYTES_MAX
+from multiraft.ranges.model.commands import Call
+from multiraft.ranges.model.errors import TransactionTooLarge
+from multiraft.ranges.model.functions import AnyFunction
 
 TOTAL_BYTES: Final = 16 << 20
 SMALL_BYTES: Final = 64 << 10
 ELEMENT_BYTES: Final = 48
+VALUES_TOO_LARGE: Final = f"the values exceed {RESULT_BYTES_MAX >> 20} MiB; get fewer at once"
+
+
+Count = Callable[[Sequence[Call], Sequence[Any]], int]
+"""The bytes in these calls' results that count towards `RESULT_BYTES_MAX` for all ranges together."""
+
+
+def value_bytes(functions: Mapping[str, AnyFunction], calls: Sequence[Call], results: Sequence[Any]) -> int:
+    """Counts plain values. Other results are limited only for each range."""
+    return sum(
+        len(result)
+        for call, result in zip(calls, results, strict=False)
+        if type(result) is bytes and functions[call[0]].returns_value
+    )
 
 
 class PartialReads:
@@ -31,12 +49,19 @@ class PartialReads:
 class PartialRead:
     def __init__(self, reads: PartialReads) -> None:
         self._reads, self._size, self._is_open = reads, 0, True
+        self.value_bytes = 0
 
-    async def part(self, submit: Callable[[Waiter], None]) -> Sequence[Any]:
-        """Return the results of a request, which may be submitted twice."""
+    async def part(
+        self, submit: Callable[[Waiter], None], count: Callable[[Sequence[Any]], int] = lambda _: 0
+    ) -> Sequence[Any]:
+        """Return the results of a request, which may be submitted twice.
+
+        Raises:
+            TransactionTooLarge: By `count`, the results of all parts have too many bytes of values.
+        """
         await trio.lowlevel.checkpoint_if_cancelled()
         while True:
-            submit(part := _Part(self))
+            submit(part := _Part(self, count))
             found: Sequence[Any] | None = await part.done
             if found is not None:
                 return found
@@ -64,18 +89,29 @@ class PartialRead:
 class _Part:
     """Decides in the callback, because all reads of a barrier end before any task runs."""
 
-    def __init__(self, read: PartialRead) -> None:
-        self._read, self.done = read, Later()
+    def __init__(self, read: PartialRead, count: Callable[[Sequence[Any]], int]) -> None:
+        self._read, self._count, self.done = read, count, Later()
 
     @property
     def listening(self) -> bool:
         return self.done.listening
 
     def resolve(self, results: Any) -> None:
-        self.done.resolve(results if self._read.keeps(sum(map(_size, results))) else None)
+        read, size = self._read, self._count(results)
+        if read.value_bytes + size > RESULT_BYTES_MAX:
+            self.done.fail(TransactionTooLarge(VALUES_TOO_LARGE))
+        elif read.keeps(size_of(results)):
+            read.value_bytes += size
+            self.done.resolve(results)
+        else:
+            self.done.resolve(None)
 
     def fail(self, error: Exception) -> None:
         self.done.fail(error)
+
+
+def size_of(results: Sequence[Any]) -> int:
+    return sum(map(_size, results))
 
 
 def _size(value: object) -> int:

@@ -13,9 +13,16 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from multiraft.groups.group import Group
-from multiraft.ranges.machine.execution import packed_effect, run_calls
+from multiraft.ranges.machine.execution import (
+    CHANGED_BYTES_MAX,
+    RESULT_BYTES_MAX,
+    WRITES_TOO_MUCH,
+    packed_effect,
+    run_calls,
+)
 from multiraft.ranges.machine.expiry import report
 from multiraft.ranges.machine.keyspace import Keyspace
+from multiraft.ranges.machine.loaded import drop_beyond
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.machine.runner import TURN_S, Runner
 from multiraft.ranges.model.commands import Call, is_call
@@ -29,10 +36,11 @@ from multiraft.ranges.model.outcomes import AGAIN, SLOW, TOO_LARGE, Rejected
 from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.eager import in_task
+from multiraft.ranges.requests.pacing import paced
+from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE, Count, value_bytes
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.replica import INLINE_FIELDS, Replicas
 from multiraft.ranges.requests.retry import Retry
-from multiraft.ranges.requests.tasks import gather
 
 PREVIEW: Final = "ranges-preview"
 NAMED_FIELDS: Final = 16
@@ -169,7 +177,10 @@ def _run(
     runner: Runner,
 ) -> tuple[list[int], list[bool], Previewed]:
     """Raises: Rejected with `SLOW`. A failure is returned with the versions: it tells about the keys too."""
-    items = {key: keys.load(key, now) for key in dict.fromkeys(call[1] for call in calls)}
+    items, held = dict[bytes, Item](), 0
+    for key in dict.fromkeys(call[1] for call in calls):
+        items[key] = keys.load(key, now)
+        held = drop_beyond(held, items[key])
     versions = [item.version or -1 - keys.mark for item in items.values()]
     for key in layers.keys() & items.keys():
         layers[key].cover(items[key], True)  # if the stored item changes, the transaction cannot commit
@@ -226,7 +237,7 @@ def _sort_fields(packed: list[Any]) -> None:
 
 
 async def preview_ranges(
-    proposer: Proposer, preview: Preview, age: bytes, window: Window
+    proposer: Proposer, preview: Preview, age: bytes, window: Window, count: Count | None = None
 ) -> tuple[Previewed, dict[bytes, int], int]:
     """Preview in all ranges in parallel. Also returns the keys' versions, and the number of reads."""
     await in_task()
@@ -234,8 +245,13 @@ async def preview_ranges(
     results: list[Any] = [None] * len(preview.calls)
     versions, effects, failures = dict[bytes, int](), list[Packed](), dict[int, Any]()
     bases, left = {base[0]: base for base in preview.bases}, [*range(len(results))]
+    returned, changed_bytes, changed_max = 0, 0, max(CHANGED_BYTES_MAX, router.host.config.max_proposal_bytes)
+    counted = count or partial(value_bytes, proposer.peers.functions)
 
-    async def preview_part(positions: list[int]) -> bool:
+    async def preview_part(positions: list[int]) -> int:
+        nonlocal reads, returned, changed_bytes
+        if failures and positions[0] > min(failures):  # the first failure decides, whatever these would do
+            return 0
         part = Preview([preview.calls[at] for at in positions], (), preview.name)
         keys = part.keys()
         data = dumps([part.calls, [bases[key] for key in keys if key in bases], part.name])
@@ -244,16 +260,25 @@ async def preview_ranges(
         if type(outcome) is list:
             proposer.check_retry(retry, keys[0], *outcome)
             left.extend(positions)
-            return False
+            return 0
+        reads += 1
         found, reported, failure, some, changed = loads(outcome)
         window.note(timing.time, *reported)
         versions.update(zip(keys, found, strict=False))
-        effects.extend(changed)
+        returned += counted(part.calls, some)
+        changed_bytes += sum(len(each[1] or b"") for each in changed)
         if failure is not None:
             failures[positions[min(len(some), len(positions) - 1)]] = failure
-        for at, result in zip(positions, some, strict=False):
-            results[at] = result
-        return True
+        elif returned > RESULT_BYTES_MAX or changed_bytes > changed_max:
+            failures[positions[0]] = [
+                TOO_LARGE,
+                VALUES_TOO_LARGE if returned > RESULT_BYTES_MAX else WRITES_TOO_MUCH,
+            ]
+        if not failures:
+            effects.extend(changed)
+            for at, result in zip(positions, some, strict=True):
+                results[at] = result
+        return len(outcome)
 
     with window.reading(preview.keys()) as timing:
         while left:
@@ -261,6 +286,6 @@ async def preview_ranges(
             for at in sorted(left):
                 parts.setdefault(router.ranges.find(preview.calls[at][1]), []).append(at)
             left.clear()
-            reads += sum(await gather(preview_part, [*parts.values()]))
+            await paced(preview_part, [(each, len(each)) for each in parts.values()])
     previewed = Previewed(failures[min(failures)], [], []) if failures else Previewed(None, results, effects)
     return previewed, versions, reads

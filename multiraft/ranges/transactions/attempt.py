@@ -12,7 +12,7 @@ from multiraft.cluster.routing.range_map import Range
 from multiraft.cluster.standing import is_member, key_range
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.host.unexpected import failure
-from multiraft.ranges.machine.execution import result_bytes
+from multiraft.ranges.machine.execution import WRITES_TOO_MUCH, result_bytes
 from multiraft.ranges.machine.staging import RESULTS
 from multiraft.ranges.model.commands import (
     Body,
@@ -37,6 +37,7 @@ from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token, replayed
 from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.requests.pacing import FIRST_CALLS, paced
 from multiraft.ranges.requests.previews import Preview, preview_ranges
 from multiraft.ranges.requests.proposer import DROP_BYTES, Proposer
 from multiraft.ranges.requests.recovery import Recovery
@@ -281,10 +282,28 @@ class Attempt:
 
     async def _prepare_all(self, parts: dict[Range, Work], left: Work) -> Work:
         """Send each range one Prepare. `left` is the rest of the request; returns what remains to be done."""
-        if any(await gather(partial(self._prepare, left), [*parts.items()])):
+        if await self._prepare_each(parts, left):
             await self._prepare_in_order(left)
             return Work()
         return left
+
+    async def _prepare_each(self, parts: dict[Range, Work], left: Work) -> list[Exception]:
+        """Returns the errors of calls. Functions can turn each small Prepare into a full entry of intents."""
+        if len(parts) <= FIRST_CALLS or all(are_built_in([*each.calls.values()]) for each in parts.values()):
+            return [*filter(None, await gather(partial(self._prepare, left), [*parts.items()]))]
+        errors, counted = list[Exception](), self._written_bytes
+
+        async def prepare(part: tuple[Range, Work]) -> int:
+            nonlocal counted
+            if self._written_bytes > 2 * self._max_bytes:  # later calls may still delete some of it
+                raise TransactionTooLarge(WRITES_TOO_MUCH)
+            if (error := await self._prepare(left, part)) is not None:
+                errors.append(error)
+            size, counted = self._written_bytes - counted, self._written_bytes
+            return size
+
+        await paced(prepare, [(part, 1) for part in parts.items()])
+        return errors
 
     async def _prepare_in_order(self, failed: Work) -> None:
         """Raise the first error by bisection, or prepare everything if the data has changed meanwhile.
@@ -296,7 +315,7 @@ class Attempt:
             left = work
             while left:
                 parts, left = left.by_range(self._ranges), Work()
-                errors = [*filter(None, await gather(partial(self._prepare, left), [*parts.items()]))]
+                errors = await self._prepare_each(parts, left)
                 if errors and len(parts) > 1:
                     await self._prepare_in_order(left)
                     break

@@ -3,27 +3,33 @@
 from __future__ import annotations
 
 from contextlib import closing, suppress
+from functools import partial
 from typing import Any, Final
 
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import MultiraftError, ProposalDropped
-from multiraft.ranges.machine.execution import RESULT_BYTES_MAX
-from multiraft.ranges.model.errors import TransactionTooLarge
-from multiraft.ranges.model.functions import GET
+from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.model.outcomes import Rejected
 from multiraft.ranges.model.timing import Window
-from multiraft.ranges.requests.partial_reads import PartialRead
+from multiraft.ranges.requests.pacing import FIRST_CALLS, paced
+from multiraft.ranges.requests.partial_reads import Count, PartialRead, size_of, value_bytes
 from multiraft.ranges.requests.replica import read_now
 from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.sender import Sender, SpansRanges
-from multiraft.ranges.requests.tasks import gather
 from multiraft.ranges.transactions.work import Work
 
 ROUNDS_MAX: Final = 100
 
 
 async def read_ranges(
-    sender: Sender, work: Work, age: bytes, window: Window, *, validates: bool = False, may_lag: bool = False
+    sender: Sender,
+    work: Work,
+    age: bytes,
+    window: Window,
+    *,
+    validates: bool = False,
+    may_lag: bool = False,
+    count: Count | None = None,
 ) -> tuple[dict[int, Any], int]:
     """Read from several ranges in parallel. Returns the results, and how many requests that took.
 
@@ -32,10 +38,10 @@ async def read_ranges(
         may_lag: Local replicas answer without a barrier. The caller must validate these reads.
     """
     results: dict[int, Any] = {}
-    size = 0
+    requests, counted = 0, count or partial(value_bytes, sender.peers.functions)
 
-    async def read_part(part: Work) -> bool:
-        nonlocal size
+    async def read_part(part: Work) -> int:
+        nonlocal requests
         calls, timings = [*part.calls.values()], [timing] * sender.peers.current
 
         def submit(waiter: Waiter) -> None:
@@ -49,28 +55,32 @@ async def read_ranges(
             sender.submit(request)
 
         try:
-            found = await read.part(submit)
+            found = await read.part(submit, partial(counted, calls))
         except SpansRanges:
             work.add(part)
             await sender.router.locate(part.hull()[0])
-            return False
+            return 0
+        requests += 1
         if timings:
             *found, (start, end, is_used, is_outdated) = found
             if validates:
                 window.narrow(start, end)
             else:
                 window.note(timing.time, is_used, is_outdated)
-        size += sum(len(value or b"") for call, value in zip(calls, found, strict=False) if call[0] == GET)
-        if size > RESULT_BYTES_MAX:
-            raise TransactionTooLarge(f"the values exceed {RESULT_BYTES_MAX >> 20} MiB; get fewer at once")
         results.update(zip(part.calls, found, strict=True))
-        return True
+        return size_of(found) if is_paced else 0
 
-    requests = 0
+    def calls_in(part: Work) -> int:
+        """Only answers of other hosts can pile up. `PartialRead` sees each local one as it is made."""
+        if not is_paced or sender.proposer.local_machine(part.hull()[0]) is not None:
+            return 0
+        return sum(call[0] != VERSION for call in part.calls.values())
+
+    is_paced = len(work.calls) > FIRST_CALLS
     with window.reading(work.used()) as timing, closing(PartialRead(sender.tasks.partial_reads)) as read:
         for _ in range(ROUNDS_MAX):
             parts, work = work.by_range(sender.router.ranges), Work()
-            requests += sum(await gather(read_part, [*parts.values()]))
+            await paced(read_part, [(each, calls_in(each)) for each in parts.values()])
             if not work:
                 return results, requests
     raise ProposalDropped("the ranges kept changing during the read; retry")

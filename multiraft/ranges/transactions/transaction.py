@@ -24,6 +24,7 @@ from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.timing import Window
 from multiraft.ranges.model.values import dumps, unshared
+from multiraft.ranges.requests.partial_reads import Count
 from multiraft.ranges.requests.previews import Preview, Previewed, preview_ranges
 from multiraft.ranges.requests.request import (
     OVERHEAD_BYTES,
@@ -118,6 +119,11 @@ class Transaction(ABC):
         Raises:
             ValueError: A key in the span has a buffered `call`.
         """
+        return await self._scan(start, end, reverse, limit, values=True)
+
+    async def _scan(
+        self, start: bytes, end: bytes | None, reverse: bool, limit: int | None, *, values: bool
+    ) -> list[Pair]:
         start, end = checked_span(start, end, limit)
         self._use(())
         if reverse:
@@ -129,7 +135,8 @@ class Transaction(ABC):
             self._use(key for key, _ in page.items)
             read = (page.end or b"", span[1]) if reverse else (span[0], page.end)
             own = {key: self._writes.value(key) for key in self._written if within(key, *read)}
-            found += islice(overlay(iter(page.items), own, *read, reverse), wanted - len(found))
+            pairs = islice(overlay(iter(page.items), own, *read, reverse), wanted - len(found))
+            found += pairs if values else ((key, b"") for key, _ in pairs)
             span = rest_of(span, page, reverse)
         return found
 
@@ -146,7 +153,7 @@ class Transaction(ABC):
 
     async def delete_range(self, start: bytes, end: bytes | None) -> int:
         """Delete the keys that `scan` finds, and return their number."""
-        found = await self.scan(start, end)
+        found = await self._scan(start, end, False, None, values=False)
         for key, _ in found:
             self.delete(key)
         return len(found)
@@ -366,6 +373,7 @@ class HostTransaction(Transaction):
         """Gets may skip the barrier. Their validation then finds out whether the local replica was behind."""
         self._is_batch = False
         """No body sees its reads before they are validated, so `_may_lag` holds for all of them."""
+        self._count: Count | None = None
 
     def _check_current(self, what: str) -> None:
         self._sender.peers.check_current(what)
@@ -410,7 +418,7 @@ class HostTransaction(Transaction):
             return None
         await self._lock(preview.keys())
         previewed, versions, reads = await preview_ranges(
-            self._sender.proposer, preview, self._age, self._window
+            self._sender.proposer, preview, self._age, self._window, self._count
         )
         self._read_requests += reads
         self._versions |= {Seen(*each): None for each in versions.items()}
@@ -455,7 +463,9 @@ class HostTransaction(Transaction):
     async def _read(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         work = Work(dict(enumerate([*((VERSION, key) for key in keys), *calls])))
         lags = self._may_lag and self._is_batch
-        results, requests = await read_ranges(self._sender, work, self._age, self._window, may_lag=lags)
+        results, requests = await read_ranges(
+            self._sender, work, self._age, self._window, may_lag=lags, count=self._count
+        )
         self._read_requests += requests + lags  # so that a lagging read is validated even as the only one
         self._versions |= {Seen(key, results[at]): None for at, key in enumerate(keys)}
         for at, call in enumerate(calls, len(keys)):

@@ -1,0 +1,112 @@
+"""What a request loads is bounded, whatever it returns. All limits are scaled down by 64."""
+
+import tracemalloc
+from contextlib import contextmanager
+
+import attrs
+import pytest
+
+from multiraft.admin.memory import MemoryBudget, Reservation
+from multiraft.kv.reads import read_within
+from multiraft.ranges import TransactionTooLarge, function, open_database
+from multiraft.ranges.machine import execution, loaded
+from multiraft.ranges.requests import pacing, partial_reads, previews
+from multiraft.ranges.transactions import attempt
+from tests.ranges.hosts import config
+
+pytestmark = pytest.mark.slow
+
+VALUE_BYTES, LIMIT = 32 << 10, 1 << 20
+KEYS = [b"%03d" % number for number in range(600)]
+
+
+@function("size", read_only=True)
+def size(item):
+    return len(item.value), item.value[:3]
+
+
+@function("whole", read_only=True)
+def whole(item):
+    return item.value
+
+
+@function("retag")
+def retag(item, only=None):
+    if only in (None, item.key):
+        item.tag = 1
+
+
+FUNCTIONS = [size, whole, retag]
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch):
+    for module in (execution, partial_reads, previews):
+        monkeypatch.setattr(module, "RESULT_BYTES_MAX", LIMIT)
+    for module in (execution, previews):
+        monkeypatch.setattr(module, "CHANGED_BYTES_MAX", LIMIT)
+    for module in (execution, loaded):
+        monkeypatch.setattr(module, "HELD_BYTES", LIMIT // 16)
+    monkeypatch.setattr(pacing, "ROUND_BYTES", LIMIT // 4)
+
+
+@contextmanager
+def little_memory():
+    tracemalloc.start()
+    try:
+        yield
+        assert tracemalloc.get_traced_memory()[1] < len(KEYS) * VALUE_BYTES // 2
+    finally:
+        tracemalloc.stop()
+
+
+def each(call, *arguments):
+    return [(call, key, *arguments) for key in KEYS]
+
+
+async def check(db):
+    await db.put_many((key, key.ljust(VALUE_BYTES)) for key in KEYS)
+    sizes = [[VALUE_BYTES, key] for key in KEYS]
+    for refused in (
+        lambda: db.get_many(KEYS),
+        lambda: db.transact(lambda tx: tx.get_many(KEYS)),
+        lambda: db.batch(each(retag)),
+        lambda: db.transact(lambda tx: tx.preview_many(each(retag))),
+        lambda: read_within(db, each(whole), MemoryBudget().replies, Reservation(), len),
+    ):
+        with little_memory(), pytest.raises(TransactionTooLarge):
+            await refused()
+    with little_memory():
+        assert await db.batch(each(size) * 2) == sizes * 2
+        assert await db.transact(lambda tx: tx.preview_many(each(size))) == sizes
+        # The one item that changes is among those whose values were dropped, and keeps its value.
+        writing = each(size) + each(retag, KEYS[-2]) + each(size)
+        assert (await db.batch(writing))[-len(KEYS) :] == sizes
+        assert (await db.transact(lambda tx: tx.preview_many(writing)))[-len(KEYS) :] == sizes
+        assert await db.get_many(KEYS[-30:]) == [key.ljust(VALUE_BYTES) for key in KEYS[-30:]]
+        assert await db.transact(lambda tx: tx.delete_range(b"", None)) == len(KEYS)
+
+
+async def test_in_one_range(tmp_path):
+    async with open_database(config(tmp_path), FUNCTIONS) as db:
+        await check(db)
+
+
+async def test_in_many_ranges(tmp_path, monkeypatch):
+    """The changes of each range fit one Prepare."""
+    monkeypatch.setattr(attempt, "BYTES_MAX", LIMIT // 8)
+    for module in (attempt, pacing):
+        monkeypatch.setattr(module, "FIRST_CALLS", 1)
+    async with open_database(config(tmp_path, boundaries=KEYS[20::20]), FUNCTIONS) as db:
+        await check(db)
+
+
+async def test_on_another_host(tmp_path):
+    def small(name, **fields):
+        made = config(tmp_path / name, **fields)
+        return attrs.evolve(made, host=attrs.evolve(made.host, max_proposal_bytes=2 * VALUE_BYTES))
+
+    async with open_database(small("a", boundaries=KEYS[20::20]), FUNCTIONS) as a:
+        await a.cluster.configure(copies=1, paused=True)
+        async with open_database(small("b", join=[a.cluster.host.address]), FUNCTIONS) as b:
+            await check(b)

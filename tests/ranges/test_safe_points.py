@@ -1,0 +1,108 @@
+"""The watchdog ends a function without damaging the process."""
+
+import sys
+from contextlib import closing, suppress
+from importlib import import_module
+
+import pytest
+
+from multiraft.ranges import Function, Item
+from multiraft.ranges.machine import watchdog
+from multiraft.ranges.machine.runner import Runner
+from multiraft.ranges.model.outcomes import FAILED, SLOW, Rejected
+
+
+def outlast_the_limit():
+    """Return after the watchdog has looked several times, however slow the machine is."""
+    start = len(looks)
+    while len(looks) < start + 3:
+        pass
+
+
+looks = []
+
+
+@pytest.fixture
+def package(tmp_path, monkeypatch):
+    """Makes the package `lazy`, whose second submodule has the given source."""
+
+    def make(source):
+        (tmp_path / "lazy").mkdir(exist_ok=True)
+        (tmp_path / "lazy/__init__.py").write_text("import lazy.first, lazy.second")
+        (tmp_path / "lazy/first.py").write_text("VALUE = 7")
+        (tmp_path / "lazy/second.py").write_text(source)
+
+    monkeypatch.syspath_prepend(tmp_path)
+    yield make
+    for name in ("lazy", "lazy.first", "lazy.second"):
+        sys.modules.pop(name, None)
+
+
+def call(run, limit_s, timeout_s):
+    """Returns the result, or the code of the rejection."""
+    hazards, runner = watchdog.safe_points.hazards, Runner()
+    runner.limit_s = limit_s
+    with pytest.MonkeyPatch.context() as patch, closing(watchdog.Watchdog(0.001)) as runner._watchdog:
+        patch.setattr(watchdog.safe_points, "hazards", lambda *each: looks.append(0) or hazards(*each))
+        try:
+            return runner.call(Function("f", run, timeout_s=timeout_s), Item(b"k"), [])
+        except Rejected as rejected:
+            return rejected.code
+
+
+def spin():
+    while True:
+        pass
+
+
+LIMITS = pytest.mark.parametrize(("limit_s", "timeout_s", "code"), [(0.01, 0.02, SLOW), (0.02, 0.01, FAILED)])
+
+
+@LIMITS
+def test_an_import_is_finished_before_the_function_ends(package, limit_s, timeout_s, code):
+    package(f"import {__name__}; {__name__}.outlast_the_limit()")
+    while "lazy.first" not in sys.modules:  # a slow machine can use up the limit before the import starts
+        assert call(lambda _: (import_module("lazy"), spin()), limit_s, timeout_s) == code
+    assert sys.modules["lazy"].first.VALUE == 7
+
+
+def test_an_endless_import_ends_and_can_start_afresh(package, monkeypatch):
+    monkeypatch.setattr(watchdog, "IMPORT_S", 0.01)
+    package("import builtins; builtins.has_begun = True\nwhile True: pass")
+    monkeypatch.setattr("builtins.has_begun", False, raising=False)
+    while not sys.modules["builtins"].has_begun:
+        code = call(lambda _: import_module("lazy"), 0.01, 0.02)
+    assert code == FAILED
+    package("")
+    assert import_module("lazy").first.VALUE == 7
+
+
+def test_a_loop_of_failing_imports_ends_like_any_other(monkeypatch):
+    def run(_):
+        while True:
+            with suppress(ImportError):
+                import_module("no_such_module")
+
+    monkeypatch.setattr(watchdog, "IMPORT_S", 1e9)
+    assert call(run, 0.02, 0.01) == FAILED
+
+
+def test_a_lock_is_released_before_the_function_ends():
+    class Lock:
+        entered = left = False
+
+        def __enter__(self):
+            self.entered = True
+            outlast_the_limit()
+
+        def __exit__(self, *_):
+            self.left = True
+
+    def run(_):
+        with lock:
+            spin()
+
+    lock = Lock()
+    while not lock.entered:
+        assert call(run, 0.02, 0.01) == FAILED
+    assert lock.left
