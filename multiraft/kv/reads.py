@@ -36,9 +36,6 @@ async def read_within(
 class _Read:
     """Replaces results that do not fit by their size. All reads of a barrier end before any task runs."""
 
-    _limits_results = True
-    """A reply above 64 MiB would be refused, so a read of several ranges can stop there."""
-
     def __init__(self, pool: Pool, space: Reservation, size_of: Size) -> None:
         self._pool, self._space, self._size_of = pool, space, size_of
         self.done = Later()

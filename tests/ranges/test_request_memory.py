@@ -6,8 +6,7 @@ from contextlib import contextmanager
 import attrs
 import pytest
 
-from multiraft.admin.memory import MemoryBudget, Reservation
-from multiraft.kv.reads import read_within
+from multiraft.kv.types import strings
 from multiraft.ranges import TransactionTooLarge, function, open_database
 from multiraft.ranges.machine import execution, loaded
 from multiraft.ranges.requests import pacing, partial_reads, previews
@@ -25,7 +24,7 @@ def size(item):
     return len(item.value), item.value[:3]
 
 
-@function("whole", read_only=True)
+@function("whole")
 def whole(item):
     return item.value
 
@@ -36,7 +35,7 @@ def retag(item, only=None):
         item.tag = 1
 
 
-FUNCTIONS = [size, whole, retag]
+FUNCTIONS = [size, whole, retag, strings.get]
 
 
 @pytest.fixture(autouse=True)
@@ -72,7 +71,8 @@ async def check(db):
         lambda: db.transact(lambda tx: tx.get_many(KEYS)),
         lambda: db.batch(each(retag)),
         lambda: db.transact(lambda tx: tx.preview_many(each(retag))),
-        lambda: read_within(db, each(whole), MemoryBudget().replies, Reservation(), len),
+        lambda: db.batch([*each(strings.get), (retag, b"new")]),
+        lambda: db.batch(each(whole), idempotency_key="results are stored"),
     ):
         with little_memory(), pytest.raises(TransactionTooLarge):
             await refused()
@@ -92,6 +92,7 @@ async def test_in_one_range(tmp_path):
         await check(db)
 
 
+@pytest.mark.full
 async def test_in_many_ranges(tmp_path, monkeypatch):
     """The changes of each range fit one Prepare."""
     monkeypatch.setattr(attempt, "BYTES_MAX", LIMIT // 8)
@@ -101,6 +102,7 @@ async def test_in_many_ranges(tmp_path, monkeypatch):
         await check(db)
 
 
+@pytest.mark.full
 async def test_on_another_host(tmp_path):
     def small(name, **fields):
         made = config(tmp_path / name, **fields)

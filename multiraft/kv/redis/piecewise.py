@@ -19,6 +19,9 @@ ATOMIC_KEYS_MAX: Final = 10_000
 ATOMIC_BYTES_MAX: Final = 8 << 20
 """The limits of `Database.batch`."""
 PARALLEL_RANGES: Final = 16
+PARALLEL_VALUE_RANGES: Final = 2
+"""For a long list of GETs. Each range can answer with 64 MiB."""
+FEW_VALUES: Final = 32
 
 
 def _call_bytes(call: Call) -> int:
@@ -67,8 +70,9 @@ async def run_by_range(db: Database, calls: Sequence[Call], *, divisible: bool) 
             except MultiraftError as error:
                 errors.append(error)
 
+    is_large = sum(call[0].returns_value for call in calls) > FEW_VALUES
     async with trio.open_nursery() as nursery:
-        for _ in range(min(len(parts), PARALLEL_RANGES)):
+        for _ in range(min(len(parts), PARALLEL_VALUE_RANGES if is_large else PARALLEL_RANGES)):
             nursery.start_soon(work)
     if errors:
         worst = max(errors, key=may_be_applied)  # after any other error the client would retry

@@ -13,10 +13,10 @@ import trio
 
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.host.calls import Later
-from multiraft.ranges.machine.execution import RESULT_BYTES_MAX
+from multiraft.ranges.machine.execution import RESULT_BYTES_MAX, result_bytes
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import TransactionTooLarge
-from multiraft.ranges.model.functions import AnyFunction
+from multiraft.ranges.model.functions import GET, AnyFunction
 
 TOTAL_BYTES: Final = 16 << 20
 SMALL_BYTES: Final = 64 << 10
@@ -24,16 +24,15 @@ ELEMENT_BYTES: Final = 48
 VALUES_TOO_LARGE: Final = f"the values exceed {RESULT_BYTES_MAX >> 20} MiB; get fewer at once"
 
 
-Count = Callable[[Sequence[Call], Sequence[Any]], int]
-"""The bytes in these calls' results that count towards `RESULT_BYTES_MAX` for all ranges together."""
-
-
 def value_bytes(functions: Mapping[str, AnyFunction], calls: Sequence[Call], results: Sequence[Any]) -> int:
-    """Counts plain values. Other results are limited only for each range."""
+    """What counts towards `RESULT_BYTES_MAX` for all ranges together: values, and the store's results.
+
+    Results of an application's functions are limited only for each range.
+    """
     return sum(
-        len(result)
+        result_bytes(result)
         for call, result in zip(calls, results, strict=False)
-        if type(result) is bytes and functions[call[0]].returns_value
+        if call[0] == GET or functions[call[0]].takes_turns
     )
 
 

@@ -18,6 +18,7 @@ from multiraft.ranges.machine.execution import (
     RESULT_BYTES_MAX,
     WRITES_TOO_MUCH,
     packed_effect,
+    result_bytes,
     run_calls,
 )
 from multiraft.ranges.machine.expiry import report
@@ -37,7 +38,7 @@ from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.pacing import paced
-from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE, Count, value_bytes
+from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE, value_bytes
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.replica import INLINE_FIELDS, Replicas
 from multiraft.ranges.requests.retry import Retry
@@ -237,16 +238,19 @@ def _sort_fields(packed: list[Any]) -> None:
 
 
 async def preview_ranges(
-    proposer: Proposer, preview: Preview, age: bytes, window: Window, count: Count | None = None
+    proposer: Proposer, preview: Preview, age: bytes, window: Window, *, limits_results: bool = False
 ) -> tuple[Previewed, dict[bytes, int], int]:
-    """Preview in all ranges in parallel. Also returns the keys' versions, and the number of reads."""
+    """Preview in all ranges in parallel. Also returns the keys' versions, and the number of reads.
+
+    Args:
+        limits_results: All of them count towards `RESULT_BYTES_MAX`, because they will have to be stored.
+    """
     await in_task()
     router, retry, reads = proposer.router, Retry(), 0
     results: list[Any] = [None] * len(preview.calls)
     versions, effects, failures = dict[bytes, int](), list[Packed](), dict[int, Any]()
     bases, left = {base[0]: base for base in preview.bases}, [*range(len(results))]
     returned, changed_bytes, changed_max = 0, 0, max(CHANGED_BYTES_MAX, router.host.config.max_proposal_bytes)
-    counted = count or partial(value_bytes, proposer.peers.functions)
 
     async def preview_part(positions: list[int]) -> int:
         nonlocal reads, returned, changed_bytes
@@ -265,7 +269,9 @@ async def preview_ranges(
         found, reported, failure, some, changed = loads(outcome)
         window.note(timing.time, *reported)
         versions.update(zip(keys, found, strict=False))
-        returned += counted(part.calls, some)
+        if len(results) > 1:  # as in `run_calls`
+            functions = proposer.peers.functions
+            returned += result_bytes(some) if limits_results else value_bytes(functions, part.calls, some)
         changed_bytes += sum(len(each[1] or b"") for each in changed)
         if failure is not None:
             failures[positions[min(len(some), len(positions) - 1)]] = failure

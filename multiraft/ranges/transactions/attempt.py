@@ -170,7 +170,7 @@ class Attempt:
         self.anchor = self.anchor or (calls[0][1] if calls else reads[0].key)
         if not self.slow:
             return await self._commit(calls, reads, token)
-        results, effects = await self._preview(calls, reads)
+        results, effects = await self._preview(calls, reads, token is not None and token.results is None)
         if self.may_be_large and result_bytes([results, effects]) > LARGE_BYTES and not self.may_be_large():
             raise Crowded
         if token is not None and token.results is None:
@@ -178,7 +178,9 @@ class Attempt:
         stored = await self._commit(effects, (), token)
         return stored if isinstance(stored, Replayed) else results
 
-    async def _preview(self, calls: Sequence[Call], reads: Sequence[Read]) -> tuple[list[Any], list[Call]]:
+    async def _preview(
+        self, calls: Sequence[Call], reads: Sequence[Read], stores_results: bool
+    ) -> tuple[list[Any], list[Call]]:
         """Return the calls' results, and built-in calls that do the same."""
         frees = {call[1]: True for call in calls if call[0] not in (PUT, EFFECT)}
         self.shared = False
@@ -187,7 +189,7 @@ class Attempt:
         self.window.check()
         previewed = [call for call in calls if call[1] in frees]
         (failed, found, effects), _, ranges = await preview_ranges(
-            self._proposer, Preview(previewed, (), None), self.age, self.window
+            self._proposer, Preview(previewed, (), None), self.age, self.window, limits_results=stores_results
         )
         self.window.check()
         if failed is not None:

@@ -13,7 +13,6 @@ import trio
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, ProposalDropped
 from multiraft.groups.proposals import listens
 from multiraft.host.unexpected import failure
-from multiraft.ranges.machine.execution import result_bytes
 from multiraft.ranges.model.commands import Call, are_built_in
 from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict
 from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY, KEYS_MAX
@@ -361,6 +360,4 @@ async def _read_batch(request: Request, tx: Transaction) -> list[Any]:
     await tx.check([each for each in request.reads if isinstance(each, Seen)])
     assert isinstance(tx, HostTransaction)
     tx._is_batch = True
-    if getattr(request.waiter, "_limits_results", False):
-        tx._count = lambda _, results: result_bytes(results)
     return await tx._run(request.calls)

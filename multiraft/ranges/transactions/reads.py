@@ -12,7 +12,7 @@ from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.model.outcomes import Rejected
 from multiraft.ranges.model.timing import Window
 from multiraft.ranges.requests.pacing import FIRST_CALLS, paced
-from multiraft.ranges.requests.partial_reads import Count, PartialRead, size_of, value_bytes
+from multiraft.ranges.requests.partial_reads import PartialRead, size_of, value_bytes
 from multiraft.ranges.requests.replica import read_now
 from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.sender import Sender, SpansRanges
@@ -22,14 +22,7 @@ ROUNDS_MAX: Final = 100
 
 
 async def read_ranges(
-    sender: Sender,
-    work: Work,
-    age: bytes,
-    window: Window,
-    *,
-    validates: bool = False,
-    may_lag: bool = False,
-    count: Count | None = None,
+    sender: Sender, work: Work, age: bytes, window: Window, *, validates: bool = False, may_lag: bool = False
 ) -> tuple[dict[int, Any], int]:
     """Read from several ranges in parallel. Returns the results, and how many requests that took.
 
@@ -38,7 +31,7 @@ async def read_ranges(
         may_lag: Local replicas answer without a barrier. The caller must validate these reads.
     """
     results: dict[int, Any] = {}
-    requests, counted = 0, count or partial(value_bytes, sender.peers.functions)
+    requests = 0
 
     async def read_part(part: Work) -> int:
         nonlocal requests
@@ -55,7 +48,7 @@ async def read_ranges(
             sender.submit(request)
 
         try:
-            found = await read.part(submit, partial(counted, calls))
+            found = await read.part(submit, partial(value_bytes, sender.peers.functions, calls))
         except SpansRanges:
             work.add(part)
             await sender.router.locate(part.hull()[0])

@@ -24,7 +24,6 @@ from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.timing import Window
 from multiraft.ranges.model.values import dumps, unshared
-from multiraft.ranges.requests.partial_reads import Count
 from multiraft.ranges.requests.previews import Preview, Previewed, preview_ranges
 from multiraft.ranges.requests.request import (
     OVERHEAD_BYTES,
@@ -373,7 +372,6 @@ class HostTransaction(Transaction):
         """Gets may skip the barrier. Their validation then finds out whether the local replica was behind."""
         self._is_batch = False
         """No body sees its reads before they are validated, so `_may_lag` holds for all of them."""
-        self._count: Count | None = None
 
     def _check_current(self, what: str) -> None:
         self._sender.peers.check_current(what)
@@ -418,7 +416,7 @@ class HostTransaction(Transaction):
             return None
         await self._lock(preview.keys())
         previewed, versions, reads = await preview_ranges(
-            self._sender.proposer, preview, self._age, self._window, self._count
+            self._sender.proposer, preview, self._age, self._window
         )
         self._read_requests += reads
         self._versions |= {Seen(*each): None for each in versions.items()}
@@ -463,9 +461,7 @@ class HostTransaction(Transaction):
     async def _read(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         work = Work(dict(enumerate([*((VERSION, key) for key in keys), *calls])))
         lags = self._may_lag and self._is_batch
-        results, requests = await read_ranges(
-            self._sender, work, self._age, self._window, may_lag=lags, count=self._count
-        )
+        results, requests = await read_ranges(self._sender, work, self._age, self._window, may_lag=lags)
         self._read_requests += requests + lags  # so that a lagging read is validated even as the only one
         self._versions |= {Seen(key, results[at]): None for at, key in enumerate(keys)}
         for at, call in enumerate(calls, len(keys)):

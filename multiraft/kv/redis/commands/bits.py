@@ -29,6 +29,8 @@ _BAD_TYPE: Final = (
 _UNITS: Final = {b"BYTE": bits.BYTE, b"BIT": 1}
 _ACTIONS: Final = {b"GET": bits.GET, b"SET": bits.SET, b"INCRBY": bits.INCRBY}
 _OVERFLOWS: Final = {b"WRAP": bits.WRAP, b"SAT": bits.SAT, b"FAIL": bits.FAIL}
+_SOURCES_AT_ONCE: Final = 8
+"""So many of the largest strings fit one read."""
 _OPERATORS: Final = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor, b"NOT": operator.xor}
 
 
@@ -104,15 +106,21 @@ def _combine(words: Words, _: int) -> Procedure:
         raise Wrong("ERR BITOP NOT must be called with a single source key.")
 
     async def run(tx: Transaction) -> Reply:
-        values = await tx.preview_many([(strings.get, key) for key in sources])
-        if refusal := refusal_in(values):
-            return refusal
-        if not (size := max(len(value or b"") for value in values)):
+        size, result = 0, 0
+        for at in range(0, len(sources), _SOURCES_AT_ONCE):
+            values = await tx.preview_many(
+                [(strings.get, key) for key in sources[at : at + _SOURCES_AT_ONCE]]
+            )
+            if refusal := refusal_in(values):
+                return refusal
+            size = max(size, *(len(value or b"") for value in values))
+            numbers = (int.from_bytes(value or b"", "little") for value in values)
+            result = reduce(combine, numbers, result) if at else reduce(combine, numbers)
+        if not size:
             tx.call(keys.delete, target)
             return 0
         if inverts:
-            values = [*values, b"\xff" * size]
-        result = reduce(combine, (int.from_bytes(value or b"", "little") for value in values))
+            result ^= (1 << 8 * size) - 1
         await storing.store_item(tx, target, STRING, 0, result.to_bytes(size, "little"), ())
         return size
 
