@@ -12,7 +12,7 @@ ROOT = Path(__file__).parents[1]
 FILES = sorted(set(glob("multiraft/**/*.pxd", root_dir=ROOT, recursive=True)) - {"multiraft/native.pxd"})
 CLOSURES = (ast.GeneratorExp, ast.Lambda, ast.FunctionDef, ast.AsyncFunctionDef, ast.Yield, ast.YieldFrom)
 # Compiled coroutines lack `cr_suspended`, so a task that starts with one crashes when it takes a trio lock.
-# Each of these is only awaited, is started with `task_entry`, or takes no lock.
+# Each of these is only awaited, is started with `task_entry` or `contained`, or takes no lock.
 COROUTINES = {
     "multiraft/cluster/routing/routes.pxd": {"wait"},
     "multiraft/groups/host_state.pxd": {"wait_group"},
@@ -131,7 +131,7 @@ def traps(source, coroutines=()):
             case ast.AsyncFunctionDef(name=name) if name not in coroutines:
                 yield f"{name}: see the comment on COROUTINES"
             case ast.Call(func=ast.Attribute(attr="start_soon" | "spawn_system_task"), args=[entry, *_]):
-                if ast.unparse(entry) != "task_entry":
+                if ast.unparse(entry) not in ("task_entry", "contained"):
                     yield f"start {ast.unparse(entry)} with task_entry"
 
 

@@ -12,6 +12,7 @@ from multiraft import OutcomeUnknown, StorageFailed
 from multiraft.errors import fresh
 from multiraft.kv import serve
 from multiraft.kv.config import RedisPort
+from multiraft.kv.redis.commands.plan import Plan
 from multiraft.ranges import Database, Pipeline
 from tests.kv.hosts import open_one, wait_ready
 from tests.ranges.hosts import until
@@ -149,3 +150,19 @@ async def test_redis_says_unknown(store):
             await store.fail_with(error)
             reply = await last_reply(commands)
             assert (reply.split()[0], store.applied) == (b"-UNKNOWN", 1), (commands, error, reply)
+
+
+async def test_a_bug_in_one_commands_reply_spares_the_host(store, monkeypatch, unexpected):
+    def broken(*_):
+        raise RuntimeError("injected")
+
+    monkeypatch.setattr(Plan, "reply", broken)
+    host, port = store.served.redis.split(":")
+    async with await trio.open_tcp_stream(host, int(port)) as stream:
+        await stream.send_all(b"RPUSH list x\r\nBLPOP list 0\r\nSET a 1\r\nPING\r\n")
+        data = b""
+        while not data.endswith(b"+PONG\r\n"):
+            data += await anext(stream)
+    assert [line.split()[0] for line in data.splitlines()] == [b"-UNKNOWN", b"-UNKNOWN", b"+OK", b"+PONG"]
+    assert len(unexpected) == 2
+    unexpected.clear()

@@ -1,4 +1,4 @@
-"""What a request loads is bounded, whatever it returns. All limits are scaled down by 64."""
+"""What a request loads is bounded, whatever it returns. All limits are scaled down."""
 
 import tracemalloc
 from contextlib import contextmanager
@@ -87,28 +87,33 @@ async def check(db):
         assert await db.transact(lambda tx: tx.delete_range(b"", None)) == len(KEYS)
 
 
-async def test_in_one_range(tmp_path):
-    async with open_database(config(tmp_path), FUNCTIONS) as db:
-        await check(db)
+def small_entries(folder, **fields):
+    made = config(folder, **fields)
+    return attrs.evolve(made, host=attrs.evolve(made.host, max_proposal_bytes=2 * VALUE_BYTES))
 
 
-@pytest.mark.full
-async def test_in_many_ranges(tmp_path, monkeypatch):
-    """The changes of each range fit one Prepare."""
-    monkeypatch.setattr(attempt, "BYTES_MAX", LIMIT // 8)
-    for module in (attempt, pacing):
-        monkeypatch.setattr(module, "FIRST_CALLS", 1)
-    async with open_database(config(tmp_path, boundaries=KEYS[20::20]), FUNCTIONS) as db:
+@pytest.mark.parametrize(
+    "boundaries", [[], pytest.param(KEYS[20::20], marks=pytest.mark.full)], ids=["one range", "many"]
+)
+async def test_on_the_calling_host(tmp_path, boundaries):
+    async with open_database(small_entries(tmp_path, boundaries=boundaries), FUNCTIONS) as db:
         await check(db)
 
 
 @pytest.mark.full
 async def test_on_another_host(tmp_path):
-    def small(name, **fields):
-        made = config(tmp_path / name, **fields)
-        return attrs.evolve(made, host=attrs.evolve(made.host, max_proposal_bytes=2 * VALUE_BYTES))
-
-    async with open_database(small("a", boundaries=KEYS[20::20]), FUNCTIONS) as a:
+    async with open_database(small_entries(tmp_path / "a", boundaries=KEYS[20::20]), FUNCTIONS) as a:
         await a.cluster.configure(copies=1, paused=True)
-        async with open_database(small("b", join=[a.cluster.host.address]), FUNCTIONS) as b:
+        joining = small_entries(tmp_path / "b", join=[a.cluster.host.address])
+        async with open_database(joining, FUNCTIONS) as b:
             await check(b)
+
+
+async def test_when_the_changes_of_each_range_fit_one_prepare(tmp_path, monkeypatch):
+    monkeypatch.setattr(attempt, "BYTES_MAX", LIMIT // 8)
+    for module in (attempt, pacing):
+        monkeypatch.setattr(module, "FIRST_CALLS", 1)
+    async with open_database(config(tmp_path, boundaries=KEYS[20::20]), FUNCTIONS) as db:
+        await db.put_many((key, key.ljust(VALUE_BYTES)) for key in KEYS)
+        with little_memory(), pytest.raises(TransactionTooLarge):
+            await db.batch(each(retag))

@@ -130,21 +130,7 @@ def run_calls(
         if function is None:  # in apply, `footprint_of` has stopped the replica
             raise Rejected(UNKNOWN_FUNCTION, f"a host of key {key!r} does not have function {name!r}")
         before = len(item._value or b"") if writes else 0
-        item._fields_max, item._touched = min(function.max_fields, inline_fields), None
-        try:
-            if runner is None or name in BUILT_IN_NAMES:
-                result = _call_in_apply(function, item, key, arguments)
-            elif runner.spent_s > deadline_s:
-                raise Rejected(SLOW)
-            else:
-                result = runner.call(function, item, arguments)
-        except OverLimit:
-            if function.max_fields > inline_fields:
-                raise Rejected(SLOW) from None
-            reason = f"{name} touched more than {function.max_fields} fields"
-            raise _failed(runner, name, TOO_LARGE, reason) from None
-        except ReadFailed as failed:
-            raise failed.args[0] from None
+        result = _call(name, function, item, key, arguments, runner, deadline_s, inline_fields)
         if item._writes != writes:
             if function.read_only or read_only:
                 raise _failed(runner, name, FAILED, f"{name} is declared read_only, but changed its item")
@@ -165,6 +151,32 @@ def run_calls(
             )
         results.append(result)
     return results
+
+
+def _call(
+    name: str,
+    function: AnyFunction,
+    item: Item,
+    key: bytes,
+    arguments: Sequence[Any],
+    runner: Runner | None,
+    deadline_s: float,
+    inline_fields: float,
+) -> object:
+    item._fields_max, item._touched = min(function.max_fields, inline_fields), None
+    try:
+        if runner is None or name in BUILT_IN_NAMES:
+            return _call_in_apply(function, item, key, arguments)
+        if runner.spent_s > deadline_s:
+            raise Rejected(SLOW)
+        return runner.call(function, item, arguments)
+    except OverLimit:
+        if function.max_fields > inline_fields:
+            raise Rejected(SLOW) from None
+        reason = f"{name} touched more than {function.max_fields} fields"
+        raise _failed(runner, name, TOO_LARGE, reason) from None
+    except ReadFailed as failed:
+        raise failed.args[0] from None
 
 
 def expires_at_once(function: AnyFunction, item: Item) -> bool:
