@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import cached_property
-from typing import Any, TypeVar, TypeVarTuple
+from numbers import Real
+from typing import Any, TypeVar, TypeVarTuple, cast
 
 import attrs
 
@@ -330,6 +331,8 @@ class Database:
         The scan is over when `page.end == end`. A page can exceed `max_bytes` only with a single item.
         """
         start, end = checked_span(start, end, limit)
+        if not isinstance(cast("object", max_bytes), Real):
+            raise TypeError(f"max_bytes must be a number, not {type(max_bytes).__name__}")
         if not limit or (end is not None and end <= start):
             return Page([], start if end is None or start < end else end, 0)
         return await self._backend.scan_page(start, end, limit, max_bytes, tag, stale)

@@ -152,17 +152,19 @@ async def test_redis_says_unknown(store):
             assert (reply.split()[0], store.applied) == (b"-UNKNOWN", 1), (commands, error, reply)
 
 
-async def test_a_bug_in_one_commands_reply_spares_the_host(store, monkeypatch, unexpected):
+async def test_a_bug_in_one_commands_reply_spares_the_host(tmp_path, monkeypatch, unexpected):
     def broken(*_):
         raise RuntimeError("injected")
 
     monkeypatch.setattr(Plan, "reply", broken)
-    host, port = store.served.redis.split(":")
-    async with await trio.open_tcp_stream(host, int(port)) as stream:
-        await stream.send_all(b"RPUSH list x\r\nBLPOP list 0\r\nSET a 1\r\nPING\r\n")
-        data = b""
-        while not data.endswith(b"+PONG\r\n"):
-            data += await anext(stream)
+    async with open_one(tmp_path, redis=RedisPort(address="127.0.0.1:0")) as (served, client):
+        await wait_ready(client)
+        host, port = served.redis.split(":")
+        async with await trio.open_tcp_stream(host, int(port)) as stream:
+            await stream.send_all(b"RPUSH list x\r\nBLPOP list 0\r\nSET a 1\r\nPING\r\n")
+            data = b""
+            while not data.endswith(b"+PONG\r\n"):
+                data += await anext(stream)
     assert [line.split()[0] for line in data.splitlines()] == [b"-UNKNOWN", b"-UNKNOWN", b"+OK", b"+PONG"]
     assert len(unexpected) == 2
     unexpected.clear()
