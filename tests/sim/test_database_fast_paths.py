@@ -14,7 +14,7 @@ from multiraft.ranges.backup.pins import Pins
 from multiraft.ranges.machine.evaluator import CARRIED_BYTES_MAX
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.machine import RangeMachine, RangeMachines
-from multiraft.ranges.model.commands import RESOLVE, WRITE
+from multiraft.ranges.model.commands import RESOLVE, WRITE, encode
 from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.requests.sender import Sender, _Writes
 from multiraft.ranges.state.rows import applied_row
@@ -285,6 +285,7 @@ def carried_reads_have_their_own_stream(patch):
         for at, request in enumerate(batch.requests):
             if not request.write:
                 self._entry.streams[at] = at
+        self._data = encode(self._entry, sender.peers.format)
 
     wrap(patch, _Writes, "__init__", init)
 

@@ -266,3 +266,20 @@ async def test_sort_bounds_the_values_that_get_multiplies():
     redis = InMemory()
     await redis("RPUSH", "list", *range(1001))
     assert "at most 1000000" in (await redis("SORT", "list", *["GET", "#"] * 1000)).reason
+
+
+@pytest.mark.parametrize(
+    ("operation", "sources", "result"),
+    [
+        ("OR", "a a a a a a a a b", b"\x7f\x01"),
+        ("AND", "b b b b b b b b a", b"\x30\x00"),
+        ("XOR", "a b none none none none none none a", b"\x3f\x01"),
+        ("NOT", "b", b"\xc0\xfe"),
+    ],
+)
+async def test_bitop_folds_any_number_of_sources(operation, sources, result):
+    redis = InMemory()
+    await redis("SET", "a", b"\x70")
+    await redis("SET", "b", b"\x3f\x01")
+    assert await redis("BITOP", operation, "k", *sources.split()) == 2
+    assert redis.items[b"k"].value == result
