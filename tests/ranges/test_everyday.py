@@ -22,7 +22,7 @@ from multiraft.ranges import (
 from multiraft.ranges.backup import pins, snapshots
 from multiraft.ranges.everyday import bulk
 from multiraft.ranges.model.standard import ttl_ms
-from multiraft.ranges.transactions import reads
+from multiraft.ranges.requests import partial_reads
 from multiraft.ranges.transactions.coordinator import OPTIMISTIC_ATTEMPTS
 from tests.ranges.hosts import FUNCTIONS, add, listed, push, reshape, until
 from tests.ranges.simulated_cluster import outcome_of, simulated
@@ -356,7 +356,7 @@ async def test_any_host_names_the_used_and_the_contended_key(fleet):
 async def test_get_many_limits_the_total_of_all_ranges(fleet, monkeypatch):
     db = (await fleet.start(1, [b"m"]))[0].server
     await db.put_many({b"a": bytes(60), b"z": bytes(60)})
-    monkeypatch.setattr(reads, "RESULT_BYTES_MAX", 100)
+    monkeypatch.setattr(partial_reads, "RESULT_BYTES_MAX", 100)
     assert await db.get_many([b"a", b"y"]) == [bytes(60), None]
     assert isinstance(await outcome_of(db.get_many([b"a", b"z"])), TransactionTooLarge)
 
