@@ -7,10 +7,12 @@ also builds as many objects as it is sent. Either lets a small input cost second
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final, NoReturn
 
 import cbor2
 
+from multiraft.libraries import unsupported
 from multiraft.native import try_loads
 
 DEPTH_MAX: Final = 32
@@ -90,6 +92,16 @@ def _encode_set(encoder: cbor2.CBOREncoder, value: Iterable[object]) -> None:
     encoder.write(SET_TAG)
     encoder.encode_length(_ARRAY, len(members))
     encoder.write(b"".join(members))
+
+
+def _check_that_tags_are_rejected() -> None:
+    """cbor2 does not document that it looks tags up in a way that calls `__missing__`."""
+    with suppress(cbor2.CBORDecodeError, ValueError):
+        cbor2.loads(b"\xc2\x40", semantic_decoders=_REJECT_TAGS)
+        raise unsupported("cbor2", "it cannot be made to reject tags")
+
+
+_check_that_tags_are_rejected()
 
 
 def unsigned(value: object) -> int:

@@ -18,22 +18,37 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Final, cast
 
+import h2.connection
 import h2.settings
 import trio
 from hypercorn.config import Config
 from hypercorn.events import Closed, Event, RawData
+from hypercorn.protocol import ProtocolWrapper
 from hypercorn.protocol.h2 import H2Protocol
+from hypercorn.protocol.h11 import H11Protocol
+from hypercorn.protocol.http_stream import HTTPStream
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState, Framework
 from hypercorn.utils import wrap_app
 
+from multiraft.libraries import require_internals
 from multiraft.logs import get_logger
 from multiraft.transport.accepted import AcceptedStream, UnreadStream
 from multiraft.transport.app import Body
 from multiraft.transport.entrance import Entrance, Stream
 from multiraft.transport.listening import BACKLOG
 from multiraft.transport.visits import Visits, connections_max
+
+require_internals(
+    "hypercorn", TCPServer, "_read_data", "_idle_timeout", "idle_task", "protocol_send", "stream", "config"
+)
+require_internals("hypercorn", ProtocolWrapper, "protocol", "handle")
+require_internals("hypercorn", H11Protocol, "stream")
+require_internals("hypercorn", H2Protocol, "connection")
+require_internals("hypercorn", HTTPStream, "closed")
+require_internals("hypercorn", WorkerContext, "terminated")
+require_internals("h2", h2.connection.H2Connection, "max_inbound_frame_size")
 
 logger = get_logger(__name__)
 

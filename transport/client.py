@@ -26,6 +26,7 @@ import hyperframe.exceptions
 import trio
 
 from multiraft import system
+from multiraft.libraries import require_internals
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.transport import handshake
@@ -34,6 +35,10 @@ from multiraft.transport.frames import FrameSplitter, WireError
 from multiraft.transport.handshake import Accepted, Ended, StreamOpen
 from multiraft.transport.http2 import Http2Error, StreamOver
 from multiraft.transport.tls import ONLY_TLS, why_refused
+
+require_internals("httpx", httpx.AsyncHTTPTransport, "_pool")
+require_internals("httpcore", httpcore.AsyncHTTPConnection, "_connection")
+require_internals("httpcore", httpcore.AsyncHTTP2Connection, "_h2_state")
 
 logger = get_logger(__name__)
 
@@ -104,9 +109,9 @@ def _need_one_stream(transport: httpx.AsyncHTTPTransport) -> None:
     tasks run after each. On a busy host that took seconds, and others gave up waiting. How many it takes
     depends on what our side said of streams that *the other side* opens, of which there are none.
 
-    This looks into httpcore, which has no setting for it. Where it is not as expected, nothing happens.
+    This looks into httpcore, which has no setting for it.
     """
-    for connection in getattr(getattr(transport, "_pool", None), "connections", ()):
+    for connection in transport._pool.connections:
         state = getattr(getattr(connection, "_connection", None), "_h2_state", None)
         if isinstance(state, h2.connection.H2Connection):
             state.local_settings.max_concurrent_streams = 1

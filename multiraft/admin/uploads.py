@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import AsyncIterator, Callable, Generator, Iterable
 from typing import Any
 
 import trio
-from quart_trio.wrappers.request import TrioBody
-from werkzeug.exceptions import Unauthorized
+from werkzeug.exceptions import BadRequest, Unauthorized
 
 from multiraft.admin.memory import SMALL_BYTES, STALL_S, MemoryBudget
 
 
-class Upload(TrioBody):
+class Upload:
     """A request's body. One that is too long, unauthorized or over the budget is read to its end and dropped.
 
     Quart would answer at once. But httpx and others go on sending after an early answer, and hypercorn 0.18
@@ -30,7 +29,7 @@ class Upload(TrioBody):
         max_bytes: int,
         is_authorized: Callable[[], bool],
     ) -> None:
-        super().__init__(None, None)
+        self._complete = trio.Event()
         self._memory, self._arriving, self._is_authorized = memory, arriving, is_authorized
         self.max_bytes = max_bytes
         self.size = self._held = 0
@@ -65,10 +64,26 @@ class Upload(TrioBody):
 
     def set_complete(self) -> None:
         self._arriving.pop(self, None)
-        super().set_complete()
+        self._complete.set()
 
     async def wait_complete(self) -> None:
         await self._complete.wait()
+
+    def check_length(self, headers: Iterable[tuple[bytes, bytes]]) -> None:
+        """Raise `BadRequest` if the complete body is shorter than its `Content-Length`.
+
+        The server lets that through when an HTTP/2 stream ends with headers or trailers, and when an
+        HTTP/1.1 body is chunked as well.
+        """
+        try:
+            announced = max((int(value) for name, value in headers if name == b"content-length"), default=0)
+        except ValueError:
+            raise BadRequest("Content-Length is not a number") from None
+        if self.size < announced:
+            raise BadRequest(f"the body has {self.size} bytes, but Content-Length announced {announced}")
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        yield await self
 
     def __await__(self) -> Generator[Any, None, bytes]:
         yield from self.wait_complete().__await__()

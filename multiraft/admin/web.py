@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import trio
 from quart import request
@@ -17,12 +17,14 @@ from quart.wrappers.response import DataBody
 from quart_trio import QuartTrio
 from quart_trio.wrappers import TrioRequest
 from werkzeug.exceptions import RequestEntityTooLarge, RequestTimeout
+from werkzeug.routing import Rule
 
 from multiraft.admin.guard import Header
 from multiraft.admin.memory import BUSY, DECODED_FACTOR, SMALL_BYTES, MemoryBudget, Reservation
 from multiraft.admin.upgrade import serve_handshake
 from multiraft.admin.uploads import Upload
 from multiraft.errors import ProposalDropped
+from multiraft.libraries import require_internals
 from multiraft.transport.visits import connections_max, kept, lasting, present
 
 CHUNK_BYTES: Final = 256 << 10
@@ -31,14 +33,17 @@ PUT_FACTOR: Final = 3
 """Replaces `DECODED_FACTOR` for a body that is stored as it is."""
 TOO_MANY_STREAMS: Final = "too many of this host's connections are taken by feeds and other streams"
 
+require_internals("werkzeug", Rule, "_compile_builder")
+
 _exchange: ContextVar[_Exchange] = ContextVar("multiraft_exchange")
 
 
 class WholeRequest(TrioRequest):
+    """Its body is the exchange's `Upload`, which Quart only awaits. `_Exchange.receive` fills it."""
+
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self.body = upload = _exchange.get().upload
-        self.max_content_length = upload.max_bytes
+        self.body = cast("Any", _exchange.get().upload)
 
 
 class MatchingRule(QuartRule):
@@ -58,8 +63,8 @@ def _no_address(*_: object, **__: object) -> tuple[str, str]:
 class _Exchange:
     """One request, and the memory that it has.
 
-    It holds back `http.disconnect` while the end of the reply is being sent. hypercorn reports it from within
-    that send, and Quart would cancel the send before it has restarted the connection's idle timer.
+    It handles the request's ASGI messages in Quart's place: how Quart feeds a body is private, and differs
+    between its releases.
     """
 
     def __init__(self, receive: Any, send: Any, upload: Upload) -> None:
@@ -69,6 +74,7 @@ class _Exchange:
         self.upload, self.running = upload, Reservation()
         self.reply = Reservation(visit)
         self.stay = ExitStack()
+        self.connected = trio.CancelScope()
 
     async def send(self, message: Any) -> None:
         if message["type"] == "http.response.start" and (visit := present()) is not None:
@@ -84,10 +90,17 @@ class _Exchange:
         await self._send(message)
 
     async def receive(self) -> Any:
-        message = await self._receive()
-        if self._ending and message["type"] == "http.disconnect":
+        while (message := await self._receive())["type"] == "http.request":
+            self.upload.append(message.get("body", b""))
+            if not message.get("more_body"):
+                self.upload.set_complete()
+        if message["type"] != "http.disconnect":
+            return message
+        if self._ending:
+            # hypercorn reports it from within the last send, which has yet to restart the idle timer.
             await trio.sleep(1)  # Quart cancels this as soon as the send returns
-        return message
+        self.connected.cancel()
+        return await trio.sleep_forever()
 
 
 class HttpApp(QuartTrio):
@@ -165,7 +178,7 @@ class HttpApp(QuartTrio):
         exchange = _Exchange(receive, send, upload)
         _exchange.set(exchange)
         try:
-            with exchange.stay:
+            with exchange.stay, exchange.connected:
                 if scope["type"] == "websocket" and scope["path"] in self.upgrades:
                     await serve_handshake(self, scope, send)
                 else:
@@ -203,6 +216,7 @@ class HttpApp(QuartTrio):
         if upload.size > upload.max_bytes:
             hint = self.config["BODY_HINT"]
             raise RequestEntityTooLarge(f"the body has more than {upload.max_bytes} bytes{hint}")
+        upload.check_length(request.scope["headers"])
         if upload.refused:
             return _busy(BUSY, "no")
         # Connections that have sent no whole request may be closed to make room for others.

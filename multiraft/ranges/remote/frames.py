@@ -7,8 +7,13 @@ from typing import Any, Final
 
 from websockets.frames import CloseCode, Opcode
 from websockets.protocol import Protocol, Side, State
+from websockets.streams import StreamReader
 
 from multiraft import cbor, native
+from multiraft.libraries import require_internals
+
+require_internals("websockets", Protocol, "reader", "writes", "parser_exc")
+require_internals("websockets", StreamReader, "buffer")
 
 SUBPROTOCOL: Final = "multiraft.db.1"
 BODIES_MAX: Final = 1024

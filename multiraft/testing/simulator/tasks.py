@@ -17,7 +17,11 @@ import trio
 from trio._core import _run  # trio has no public way to make the order of tasks repeatable
 from trio.testing import wait_all_tasks_blocked
 
+from multiraft.libraries import require_internals
 from multiraft.testing.simulator.world import World
+
+require_internals("trio", _run, "_ALLOW_DETERMINISTIC_SCHEDULING", "_r", "GLOBAL_RUN_CONTEXT")
+require_internals("trio", _run.Runner, "runq")
 
 T = TypeVar("T")
 
