@@ -453,7 +453,8 @@ async def _http_error(error: HTTPException) -> Answer:
     if admin.is_admin_path(request.path):
         return await admin.http_error(error)
     status = error.code or 500
-    code = {404: "no_such_path", 405: "method_not_allowed", 413: "too_large"}.get(status, "http_error")
+    codes = {400: "bad_request", 404: "no_such_path", 405: "method_not_allowed", 413: "too_large"}
+    code = codes.get(status, "http_error")
     reason = error.description or error.name
     if status == 404:
         reason = f"there is nothing at {request.path}; keys are at /kv/<key>"
