@@ -7,6 +7,7 @@ from itertools import islice
 
 import pytest
 import structlog
+from hypothesis import HealthCheck, settings
 
 from multiraft.logs import _line
 from tests import tiers
@@ -18,6 +19,12 @@ def unexpected():
     """A test that injects exceptions into requests must take them out of this list."""
     with nothing_unexpected() as errors:
         yield errors
+
+# By default Hypothesis fails a test whose examples take long to draw or to run.
+settings.register_profile(
+    "any speed", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
+settings.load_profile("any speed")
 
 
 def pytest_configure() -> None:

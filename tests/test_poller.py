@@ -175,6 +175,8 @@ def test_the_clock_makes_the_turns_of_a_host_that_sleeps(finds_trio: bool) -> No
     assert set(in_task) == {not finds_trio}
 
 
+@pytest.mark.timing
+@pytest.mark.full
 def test_the_clock_wakes_for_all_that_trio_waits_for() -> None:
     async def main(here: socket.socket, there: socket.socket) -> None:
         poller = current_poller()

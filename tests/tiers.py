@@ -56,7 +56,7 @@ def assign(item):
         item.add_marker("timing")
     if "smoke" not in marks and (
         "waits" in marks
-        or ("slow" in marks and (processes or suite in HEAVY_SUITES))
+        or ("slow" in marks and (real_clock or processes or suite in HEAVY_SUITES))
         or (real_clock and processes and suite in HEAVY_SUITES)
     ):
         item.add_marker("full")

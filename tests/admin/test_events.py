@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from multiraft.admin import events
-from multiraft.admin.serve import DRAIN_S
+from multiraft.admin import events, serve
 from tests.admin.hosts import GROUP, Served, config, served, told
 from tests.admin.listener import ask, listen
 from tests.api.programs import PATIENCE_S
@@ -31,13 +30,14 @@ async def test_what_happens_is_told(tmp_path: Path) -> None:
         assert await second.until("GroupRemoved") == {"group": GROUP}
 
 
-async def test_closing_ends_the_streams_at_once(tmp_path: Path) -> None:
+async def test_closing_ends_the_streams_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """And tells them why, instead of waiting for answers that have no end."""
+    monkeypatch.setattr(serve, "DRAIN_S", 120)
     async with AsyncExitStack() as stack:
         async with served(config(tmp_path)) as each:
             listener = await stack.enter_async_context(await listen(each))
             began = trio.current_time()
-        assert trio.current_time() - began < DRAIN_S / 2
+        assert trio.current_time() - began < serve.DRAIN_S / 2
         assert await listener.until("Closed") == {"reason": "the host is closing"}
 
 

@@ -13,6 +13,9 @@ from multiraft import Group, Host, HostConfig, Member, open_host
 from multiraft.interfaces import MachineFactory
 from tests.host.machines import Journal
 
+PATIENT: dict[str, Any] = {"election_ticks": 3000, "leader_wait_s": 60.0, "stall_timeout_s": 60.0}
+"""With these a slow machine causes no election. A new group still elects its first leader at once."""
+
 
 def config(folder: Path, **changes: Any) -> HostConfig:
     values: dict[str, Any] = {

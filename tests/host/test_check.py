@@ -2,13 +2,15 @@
 
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from itertools import permutations
 
 import cbor2
 import pytest
 import trio
 
-from multiraft import GroupNotFound, HostConfig, Member, StateMachine, open_host
+from multiraft import GroupNotFound, Member, StateMachine, open_host
 from multiraft.cli.main import run
+from tests.host.helpers import PATIENT, config, until
 
 
 class Counts(StateMachine):
@@ -37,14 +39,16 @@ class Blocking(Counts):
 @asynccontextmanager
 async def three(folder, machine=Counts, **fields):
     async with AsyncExitStack() as stack:
-        configs = [
-            HostConfig(data_dir=str(folder / name), listen="127.0.0.1:0", drain_s=0.1, **fields)
-            for name in "abc"
-        ]
+        configs = [config(folder / name, drain_s=0.1, **PATIENT, **fields) for name in "abc"]
         hosts = [await stack.enter_async_context(open_host(each, machine)) for each in configs]
         members = [Member(number, host.address) for number, host in enumerate(hosts, 1)]
         groups = [await host.create_group(1, members) for host in hosts]
         await groups[0].propose(b"first")
+        # Two hosts commit it. A check is incomplete until its host has had heartbeats from both others.
+        links = [one._scheduler.questions.link(other.address) for one, other in permutations(hosts, 2)]
+        await until(lambda: all(link.is_heard for link in links), 60)
+        for group in groups:
+            await group.read_barrier()
         yield hosts, groups
 
 
@@ -61,7 +65,8 @@ async def test_replicas_are_captured_at_one_index_while_writes_continue(tmp_path
         for group in groups * 3:
             nursery.start_soon(write, group)
         for host in hosts * 4:
-            assert (await host.check_group(1)).verdict == "consistent"
+            result = await host.check_group(1)
+            assert result.verdict == "consistent", result
         assert groups[0].machine.counts.keys() == {b"first", b"key"}
         nursery.cancel_scope.cancel()
 

@@ -61,6 +61,7 @@ async def until(condition):
             await trio.sleep(0.02)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("threads", "busy"), [(1, 1), (3, 2), (2, 2)])
 async def test_slow_groups_are_named_and_stall_the_host_only_if_no_thread_is_free(tmp_path, threads, busy):
     gate = threading.Event()

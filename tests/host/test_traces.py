@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import sys
-import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -17,10 +16,10 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from multiraft import ConfigError, Entry, Group, Host, NoLeader, open_host
+from multiraft import ConfigError, Group, Host, NoLeader, open_host
 from multiraft.groups.probes import AT_ONCE
-from tests.cluster.gate import Gate, GatedFiles
-from tests.host.helpers import cluster, config, create, journals, leader_of, until
+from tests.cluster.gate import Gate, Gated, GatedFiles
+from tests.host.helpers import PATIENT, cluster, config, create, journals, leader_of, until
 from tests.host.machines import Journal
 
 SLOW_S = 0.1
@@ -28,26 +27,12 @@ TRACE = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-0"
 """The example of W3C Trace Context, without its last digit: whether the client records it."""
 
 
-class SlowDisk(Gate):
-    """One that takes its time when it is told to."""
-
-    seconds = 0.0
-
-    def pass_through(self) -> None:
-        time.sleep(self.seconds)
-
-
 def _given(machine: Journal, _: int) -> Journal:
     return machine
 
 
-class SlowJournal(Journal):
-    blocking = True
-    apply_s = 0.0
-
-    def apply(self, entries: Sequence[Entry]) -> Sequence[object]:
-        time.sleep(self.apply_s)
-        return super().apply(entries)
+class GatedJournal(Gated, Journal):
+    pass
 
 
 @pytest.fixture(scope="session")
@@ -88,37 +73,46 @@ async def traced(group: Group, spans: InMemorySpanExporter) -> dict[str, float]:
 async def test_the_stage_that_is_slow_is_the_one_that_shows(
     tmp_path: Path, spans: InMemorySpanExporter
 ) -> None:
-    """Queue, disk, peers, apply: each is made slow in turn, on real files and sockets."""
-    disks, machines = [SlowDisk() for _ in range(3)], [SlowJournal() for _ in range(3)]
+    """Disk, peers, apply: each is held in turn, on real files and sockets, until the others are over."""
+
+    async def hold(stage, gates, *others):
+        def is_last():
+            seen = [{"disk": each.stored, "peers": each.agreed} for each in traces.under_way]
+            return bool(seen) and all(seen[0][other] is not None for other in others)
+
+        async with trio.open_nursery() as nursery:
+            for gate in gates:
+                gate.shut()
+            try:
+                nursery.start_soon(traced, leader, spans)
+                await until(is_last)
+                await trio.sleep(SLOW_S * 1.01)  # the spans' times are rounded
+            finally:
+                for gate in gates:
+                    gate.open()
+        ends = {
+            span.name.removeprefix("multiraft."): span.end_time / 1e9 for span in spans.get_finished_spans()
+        }
+        assert stages(spans)[1][stage] >= SLOW_S
+        assert ends[stage] - max(ends[other] for other in ("queue", *others)) >= SLOW_S
+
+    disks, machines = [Gate() for _ in range(3)], [GatedJournal() for _ in range(3)]
     async with AsyncExitStack() as stack:
         hosts: list[Host] = []
         for place in range(3):
-            settings = config(tmp_path / str(place), traces_per_s=1e6)
+            settings = config(tmp_path / str(place), traces_per_s=1e6, **PATIENT)
             opening = open_host(settings, partial(_given, machines[place]), files=GatedFiles(disks[place]))
             hosts.append(await stack.enter_async_context(opening))
         groups = await create(hosts, 1)
         leader = leader_of(groups)
         led = groups.index(leader)
-        others = [disks[place] for place in range(3) if place != led]
+        traces = leader.host.traces
         quick = await traced(leader, spans)
         assert list(quick) == ["queue", "disk", "peers", "apply"]
 
-        disks[led].seconds = SLOW_S
-        found = await traced(leader, spans)
-        assert found["disk"] >= SLOW_S > found["peers"]
-        disks[led].seconds = 0
-
-        for disk in others:
-            disk.seconds = SLOW_S
-        found = await traced(leader, spans)
-        assert found["peers"] >= SLOW_S > found["disk"]
-        for disk in others:
-            disk.seconds = 0
-
-        machines[led].apply_s = SLOW_S
-        found = await traced(leader, spans)
-        assert found["apply"] >= SLOW_S > max(found["disk"], found["peers"])
-        machines[led].apply_s = 0
+        await hold("disk", [disks[led]], "peers")
+        await hold("peers", [disks[place] for place in range(3) if place != led], "disk")
+        await hold("apply", [machines[led].gate], "disk", "peers")
 
         follower = groups[led - 1]
         found = await traced(follower, spans)

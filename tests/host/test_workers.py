@@ -37,10 +37,14 @@ def beside_a_snapshot(host: Callable[[threading.Thread], object]) -> float:
     return (time.thread_time() - began) / (CHUNKS * TURN_S)
 
 
+@pytest.mark.timing
+@pytest.mark.full
 def test_a_busy_host_goes_first_and_the_snapshot_still_ends() -> None:
     assert beside_a_snapshot(lambda _: work(0.001)) > 0.75 * HOST_TIMES
 
 
+@pytest.mark.timing
+@pytest.mark.full
 def test_an_idle_host_holds_up_no_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
     sleep = time.sleep

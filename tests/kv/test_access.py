@@ -140,6 +140,7 @@ async def test_keys_that_look_like_paths(tmp_path):
         assert [row async for row in client.scan()] == [(b"k", b"v")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("headers", [b"", raw.ELSEWHERE])
 async def test_idle_timeout_closes_connections(tmp_path, headers):
     async with store(tmp_path, http_idle_timeout_s=1) as (served, _), await raw.dial(served) as stream:

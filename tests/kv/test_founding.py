@@ -66,6 +66,7 @@ def say_as_before(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(DirectoryFounding, "_proposed", proposed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("earlier", [True, False])
 async def test_a_store_from_a_backup_never_joins_the_cluster_that_it_was_taken_of(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, earlier: bool
@@ -121,6 +122,7 @@ async def test_an_old_state_that_others_carry_by_now_stays_outside(
             assert directory.table.places().keys() == {first, second}
 
 
+@pytest.mark.slow
 async def test_no_entry_comes_to_a_host_that_does_not_know_it(tmp_path: Path) -> None:
     """Who founds the directory, and that keys are cleared. Hosts of an earlier version would stop at that."""
     addresses = free_addresses(3)

@@ -41,6 +41,7 @@ async def idle_calls(folder: Path, groups: int) -> int:
     return sum(calls.values())
 
 
+@pytest.mark.slow
 async def test_groups_at_rest_cost_the_clusters_tasks_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

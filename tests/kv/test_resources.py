@@ -187,6 +187,7 @@ async def test_websockets_count_as_streams_and_further_clients_use_post(tmp_path
             assert await db.get(b"k") == b"v"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/kv/k", "/kv?start=k"])
 async def test_clients_that_do_not_read_give_up_their_connections(tmp_path, budget, monkeypatch, path):
     def enter(self, stream, enter=visits.Visits.enter):

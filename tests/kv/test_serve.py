@@ -173,8 +173,8 @@ async def test_reads_of_a_group_that_stopped_where_it_could_be_led_say_why(tmp_p
     """At once, on whichever host they are asked for: to look for the group elsewhere would find nothing."""
     (listen,) = free_addresses(1)
     async with (
-        open_kv(config(tmp_path / "a", listen=listen)) as first,
-        open_kv(config(tmp_path / "b"), join=[listen]) as second,
+        open_kv(config(tmp_path / "a", listen=listen, leader_wait_s=60)) as first,
+        open_kv(config(tmp_path / "b", leader_wait_s=60), join=[listen]) as second,
         httpx.AsyncClient(timeout=30, trust_env=False, verify=False) as client,
     ):
         with trio.fail_after(30):

@@ -143,6 +143,7 @@ def eager(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Splitter, "settings", Settings(split_operations=50, split_after_s=0.5))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("eager")
 @pytest.mark.parametrize("reads", [False, True])
 async def test_one_hot_hash_is_reported_and_divides_nothing(tmp_path: Path, reads: bool) -> None:
@@ -203,6 +204,7 @@ async def test_a_host_whose_splits_take_long_makes_fewer(
     assert began[in_a_row] - began[0] == pytest.approx(in_a_row * (takes_s + apart_s) + pause_s)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("eager")
 async def test_a_group_that_is_only_read_divides_where_that_is(tmp_path: Path) -> None:
     """What was written last was one key, as a counter is."""
@@ -219,6 +221,7 @@ async def test_a_group_that_is_only_read_divides_where_that_is(tmp_path: Path) -
         assert keys.end in KEYS[20:80]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("eager")
 async def test_one_key_that_is_polled_keeps_no_written_group_from_dividing(tmp_path: Path) -> None:
     """Many writes share one call of the machine, and each read has its own."""

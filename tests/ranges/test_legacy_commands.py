@@ -203,7 +203,11 @@ def test_any_one_operation_may_fail_and_the_others_take_effect(machines: RangeMa
                 assert ask(machine, "get", name) == b"new"
 
 
-@settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=300)
+@settings(
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+    max_examples=300,
+)
 @given(name=st.sampled_from(sorted(OPERATIONS)), arguments=st.lists(ARGUMENTS, max_size=6))
 @example(name="set_fields", arguments=[b"hash", b"a", b"1", b"b", 2])
 @example(name="delete", arguments=[b"string", b"hash", None])

@@ -208,6 +208,7 @@ def test_keys_are_checked_one_by_one() -> None:
     assert check(op for op in keyed if op.key != 1).answer is Answer.LINEARIZABLE
 
 
+@pytest.mark.full
 def test_gives_up_above_its_bound() -> None:
     """Twenty overlapping writes whose order nobody saw have millions of configurations."""
     hard = [put(n / 100, 50 + n, n) for n in range(20)]

@@ -176,6 +176,7 @@ async def test_cancelling_the_block_is_no_error() -> None:
     assert scope.cancelled_caught
 
 
+@pytest.mark.full
 async def test_closing_is_prompt_with_streams_open_and_says_so() -> None:
     """Both sides' streams are open, one receiver has no room, and nothing is left behind."""
     a, b = Recorder(), Recorder()
@@ -381,6 +382,7 @@ async def test_a_full_liveness_outbox_ends_the_session() -> None:
         assert statistics.dropped >= sent - left
 
 
+@pytest.mark.full
 async def test_a_host_that_answers_late_is_given_more_time_when_it_is_dialed_again() -> None:
     a, b = Recorder(), Recorder()
     bounds = attrs.evolve(QUICK, handshake_timeout_s=0.2)

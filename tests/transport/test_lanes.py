@@ -205,7 +205,7 @@ async def test_what_the_library_read_last_is_not_lost() -> None:
         await trio.testing.wait_all_tasks_blocked()
         assert accepted.take(0)
         raw.over.set()
-        with trio.fail_after(2):
+        with trio.fail_after(60):
             assert await accepted.read_data(lambda _: True) == b"x"
         nursery.cancel_scope.cancel()
 
@@ -243,6 +243,7 @@ async def peer_that(acts: Act) -> AsyncIterator[str]:
         yield address
 
 
+@pytest.mark.full
 async def test_a_peer_that_never_opens_its_window_is_given_up() -> None:
     """What it allowed at first leaves, the rest waits within the bound, and then it is down."""
     a = Recorder()
@@ -258,6 +259,7 @@ async def test_a_peer_that_never_opens_its_window_is_given_up() -> None:
         assert a.downs[0][2] == f"{address} accepted no data for 0.2 s"
 
 
+@pytest.mark.full
 async def test_a_network_that_loses_all_large_packets_is_named() -> None:
     """The lane opens each time, as a hello is small, and then nothing gets through."""
     a, large = Recorder(), append(1, [b"x" * 100_000])

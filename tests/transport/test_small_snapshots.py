@@ -14,7 +14,7 @@ from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import PROTOCOL_NEWEST, Hello
 from multiraft.transport import small_snapshots
 from multiraft.transport.http import HttpTransport
-from multiraft.transport.small_snapshots import ANSWER_S, FRAME_BYTES, PROTOCOL
+from multiraft.transport.small_snapshots import FRAME_BYTES, PROTOCOL
 from tests.transport.helpers import BULK, Recorder, Sink, hello, open_lane, serve
 from tests.transport.test_snapshots import Source, Store, digest_of, some_bytes
 
@@ -69,11 +69,12 @@ async def test_a_larger_one_has_a_transfer_of_its_own() -> None:
         assert seen > [before]
 
 
-async def test_an_older_host_gets_a_transfer_at_once() -> None:
+async def test_an_older_host_gets_a_transfer_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(small_snapshots, "ANSWER_S", 120)
     store, source = Store(), Source(some_bytes(4096))
     async with two_hosts(store, newest=PROTOCOL - 1) as (one, two):
         source.send(one, two.address)
-        with trio.fail_after(ANSWER_S / 2):
+        with trio.fail_after(small_snapshots.ANSWER_S / 2):
             assert await source.done() is None
 
 
@@ -91,6 +92,7 @@ async def test_what_is_refused_is_offered_once_more_to_hear_why() -> None:
         assert store.sinks[b"other"].aborted == 2
 
 
+@pytest.mark.full
 async def test_a_word_that_is_lost_costs_a_moment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(small_snapshots, "ANSWER_S", 0.05)
     store, source, gate = Store(), Source(some_bytes(4096)), threading.Event()

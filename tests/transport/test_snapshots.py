@@ -376,6 +376,7 @@ async def test_the_same_host_may_begin_again() -> None:
         assert bytes(store.sinks[first.offer.digest].data) == first.data
 
 
+@pytest.mark.full
 async def test_a_sender_that_stalls_is_given_up() -> None:
     store, source = Store(), Source(some_bytes(1 << 17))
     source.gate = threading.Event()

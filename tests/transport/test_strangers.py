@@ -76,6 +76,7 @@ async def say_ssh(stream: trio.SocketStream) -> None:
     await trio.sleep_forever()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("handler", "what"),
     [
@@ -90,6 +91,7 @@ async def test_another_program_is_named_as_such(handler: Handler, what: str) -> 
     assert reason == f"{address} answers, but is not a multiraft host of cluster 'orders' ({what})"
 
 
+@pytest.mark.full
 async def test_a_host_that_is_busy_is_not_taken_for_another_program() -> None:
     """It does not come to say hello in time, and is asked what it is."""
     async with serve(hello(2), Recorder()) as two:
@@ -133,6 +135,7 @@ async def test_closing_without_a_word_is_named_as_such() -> None:
     assert "closed the connection" in reason or "broke" in reason
 
 
+@pytest.mark.full
 async def test_a_silent_server_is_given_up() -> None:
     async def silence(_: trio.SocketStream) -> None:
         await trio.sleep_forever()

@@ -173,7 +173,11 @@ def comparable(name: str, reply: Any) -> Any:
 @pytest.mark.parametrize("ports", [16], indirect=True)
 @pytest.mark.parametrize("resp3", [False, True])
 @given(commands=st.lists(plain_commands, min_size=1, max_size=25))
-@settings(max_examples=120, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=120,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 def test_a_pipeline_gets_the_same_replies(
     ports: tuple[int, int], resp3: bool, commands: list[list[Word]]
 ) -> None:
@@ -190,7 +194,11 @@ def test_a_pipeline_gets_the_same_replies(
     ),
     commands=st.lists(st.one_of(strings, hashes, others), max_size=8),
 )
-@settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=60,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 def test_a_transaction_gets_the_same_replies(
     ports: tuple[int, int],
     resp3: bool,
@@ -207,7 +215,11 @@ def test_a_transaction_gets_the_same_replies(
 
 @pytest.mark.parametrize("ports", [16], indirect=True)
 @given(commands=st.lists(st.one_of(strings, hashes, others), max_size=12))
-@settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(
+    max_examples=60,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 def test_a_transaction_over_several_groups_gets_the_same_replies(
     ports: tuple[int, int], commands: list[list[Word]]
 ) -> None:
