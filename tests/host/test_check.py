@@ -115,6 +115,7 @@ async def test_nothing_is_removed_unless_the_same_replicas_differ_twice(tmp_path
         assert "run the check again" in result.reason
 
 
+@pytest.mark.slow
 async def test_the_command_removes_the_minority_and_leaves_the_rest_to_the_operator(tmp_path, capsys):
     async def cli(*words):
         status = await trio.to_thread.run_sync(run, ["check", *words, "--host", hosts[0].http_address])
