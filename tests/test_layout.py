@@ -85,6 +85,7 @@ def test_a_module_is_had_without_all_others() -> None:
     assert done.stdout == "multiraft.counts False\n"
 
 
+@pytest.mark.slow
 def test_imports_are_written_in_full() -> None:
     """`import transport` works in this checkout alone, and there it loads a second copy."""
     wrong = [

@@ -118,6 +118,7 @@ def test_a_tenant_is_killed_moved_and_dropped_under_retried_writes(tmp_path):
         assert write(1) == {"error": "no such table: t"}
 
 
+@pytest.mark.slow
 def test_tenants_under_asyncio_survive_backup_and_restore(tmp_path):
     async def main():
         async with aio.open_cluster(*arguments_for(tmp_path / "old", http="127.0.0.1:0")) as cluster:

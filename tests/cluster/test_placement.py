@@ -84,6 +84,7 @@ def led(host):
     return [group for group in host.node.host.leading if group.id != DIRECTORY]
 
 
+@pytest.mark.slow
 @simulated
 async def test_leaders_return_to_their_zone_and_no_restart_takes_them_away(fleet):
     far, near, other = await fleet.start(3, BOUNDARIES, Zoned)
@@ -109,6 +110,7 @@ async def test_leaders_return_to_their_zone_and_no_restart_takes_them_away(fleet
     assert min(len(led(each)) for each in fleet.hosts) >= 4
 
 
+@pytest.mark.slow
 @simulated
 async def test_without_balance_leaders_they_stay_where_they_are_put(fleet):
     first, second, _ = await fleet.start(3, BOUNDARIES, Zoned, balances=False)
@@ -160,6 +162,7 @@ class Tenants(NodeProcess):
         return machines_of(lambda _: Tenant(self.dropped), guarded)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("copies", [1, 3])
 @simulated
 async def test_refused_merges_keep_the_balance_and_others_still_happen(fleet, copies):

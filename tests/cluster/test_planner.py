@@ -154,6 +154,7 @@ def test_a_few_requests_move_nothing() -> None:
     assert (paper.copies_moved, paper.leaders_moved) == before
 
 
+@pytest.mark.slow
 def test_uneven_loads_are_spread_and_noise_moves_next_to_nothing() -> None:
     paper = Paper(machines(3, 2), 500, seed=5)
     for group in paper.load:
@@ -172,6 +173,7 @@ def test_uneven_loads_are_spread_and_noise_moves_next_to_nothing() -> None:
     assert paper.back == back
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gone_after_s", [3, 300])
 def test_requests_that_go_to_groups_by_chance_move_nothing(gone_after_s: float) -> None:
     """All groups are alike. What a report says of one is chance, and the more so the shorter it is."""

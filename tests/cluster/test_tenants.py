@@ -371,6 +371,7 @@ async def test_proposals_that_an_aborted_merge_put_back_appear_once(fleet, monke
 # --- all of it, under faults -------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MULTIRAFT_TENANT_SEEDS", "2"))))
 @simulated
 async def test_tenants_come_and_go_under_faults(fleet, seed):

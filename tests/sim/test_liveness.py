@@ -46,11 +46,13 @@ def cuts(scene: Callable[[int], bool]) -> int:
     return through.index(True)
 
 
+@pytest.mark.slow
 def test_power_is_cut_at_each_step_of_a_snapshot_that_replaces_a_log() -> None:
     """What the log had there is gone, or is not yet: never a part of each."""
     assert cuts(power_is_cut_while_a_snapshot_replaces_a_log) >= 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("durable", ["memory", "lazy", "batch"])
 def test_power_is_cut_at_each_step_of_a_split(durable: str) -> None:
     """Of the two halves a host has both or, for a moment, none; never one, nor a part of one."""

@@ -78,6 +78,7 @@ def test_a_run_does_not_depend_on_the_hash_seed() -> None:
     assert done.stdout.split(" in ")[0] == str(simulate(9))
 
 
+@pytest.mark.full
 @pytest.mark.slow
 @pytest.mark.smoke
 def test_the_simulator_gets_somewhere() -> None:
