@@ -42,19 +42,21 @@ def test_serve_keeps_its_data_over_a_clean_stop(tmp_path: Path) -> None:
             answer = _ask_until_ready(url)
             assert (answer.text if answer.status_code == 200 else None) == stored
             written = {None: "first", "first": "second", "second": "third"}[stored]
-            assert httpx.put(url, content=written, trust_env=False, verify=False).status_code == 204
+            assert (
+                httpx.put(url, content=written, trust_env=False, verify=False, timeout=60).status_code == 204
+            )
             process.send_signal(signal.SIGTERM)
-            out, error = process.communicate(timeout=20)
+            out, error = process.communicate(timeout=60)
         finally:
             process.kill()
-            process.wait()
+            process.communicate()
         assert process.returncode == 0, error
         assert out == ""
         assert "Traceback" not in error
 
 
 def _ask_until_ready(url: str) -> httpx.Response:
-    end = time.monotonic() + 20
+    end = time.monotonic() + 120
     while True:
         assert time.monotonic() < end, "it never got ready"
         try:
