@@ -83,6 +83,7 @@ def variant(base, **methods):
     return type("Variant", (base,), methods)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("proposals", [WORDS, KEYED])
 def test_correct_machines_pass(tmp_path, proposals):
     check = partial(check_machine, proposals=proposals, queries=QUERIES, seeds=8)

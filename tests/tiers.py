@@ -11,7 +11,7 @@ from multiraft.compiled import COMPILED
 
 TESTS = Path(__file__).parent
 HEAVY_SUITES = {"api", "bench", "cli", "cluster", "field", "formats", "fuzz", "raft", "sim", "storage"}
-"""Directories whose slow tests are left to the full tier."""
+"""Directories whose async tests with processes are left to the full tier, marked `slow` or not."""
 STARTS_PROCESSES = re.compile(
     r"\b(subprocess|multiprocessing|run_process|open_process|playwright"
     r"|tests\.(cli\.helpers|field|cluster\.(fleet|forked|joined|processes|serving)))\b"
@@ -55,8 +55,6 @@ def assign(item):
     if "waits" in marks or (suite != "sim" and (real_clock or processes or suite in ("bench", "cli"))):
         item.add_marker("timing")
     if "smoke" not in marks and (
-        "waits" in marks
-        or ("slow" in marks and (real_clock or processes or suite in HEAVY_SUITES))
-        or (real_clock and processes and suite in HEAVY_SUITES)
+        marks & {"waits", "slow"} or (real_clock and processes and suite in HEAVY_SUITES)
     ):
         item.add_marker("full")

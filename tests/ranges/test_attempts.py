@@ -44,7 +44,6 @@ async def read(tx, how, key):
     return await tx.get(key)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("locking", [False, True])
 @pytest.mark.parametrize("how", ["get", "scan", "abort", "failure"])
 @simulated

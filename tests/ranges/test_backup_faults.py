@@ -88,7 +88,6 @@ async def change(db, random, key):
             await db.call(edit, key, random.choice([b"", bytes(4), b"\xff"]), random.choice([b"", b"1"]))
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(("page_rows", "block_rows"), [(1, 1), (2, 3), (3, 2), (1000, 1000)])
 @simulated
 async def test_each_link_of_a_chain_restores_all_state(fleet, tmp_path, monkeypatch, page_rows, block_rows):
@@ -203,7 +202,6 @@ def balances(folder):
     return [int(found[key]) for key in ACCOUNTS]
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("fault", ["lost", "hangs", "writes", "reshaped", "restart", "cancelled"])
 @pytest.mark.parametrize("link", ["from the client", "between hosts"])
 @simulated

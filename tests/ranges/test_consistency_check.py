@@ -63,6 +63,7 @@ async def assert_repaired(hosts, value):
         assert not host.scheduler.captures
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leads", [False, True])
 @simulated
 async def test_the_minority_is_exported_and_replaced(fleet, leads):
@@ -81,6 +82,7 @@ async def test_the_minority_is_exported_and_replaced(fleet, leads):
     assert machine.keys.head(b"b").value == b"wrong"
 
 
+@pytest.mark.slow
 @simulated
 async def test_without_a_majority_the_range_stays_as_it_is_until_a_state_is_chosen(fleet):
     *hosts, spare = a, b, c, _ = await start(fleet, 4)
@@ -120,6 +122,7 @@ async def test_nothing_is_removed_without_an_export(fleet):
     await assert_repaired(hosts, b"overwritten")
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_host_that_is_down_is_not_checked_and_is_dropped_only_when_dead(fleet):
     a, b, c = hosts = await start(fleet)
@@ -160,6 +163,7 @@ async def test_every_part_of_the_state_is_compared(fleet):
     assert (await check(a, repair=False)).keys == ("time",)
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_cluster_checks_itself_and_repairs_unless_paused(fleet):
     a, b, _ = hosts = await start(fleet)

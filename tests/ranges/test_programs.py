@@ -291,7 +291,6 @@ class Program:
         await self.record("batch", [("look", key) for key in KEYS], {})
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 @simulated
 async def test_programs_get_the_answers_of_the_sequential_model(fleet, monkeypatch, seed):

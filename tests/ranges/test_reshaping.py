@@ -157,7 +157,6 @@ def range_wide(machine):
     return machine.keys.time, pending and (pending.horizon, pending.uuid_horizon)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("seed", range(12))
 def test_a_disturbed_replica_answers_like_one_that_was_left_alone(tmp_path, seed):
     random = Random(seed)

@@ -112,7 +112,7 @@ def numbered(start, end):
     return [b"%06d" % number for number in range(start, end)]
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_iterators_and_views_agree_with_a_dict(database, tmp_path, monkeypatch, seed):
     """Skipping known gaps never hides a row, whether it is newer or older than the gap."""

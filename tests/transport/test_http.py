@@ -441,7 +441,8 @@ async def test_a_newer_session_of_a_host_replaces_the_older() -> None:
 async def test_two_names_of_a_host_share_a_session() -> None:
     """It takes one lane of us at a time. Links that dialed again would lose it in turns, for ever."""
     a, b = Recorder(), Recorder()
-    async with serve(hello(1), a) as one, serve(hello(2), b) as two:
+    bounds = attrs.evolve(QUICK, retry_max_s=5)  # the pause must grow until the other link opens within it
+    async with serve(hello(1), a, bounds=bounds) as one, serve(hello(2), b) as two:
         names = (two.address.replace("127.0.0.1", "localhost"), two.address)
         for name in names:
             one.connect(name)
@@ -450,7 +451,7 @@ async def test_two_names_of_a_host_share_a_session() -> None:
         def shared(_: Recorder) -> bool:
             return {lane for (_, lane), link in one._links.items() if link._shares is not None} == set(Lane)
 
-        await a.until(shared)
+        await a.until(shared, within_s=60)
         heard_at = [peer.address for peer, lane in a.ups if lane is LIVENESS]
         assert heard_at[-1] == two.address, "where its beats are answered"
         sessions = sum(each.sessions for each in one.statistics())
