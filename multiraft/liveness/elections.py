@@ -159,6 +159,13 @@ class Elections:
             del self._standing[group]
             self.admit()
 
+    def forget(self, group: Group) -> None:
+        """The group has left this host. The next tick gives its place to another."""
+        self._standing.pop(group, None)
+        if group in self._waiting:
+            self._waiting.remove(group)
+            (self._new if group in self._new else self._line).remove(group)
+
     def tick(self) -> None:
         """A tick has been counted: take back places that were held for too long, and give free ones to
         others."""

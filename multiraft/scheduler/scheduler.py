@@ -512,6 +512,7 @@ class Scheduler(HostState):
         if group.failed is None:
             group.stop(error)
         self._routes.disconnect(group)
+        self.elections.forget(group)
 
     def groups_made(self, groups: Iterable[Group]) -> None:
         """New groups, after `add_group`: have leaders elected."""

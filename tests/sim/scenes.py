@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
+from multiraft.errors import GroupNotFound
 from multiraft.liveness import session_changes
 from multiraft.liveness.leader_balance import first_voter
 from multiraft.messages import PLACED, Lane, Message, MessageType
@@ -128,6 +129,16 @@ def forwarded_proposals_count_until_they_are_applied() -> None:
     with pytest.raises(Violation, match="1 of others"):
         stage.cluster._look_for_leftovers(now + stage.election_s)
     _require(stage.world.now == now, "a leak gets no time to go away")
+
+
+def a_group_that_is_removed_while_it_stands_gives_up_its_place() -> None:
+    stage = Stage()
+    _, b, _ = stage.cast()
+    stage.cut_off(b)
+    elections, group = b.scheduler.elections, stage.group(b)
+    stage.until(lambda: group in elections._standing)
+    b.scheduler.drop_group(group, GroupNotFound(group.id))
+    _require(not elections._standing, "nothing remembers the group")
 
 
 def followers_of_a_dead_host_elect_another() -> None:
