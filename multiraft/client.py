@@ -15,8 +15,8 @@ import json
 import os
 import time
 from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping, Sequence
-from contextlib import aclosing, contextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import aclosing, closing, contextmanager, suppress
 from types import TracebackType
 from typing import Any, Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
@@ -195,13 +195,16 @@ class Client:
         """
         conditions = [{"key": key, "value": value} for key, value in (expect or {}).items()]
         body = {"if": conditions, "writes": _operations(writes)}
+        conditional = bool(conditions and body["writes"])
+        if conditional and self._clock_offset_us is None:  # its stamp needs the cluster's time
+            await self._ask("POST", BATCH, repeatable=True, content=cbor2.dumps({}))
         with self._named(idempotency_key) as once:
             await self._ask(
                 "POST",
                 BATCH,
                 once=once,
                 repeatable=once is not None,
-                conditional=bool(conditions and body["writes"]),
+                conditional=conditional,
                 content=cbor2.dumps(body),
             )
         self._deduplicates |= bool(once and body["writes"])
@@ -223,16 +226,20 @@ class Client:
         finally:
             self._stamps.release(stamp)
 
-    @contextmanager
-    def _attempt(self, conditional: bool) -> Iterator[str | None]:
-        """A failed condition leaves no record, so only a stamp keeps a late copy from succeeding."""
-        # This machine's clock may be ahead of the cluster's, and later stamps must not inherit that.
-        stamps = Stamps() if self._clock_offset_us is None else self._stamps
-        stamp = stamps.take(self._clock_offset_us or 0) if conditional else None
+    def _attempts(self, conditional: bool) -> Generator[str | None, None, None]:
+        """A stamp for each attempt, so that no copy of it succeeds after a condition has failed.
+
+        They share a slot, in which each one bars those before it.
+        """
+        stamp = None
         try:
-            yield None if stamp is None else as_key(*stamp)
+            while True:
+                if conditional and self._clock_offset_us is not None:
+                    self._stamps.release(stamp)
+                    stamp = self._stamps.take(self._clock_offset_us)
+                yield None if stamp is None else as_key(*stamp)
         finally:
-            stamps.release(stamp)
+            self._stamps.release(stamp)
 
     def _key(self, given: str | UUID | None) -> str | None:
         if given is None:
@@ -333,12 +340,11 @@ class Client:
         """Ask the best host, and the next one after each failure, until one did it."""
         failover, failures, reason, asked = self._failover, 0, "no host answered", False
         writes, unknown = once is not None or not repeatable, False
-        with anyio.move_on_after(self._patience_s):
+        with anyio.move_on_after(self._patience_s), closing(self._attempts(conditional)) as attempts:
             while True:
                 host, asked, asked_at = failover.hosts[0], True, time.monotonic()
                 try:
-                    with self._attempt(conditional) as attempt:
-                        return await self._try(host, method, path, once, attempt, request)
+                    return await self._try(host, method, path, once, next(attempts), request)
                 except _NotApplied as error:
                     failover.failed(host)
                     reason, asked = error.reason, False

@@ -49,6 +49,7 @@ BROKEN = [
     reply(502, b"\x82", "application/cbor"),
     *map(reply, (408, 429, 500, 501, 502, 503, 504, 507, 599)),
 ]
+ASKS_TIME = b"\r\n\r\n" + cbor2.dumps({})
 NUMBERS = count()
 
 
@@ -89,7 +90,7 @@ class Proxy:
             while request := await read_message(stream):
                 if request.startswith(b"GET /db/v1"):
                     return
-                if request.endswith((b"ping", b"hello")):
+                if request.endswith((b"ping", b"hello", ASKS_TIME)):
                     await stream.send_all(await self.deliver(request))
                     continue
                 fault = self.script.pop(0) if self.script else self.rest
@@ -407,16 +408,28 @@ async def test_a_copy_of_a_refused_write_is_refused_and_its_key_stays_free(serve
             assert await served.db.get(a) == b"4"
 
 
-async def test_a_keyed_write_that_one_host_dropped_and_the_next_refused_stays_refused(served):
-    proxy = Proxy(served, "late")
-    async with proxy.running() as address, connected([address]) as db:
-        proxy.script = [DROPPED]
-        with pytest.raises(Abort):
-            await db.call(add, proxy.keys[0], -1, idempotency_key="payment")
-    await served.db.put(proxy.keys[0], b"5")
+@pytest.mark.parametrize("kind", ["call", "batch", "first condition", "condition"])
+async def test_a_keyed_write_that_one_host_dropped_and_the_next_refused_stays_refused(served, kind):
+    (client, withdraw), proxy = WITHDRAWALS[kind], Proxy(served, "late")
+    async with proxy.running() as address, client([address]) as db:
+        proxy.script = [DROPPED if client is connected else UNAVAILABLE]
+        with pytest.raises((Abort, ConditionFailed)):
+            await withdraw(db, *proxy.keys, idempotency_key="payment")
+    await served.db.put_many(dict.fromkeys(proxy.keys, b"5"))
     await proxy.deliver(proxy.spoiled)
     assert await served.db.get(proxy.keys[0]) == b"5"
 
 
 async def test_a_keyed_write_is_sent_without_a_stamp_to_a_host_that_lacks_the_method(served):
     assert await attempt(served, connected, keyed(call), [told(TypeError("unknown"))], "never") == "done"
+
+
+async def test_a_first_condition_is_dated_by_the_cluster(served, monkeypatch):
+    slow = SimpleNamespace(time_ns=time.monotonic_ns, monotonic=time.monotonic)
+    monkeypatch.setattr(stamps, "time", slow)
+    monkeypatch.setattr("multiraft.client.time", slow)
+    proxy = Proxy(served, "never")
+    async with proxy.running() as address, store([address]) as db:
+        await conditional(db, *proxy.keys)
+    time_us = int(re.search(rb"(?i)Multiraft-Attempt: \S+:(\d+)", proxy.last)[1])
+    assert abs(time_us // 1000 - served.db.now_ms()) < 3_600_000
