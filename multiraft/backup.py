@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Sequence
-from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -77,19 +76,10 @@ def write_manifest(folder: Path, manifest: Manifest) -> None:
         file.write(_encode({"format": MANIFEST_FORMAT, **attrs.asdict(manifest)}))
         file.flush()
         system.sync_all(file.fileno())
-    sync_directory(folder)  # the names of the files must be durable before the manifest's
+    system.sync_directory(folder)  # the names of the files must be durable before the manifest's
     part.rename(folder / MANIFEST)
-    sync_directory(folder)
-    with suppress(PermissionError):
-        sync_directory(folder.absolute().parent)
-
-
-def sync_directory(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        system.sync_all(descriptor)
-    finally:
-        os.close(descriptor)
+    system.sync_directory(folder)
+    system.sync_name(folder)
 
 
 def read_manifest(folder: Path) -> Manifest | None:

@@ -20,6 +20,7 @@ def unexpected():
     with nothing_unexpected() as errors:
         yield errors
 
+
 # By default Hypothesis fails a test whose examples take long to draw or to run.
 settings.register_profile(
     "any speed", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow]

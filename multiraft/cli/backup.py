@@ -26,7 +26,6 @@ from multiraft.backup import (
     read_chain,
     read_index,
     read_manifest,
-    sync_directory,
 )
 from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host, json_option, timeout_option
 from multiraft.cli.exits import DONE, FAILED, INCOMPLETE
@@ -238,7 +237,8 @@ def _save_missing_groups(folder: Path, timeout_s: float, api: Api, as_json: bool
         try:
             with TemporaryDirectory(prefix="adding-", dir=folder) as staging:
                 status = save_all(Path(staging))
-                _add_groups(folder, Path(staging), rows, api)
+                if status == DONE:  # or the backup would seem to have all groups of this host
+                    _add_groups(folder, Path(staging), rows, api)
         except OSError as error:
             raise HostRefused(f"cannot add groups to {folder}: {error}") from None
     if ids and status == DONE:
@@ -274,7 +274,7 @@ def _add_groups(folder: Path, staging: Path, rows: dict[int, Any], api: Api) -> 
         )
     for group, file in added.items():
         file.rename(file_of(folder, group))
-    sync_directory(folder)  # the files must be durable before the index demands them
+    system.sync_directory(folder)  # the files must be durable before the index demands them
     _extend_index(folder, [*saved, *added], all_keys=False)
 
 
@@ -443,7 +443,7 @@ def _write(source: BinaryIO, file: Path, suffix: str = ".part") -> None:
         writing.flush()
         system.sync_all(writing.fileno())
     part.rename(file)
-    sync_directory(file.parent)
+    system.sync_directory(file.parent)
 
 
 def _copy(source: Path, file: Path, place: str) -> None:

@@ -156,7 +156,9 @@ async def test_a_complete_backup_gains_only_whole_groups_that_fit(tmp_path, monk
         group, _ = await create(a, 5), await create(b, 6)
         assert await cli("backup", folder, "--host", a.http_address) == 0
         before, real = contents(folder), backup._copy
+        await create(b, 7)
         for copy in (
+            lambda source, file, place: real(source if file.stem == "6" else tmp_path / "lost", file, place),
             lambda _, *rest: real(tmp_path / "on another machine", *rest),
             lambda source, file, _: file.write_bytes(source.read_bytes()[:-9]),
         ):
@@ -168,7 +170,7 @@ async def test_a_complete_backup_gains_only_whole_groups_that_fit(tmp_path, monk
         await group.split(b"m")
         assert await cli("backup", folder, "--host", a.http_address) == 1
         assert "group 5 may have split" in capsys.readouterr().err
-    assert sorted(contents(folder)) == ["5.snap", "6.snap", "groups.json"]
+    assert sorted(contents(folder)) == ["5.snap", "6.snap", "7.snap", "groups.json"]
     (folder / "6.snap").unlink()
     assert await cli("verify", folder) == 1
 

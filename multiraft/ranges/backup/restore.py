@@ -6,10 +6,11 @@ import os
 import shutil
 from pathlib import Path
 
-from multiraft.backup import STAGING, read_manifest, sync_directory
+from multiraft.backup import STAGING, read_manifest
 from multiraft.errors import ConfigError
 from multiraft.host.saved import why_incomplete
 from multiraft.ranges.backup.chain import Chain
+from multiraft.system import sync_directory
 
 
 def stage(backup: str | None, data_dir: str) -> str | None:
