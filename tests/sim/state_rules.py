@@ -180,6 +180,8 @@ def leaders_know_what_others_have(host: SimHost, group: Group, history: GroupHis
         model = place.journal.durable.get(group.id)
         if there is None or there.member_id != member or model is None or progress.match < model.base:
             continue
+        if there.raft.term > raft.term:  # a later leader may have replaced what it acknowledged
+            continue
         if model.term(progress.match) != raft.log.term_or_zero(progress.match) != 0:
             raise Violation(
                 f"{host.name}: the leader of group {group.id} believes that {member} has its log up to "
