@@ -19,6 +19,7 @@ from multiraft.peers.greetings import Greetings
 from multiraft.peers.peer import PASSED_ON, Peer, pieces_of
 from multiraft.peers.sender import Sender
 from multiraft.raft.core import RaftRole
+from multiraft.raft.progress import REPLICATE
 from multiraft.types import GroupId, MemberId
 
 GROUPS_LOOKED_AT: Final = 8
@@ -196,6 +197,16 @@ class Routes:
             if group is not None:
                 self.settle(group)
                 self._resend_to(peer, group)
+                if group.failed is None and group.raft.role is RaftRole.LEADER:
+                    self._probe(peer, group)
+
+    def _probe(self, peer: Peer, group: Group) -> None:
+        """An ack from before the break may have ended the probe. A member that has restarted needs one."""
+        for member, route in group.routes.items():
+            progress = group.raft.progress.get(member)
+            if route is peer and progress is not None and progress.state is REPLICATE:
+                group.raft.report_unreachable(member)
+                self._host.mark_dirty(group)
 
     def peer_down(self, address: str, lane: Lane, reason: str) -> None:
         """Our stream broke: appends in it may be lost, so probe before sending more."""

@@ -15,6 +15,7 @@ from multiraft.liveness import session_changes
 from multiraft.liveness.leader_balance import first_voter
 from multiraft.messages import PLACED, Lane, Message, MessageType
 from multiraft.testing.simulator.world import Violation
+from tests.sim import state_rules
 from tests.sim.host import SimHost
 from tests.sim.mutants import replaced
 from tests.sim.stage import Stage
@@ -139,6 +140,40 @@ def a_group_that_is_removed_while_it_stands_gives_up_its_place() -> None:
     stage.until(lambda: group in elections._standing)
     b.scheduler.drop_group(group, GroupNotFound(group.id))
     _require(not elections._standing, "nothing remembers the group")
+
+
+def an_ack_that_outlives_its_host_does_not_spare_the_probe() -> None:
+    """B's ack reaches A after B went down. Only an append tells the restarted B that it has caught up."""
+    stage = Stage()
+    a, b, _ = stage.cast()
+    stage.write(a)
+    stage.until(stage.at_rest)
+    leader, member = stage.group(a).raft, stage.group(b).member_id
+    b.stop(power_lost=False)
+    stage.run(0.05)
+    leader.step(Message(MessageType.APP_RESP, leader.id, member, leader.term, index=leader.last_index))
+    b.restart()
+    stage.until(lambda: b.scheduler is not None and stage.group(b).raft.leader != 0)
+    stage.until(lambda: stage.group(b).caught_up, 3 * stage.election_s)
+
+
+def a_deposed_leader_may_count_on_entries_that_were_replaced() -> None:
+    """Of five members only B has A's entry. C is elected without them, and replaces it on B."""
+    stage = Stage(hosts=5, pre_vote=False, check_quorum=False)
+    a, b, c = stage.cast()
+    others = [host for host in stage.hosts if host not in (a, b)]
+    for host in others:
+        stage.part(a, host)
+    leader = stage.group(a)
+    index = leader.raft.last_index + 1
+    stage.cluster.clients.propose(a, 1)
+    stage.until(lambda: leader.raft.progress[stage.group(b).member_id].match == index)
+    stage.part(a, b)
+    stage.until(lambda: any(map(stage.leads, others)))
+    stage.write(c)
+    stage.until(lambda: stage.group(b).applied > index)
+    assert stage.leads(a)
+    state_rules.leaders_know_what_others_have(a, leader, stage.cluster.invariants.groups[1])
 
 
 def followers_of_a_dead_host_elect_another() -> None:
