@@ -1,5 +1,6 @@
 """What a request loads is bounded, whatever it returns. All limits are scaled down."""
 
+import threading
 import tracemalloc
 from contextlib import contextmanager
 
@@ -46,6 +47,7 @@ def small_limits(monkeypatch):
         monkeypatch.setattr(module, "CHANGED_BYTES_MAX", LIMIT)
     for module in (execution, loaded):
         monkeypatch.setattr(module, "HELD_BYTES", LIMIT // 16)
+    monkeypatch.setattr(loaded, "KEPT_BYTES", LIMIT)
     monkeypatch.setattr(pacing, "ROUND_BYTES", LIMIT // 4)
 
 
@@ -117,3 +119,29 @@ async def test_when_the_changes_of_each_range_fit_one_prepare(tmp_path, monkeypa
         await db.put_many((key, key.ljust(VALUE_BYTES)) for key in KEYS)
         with little_memory(), pytest.raises(TransactionTooLarge):
             await db.batch(each(retag))
+
+
+@pytest.mark.parametrize("count", [3, 64], ids=["values that fit", "too many values"])
+async def test_calls_that_alternate_over_items_reload_little_on_the_event_loop(tmp_path, monkeypatch, count):
+    reloads, keys, rounds = [], KEYS[:count], 20
+
+    def restore(*arguments):
+        reloads.append(threading.current_thread() is threading.main_thread())
+        loaded.restore(*arguments)
+
+    monkeypatch.setattr(execution, "restore", restore)
+    async with open_database(config(tmp_path), FUNCTIONS) as db:
+        await db.put_many((key, key.ljust(VALUE_BYTES)) for key in keys)
+        reads, sizes = [(size, key) for key in keys] * rounds, [[VALUE_BYTES, key] for key in keys] * rounds
+        for calls, results in ((reads, sizes), ([*reads, (retag, keys[-1])], [*sizes, None])):
+            reloads.clear()
+            assert await db.batch(calls) == results
+            assert sum(reloads) <= 3 * count
+        assert await db.get(keys[-1]) == keys[-1].ljust(VALUE_BYTES)
+        reloads.clear()
+        machine, as_in_apply = (
+            db._local.sender.proposer.local_machine(keys[0]),
+            [("size", k) for _, k in reads],
+        )
+        assert execution.run_calls(machine.keys, machine.functions, as_in_apply, {}) == sizes
+        assert len(reloads) <= 3 * count

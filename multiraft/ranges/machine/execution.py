@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import Keyspace, ReadFailed
-from multiraft.ranges.machine.loaded import DROPPED, HELD_BYTES, restore
+from multiraft.ranges.machine.loaded import DROPPED, HELD_BYTES, Kept, restore
 from multiraft.ranges.machine.runner import Runner, describe
 from multiraft.ranges.model.commands import Call, Check
 from multiraft.ranges.model.effects import is_packed, pack
@@ -104,17 +104,18 @@ def run_calls(
     """
     results = [] if results is None else results
     size, deadline_s = 0, inf if runner is None else runner.spent_s + runner.limit_s
-    loaded, changed, last = 0, 0, None
+    loaded, changed, kept = 0, 0, None
     for name, key, *arguments in calls:
         item = items.get(key)
         if item is None or (item._value is DROPPED and name != VERSION):
-            if loaded > HELD_BYTES and last is not None and last._value and not last._writes:
-                last._value = DROPPED
             if item is None:
                 item = items[key] = keys.load(key, now)
             else:
                 restore(keys, item)
-            loaded, last = loaded + len(item._value or b""), item
+            loaded += len(item._value or b"")
+            if loaded > HELD_BYTES:
+                kept = kept or Kept(calls, is_inline=inline_fields < inf, is_apply=runner is None)
+                kept.add(key, item, len(results))
         if time is not None:
             item._now_ms = time
         if name == UNRETAINED:
