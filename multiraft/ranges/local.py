@@ -77,9 +77,12 @@ class LocalBackend:
         waiter: Waiter,
         seen: Sequence[Seen] = (),
         token: Token | None = None,
+        reply_bytes_max: int = 0,
     ) -> None:
         """`request` without a task."""
-        self.sender.submit(Request(calls, write, waiter, seen, token))
+        request = Request(calls, write, waiter, seen, token)
+        request.reply_bytes_max = reply_bytes_max
+        self.sender.submit(request)
 
     def token(self, key: IdempotencyKey, anchor: bytes | None, arguments: object) -> Token:
         return token_for(self.sender, key, anchor, arguments)

@@ -7,12 +7,15 @@ from contextlib import contextmanager
 import attrs
 import pytest
 
+from multiraft.kv.serve import Ranges, open_kv
 from multiraft.kv.types import strings
-from multiraft.ranges import TransactionTooLarge, function, open_database
+from multiraft.ranges import TransactionTooLarge, connect, function, open_database
 from multiraft.ranges.machine import execution, loaded
+from multiraft.ranges.remote import wire
 from multiraft.ranges.requests import pacing, partial_reads, previews
 from multiraft.ranges.transactions import attempt
-from tests.ranges.hosts import config
+from tests.kv import hosts
+from tests.ranges.hosts import config, until
 
 pytestmark = pytest.mark.slow
 
@@ -30,13 +33,18 @@ def whole(item):
     return item.value
 
 
+@function("shown", read_only=True)
+def shown(item):
+    return item.value
+
+
 @function("retag")
 def retag(item, only=None):
     if only in (None, item.key):
         item.tag = 1
 
 
-FUNCTIONS = [size, whole, retag, strings.get]
+FUNCTIONS = [size, whole, shown, retag, strings.get]
 
 
 @pytest.fixture(autouse=True)
@@ -145,3 +153,23 @@ async def test_calls_that_alternate_over_items_reload_little_on_the_event_loop(t
         )
         assert execution.run_calls(machine.keys, machine.functions, as_in_apply, {}) == sizes
         assert len(reloads) <= 3 * count
+
+
+async def test_results_that_a_client_cannot_receive_are_refused_before_they_are_held(tmp_path, monkeypatch):
+    monkeypatch.setattr(wire, "REPLY_BYTES_MAX", 16 * LIMIT)
+    values, serving = [key.ljust(VALUE_BYTES) for key in KEYS], hosts.config(tmp_path / "served")
+    async with open_kv(serving, ranges=Ranges(KEYS[20::20]), functions=[shown, retag]) as served:
+        await until(lambda: served.db.node.not_ready() is None)
+        await served.db.put_many(zip(KEYS, values, strict=True))
+        async with connect([served.http], attempt_s=600, timeout_s=600) as db:
+            for run in (
+                db.batch,
+                lambda calls: db.transact(lambda tx: tx.preview_many(calls)),
+                lambda calls: db.transact(lambda tx: tx.preview_many([*calls, (retag, KEYS[0])])),
+            ):
+                with little_memory(), pytest.raises(TransactionTooLarge, match="client"):
+                    await run(each(shown))
+                assert (await run(each(shown)[:100]))[:100] == values[:100]
+    async with open_database(config(tmp_path / "embedded", boundaries=KEYS[20::20]), FUNCTIONS) as db:
+        await db.put_many(zip(KEYS, values, strict=True))
+        assert await db.batch(each(shown)) == values

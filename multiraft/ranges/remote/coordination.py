@@ -140,6 +140,7 @@ class Coordination:
         return session, tx
 
     async def _read(self, session: Session, tx: Transaction, step: Sequence[Any]) -> Any:
+        tx._reply_bytes_max = wire.REPLY_BYTES_MAX
         with session.reading():
             match step:
                 case ["read", list(calls)]:

@@ -77,7 +77,9 @@ class Service:
         if type(calls) is not list or type(seen) is not list or not (calls or seen):
             return False
         if method == "read" and type(option) is bool and (not option or seen or len(calls) > 1):
-            backend.submit(self._reads(calls), False, waiter, seen and watches(seen))
+            backend.submit(
+                self._reads(calls), False, waiter, seen and watches(seen), None, wire.REPLY_BYTES_MAX
+            )
         elif method == "write" and type(option) in (list, bytes):
             calls, seen = self._arguments.calls(calls), seen and watches(seen)
             anchor = calls[0][1] if calls else seen[0].key

@@ -27,13 +27,46 @@ VALUES_TOO_LARGE: Final = f"the values exceed {RESULT_BYTES_MAX >> 20} MiB; get 
 def value_bytes(functions: Mapping[str, AnyFunction], calls: Sequence[Call], results: Sequence[Any]) -> int:
     """What counts towards `RESULT_BYTES_MAX` for all ranges together: values, and the store's results.
 
-    Results of an application's functions are limited only for each range.
+    Results of an application's functions are limited for each range, and by `Reply`.
     """
     return sum(
         result_bytes(result)
         for call, result in zip(calls, results, strict=False)
         if call[0] == GET or functions[call[0]].takes_turns
     )
+
+
+class Reply:
+    """Measures the results for a client, which cannot receive more than `limit` bytes of them.
+
+    Holding that much just to refuse it would take too much memory. So parts beyond `RESULT_BYTES_MAX` are
+    only measured at first, and are read again once the whole is known to fit.
+
+    Attributes:
+        kept: The caller adds the `result_bytes` of each part that it keeps.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self._limit, self.kept, self._skipped, self._is_measuring = limit, 0, 0, True
+
+    def skips(self, size: int) -> bool:
+        """Whether a part has to be dropped for now. Raises: TransactionTooLarge."""
+        total = self.kept + self._skipped + size
+        if total > self._limit:
+            raise TransactionTooLarge(
+                f"the results exceed {self._limit >> 20} MiB, which a client cannot receive; request fewer"
+            )
+        if self._is_measuring and total > RESULT_BYTES_MAX:
+            self._skipped += size
+            return True
+        return False
+
+    def end_measuring(self) -> None:
+        self._skipped, self._is_measuring = 0, False
+
+
+class Skipped(Exception):
+    """`Reply` has measured a part, and dropped it."""
 
 
 class PartialReads:
@@ -46,9 +79,9 @@ class PartialReads:
 
 
 class PartialRead:
-    def __init__(self, reads: PartialReads) -> None:
+    def __init__(self, reads: PartialReads, reply: Reply | None = None) -> None:
         self._reads, self._size, self._is_open = reads, 0, True
-        self.value_bytes = 0
+        self.value_bytes, self.reply = 0, reply
 
     async def part(
         self, submit: Callable[[Waiter], None], count: Callable[[Sequence[Any]], int] = lambda _: 0
@@ -56,7 +89,9 @@ class PartialRead:
         """Return the results of a request, which may be submitted twice.
 
         Raises:
-            TransactionTooLarge: By `count`, the results of all parts have too many bytes of values.
+            TransactionTooLarge: By `count`, the results of all parts have too many bytes of values. Or they
+                exceed the limit of `reply`.
+            Skipped: The caller has to ask again after `Reply.end_measuring`.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         while True:
@@ -96,14 +131,25 @@ class _Part:
         return self.done.listening
 
     def resolve(self, results: Any) -> None:
-        read, size = self._read, self._count(results)
-        if read.value_bytes + size > RESULT_BYTES_MAX:
-            self.done.fail(TransactionTooLarge(VALUES_TOO_LARGE))
-        elif read.keeps(size_of(results)):
-            read.value_bytes += size
-            self.done.resolve(results)
+        try:
+            is_kept = self._keeps(results)
+        except (TransactionTooLarge, Skipped) as error:
+            self.done.fail(error.with_traceback(None))  # its frames hold the results
         else:
-            self.done.resolve(None)
+            self.done.resolve(results if is_kept else None)
+
+    def _keeps(self, results: Sequence[Any]) -> bool:
+        read, reply, size = self._read, self._read.reply, self._count(results)
+        if read.value_bytes + size > RESULT_BYTES_MAX:
+            raise TransactionTooLarge(VALUES_TOO_LARGE)
+        if reply is not None and reply.skips(reply_size := result_bytes(results)):
+            raise Skipped
+        if not read.keeps(size_of(results)):
+            return False
+        read.value_bytes += size
+        if reply is not None:
+            reply.kept += reply_size
+        return True
 
     def fail(self, error: Exception) -> None:
         self.done.fail(error)

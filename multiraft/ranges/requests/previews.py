@@ -38,7 +38,7 @@ from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.pacing import paced
-from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE, value_bytes
+from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE, Reply, value_bytes
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.replica import INLINE_FIELDS, Replicas
 from multiraft.ranges.requests.retry import Retry
@@ -238,12 +238,19 @@ def _sort_fields(packed: list[Any]) -> None:
 
 
 async def preview_ranges(
-    proposer: Proposer, preview: Preview, age: bytes, window: Window, *, limits_results: bool = False
+    proposer: Proposer,
+    preview: Preview,
+    age: bytes,
+    window: Window,
+    *,
+    limits_results: bool = False,
+    reply_bytes_max: int = 0,
 ) -> tuple[Previewed, dict[bytes, int], int]:
     """Preview in all ranges in parallel. Also returns the keys' versions, and the number of reads.
 
     Args:
         limits_results: All of them count towards `RESULT_BYTES_MAX`, because they will have to be stored.
+        reply_bytes_max: What the client can receive, if the results are for one.
     """
     await in_task()
     router, retry, reads = proposer.router, Retry(), 0
@@ -251,6 +258,7 @@ async def preview_ranges(
     versions, effects, failures = dict[bytes, int](), list[Packed](), dict[int, Any]()
     bases, left = {base[0]: base for base in preview.bases}, [*range(len(results))]
     returned, changed_bytes, changed_max = 0, 0, max(CHANGED_BYTES_MAX, router.host.config.max_proposal_bytes)
+    skipped, reply = list[int](), Reply(reply_bytes_max) if reply_bytes_max else None
 
     async def preview_part(positions: list[int]) -> int:
         nonlocal reads, returned, changed_bytes
@@ -269,6 +277,15 @@ async def preview_ranges(
         found, reported, failure, some, changed = loads(outcome)
         window.note(timing.time, *reported)
         versions.update(zip(keys, found, strict=False))
+        if reply is not None and failure is None and not failures:
+            try:
+                if reply.skips(size := result_bytes(some)):
+                    skipped.extend(positions)
+                    return len(outcome)
+                reply.kept += size
+            except TransactionTooLarge as error:
+                failures[positions[0]] = [TOO_LARGE, str(error)]
+                return len(outcome)
         if len(results) > 1:  # as in `run_calls`
             functions = proposer.peers.functions
             returned += result_bytes(some) if limits_results else value_bytes(functions, part.calls, some)
@@ -293,5 +310,8 @@ async def preview_ranges(
                 parts.setdefault(router.ranges.find(preview.calls[at][1]), []).append(at)
             left.clear()
             await paced(preview_part, [(each, len(each)) for each in parts.values()])
+            if not left and not failures and reply is not None:
+                reply.end_measuring()
+                left, skipped = skipped, []
     previewed = Previewed(failures[min(failures)], [], []) if failures else Previewed(None, results, effects)
     return previewed, versions, reads

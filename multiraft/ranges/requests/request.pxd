@@ -9,4 +9,4 @@ cpdef Footprint keys_of(calls, reads)
 @cython.final
 cdef class Request(Routed):
     cdef public bint is_piece
-    cdef public object calls, reads, token, age, retry, body
+    cdef public object calls, reads, token, age, retry, body, reply_bytes_max

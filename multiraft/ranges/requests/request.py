@@ -82,9 +82,10 @@ class Request(Routed):
         age: The id of its first attempt, once it has had to wait.
         retry: None until it is first rejected.
         is_piece: Part of a transaction's reads. If it spans ranges it goes back to the transaction.
+        reply_bytes_max: What the client can receive, if it is a client's read. Otherwise 0.
     """
 
-    __slots__ = ("age", "body", "calls", "is_piece", "reads", "retry", "token")
+    __slots__ = ("age", "body", "calls", "is_piece", "reads", "reply_bytes_max", "retry", "token")
 
     def __init__(
         self,
@@ -97,7 +98,7 @@ class Request(Routed):
         self.calls, self.reads, self.token, self.write, self.waiter = calls, reads, token, write, waiter
         self.alone = self.is_piece = False
         self.stream = self.span = None
-        self.age = b""
+        self.age, self.reply_bytes_max = b"", 0
         self.retry: Retry | None = None
         self.body: Any
         if len(calls) == 1 and not reads and token is None:

@@ -359,5 +359,5 @@ class Coordinator:
 async def _read_batch(request: Request, tx: Transaction) -> list[Any]:
     await tx.check([each for each in request.reads if isinstance(each, Seen)])
     assert isinstance(tx, HostTransaction)
-    tx._is_batch = True
+    tx._is_batch, tx._reply_bytes_max = True, request.reply_bytes_max
     return await tx._run(request.calls)

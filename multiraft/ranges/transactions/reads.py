@@ -11,8 +11,8 @@ from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.model.outcomes import Rejected
 from multiraft.ranges.model.timing import Window
-from multiraft.ranges.requests.pacing import FIRST_CALLS, paced
-from multiraft.ranges.requests.partial_reads import PartialRead, size_of, value_bytes
+from multiraft.ranges.requests.pacing import FIRST_CALLS, ROUND_BYTES, paced
+from multiraft.ranges.requests.partial_reads import PartialRead, Reply, Skipped, size_of, value_bytes
 from multiraft.ranges.requests.replica import read_now
 from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.sender import Sender, SpansRanges
@@ -22,16 +22,24 @@ ROUNDS_MAX: Final = 100
 
 
 async def read_ranges(
-    sender: Sender, work: Work, age: bytes, window: Window, *, validates: bool = False, may_lag: bool = False
+    sender: Sender,
+    work: Work,
+    age: bytes,
+    window: Window,
+    *,
+    validates: bool = False,
+    may_lag: bool = False,
+    reply_bytes_max: int = 0,
 ) -> tuple[dict[int, Any], int]:
     """Read from several ranges in parallel. Returns the results, and how many requests that took.
 
     Args:
         validates: `work` has all reads of an attempt that takes no locks, so it narrows the window.
         may_lag: Local replicas answer without a barrier. The caller must validate these reads.
+        reply_bytes_max: What the client can receive, if the results are for one.
     """
     results: dict[int, Any] = {}
-    requests = 0
+    requests, skipped, reply = 0, Work(), Reply(reply_bytes_max) if reply_bytes_max else None
 
     async def read_part(part: Work) -> int:
         nonlocal requests
@@ -53,6 +61,9 @@ async def read_ranges(
             work.add(part)
             await sender.router.locate(part.hull()[0])
             return 0
+        except Skipped:
+            skipped.add(part)
+            return ROUND_BYTES
         requests += 1
         if timings:
             *found, (start, end, is_used, is_outdated) = found
@@ -70,10 +81,16 @@ async def read_ranges(
         return sum(call[0] != VERSION for call in part.calls.values())
 
     is_paced = len(work.calls) > FIRST_CALLS
-    with window.reading(work.used()) as timing, closing(PartialRead(sender.tasks.partial_reads)) as read:
+    with (
+        window.reading(work.used()) as timing,
+        closing(PartialRead(sender.tasks.partial_reads, reply)) as read,
+    ):
         for _ in range(ROUNDS_MAX):
             parts, work = work.by_range(sender.router.ranges), Work()
             await paced(read_part, [(each, calls_in(each)) for each in parts.values()])
+            if not work and reply is not None:
+                reply.end_measuring()
+                work, skipped = skipped, Work()
             if not work:
                 return results, requests
     raise ProposalDropped("the ranges kept changing during the read; retry")

@@ -66,6 +66,8 @@ class Transaction(ABC):
     _meter: Callable[[int], None] | None = None
     """Told the bytes of all previews' results and effects so far. It may raise."""
     _result_bytes = 0
+    _reply_bytes_max = 0
+    """What the client can receive of one read or preview, if the body runs in a client."""
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
@@ -416,7 +418,7 @@ class HostTransaction(Transaction):
             return None
         await self._lock(preview.keys())
         previewed, versions, reads = await preview_ranges(
-            self._sender.proposer, preview, self._age, self._window
+            self._sender.proposer, preview, self._age, self._window, reply_bytes_max=self._reply_bytes_max
         )
         self._read_requests += reads
         self._versions |= {Seen(*each): None for each in versions.items()}
@@ -461,7 +463,9 @@ class HostTransaction(Transaction):
     async def _read(self, keys: Sequence[bytes], calls: Sequence[Call]) -> list[Any]:
         work = Work(dict(enumerate([*((VERSION, key) for key in keys), *calls])))
         lags = self._may_lag and self._is_batch
-        results, requests = await read_ranges(self._sender, work, self._age, self._window, may_lag=lags)
+        results, requests = await read_ranges(
+            self._sender, work, self._age, self._window, may_lag=lags, reply_bytes_max=self._reply_bytes_max
+        )
         self._read_requests += requests + lags  # so that a lagging read is validated even as the only one
         self._versions |= {Seen(key, results[at]): None for at, key in enumerate(keys)}
         for at, call in enumerate(calls, len(keys)):
