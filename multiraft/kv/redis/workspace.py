@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, nullcontext
+from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
@@ -16,7 +17,7 @@ import trio
 from multiraft.kv.redis.budget import transact_within
 from multiraft.kv.redis.commands.plan import AnyFunction, Call
 from multiraft.kv.redis.words import Words
-from multiraft.kv.types import keys
+from multiraft.kv.types import keys, reading
 from multiraft.ranges import Item, Seen
 from multiraft.ranges import Transaction as DatabaseTransaction
 
@@ -56,6 +57,9 @@ class Workspace:
         limits = {
             key: COPY_FIELDS * uses for key in missing if (uses := self._uses[key]) == 1 or not uses % 16
         }
+        totals = accumulate(limit * FIELD_BYTES for limit in limits.values())
+        # Only as many as surely fit one read. The others work without a copy.
+        limits = dict(islice(limits.items(), max(sum(total <= reading.BYTES_MAX for total in totals), 1)))
         if limits and self._copied_bytes < COPIED_BYTES_MAX:
             calls = [(keys.dump_if_small, key, limit, limit * FIELD_BYTES) for key, limit in limits.items()]
             for key, dump in zip(limits, await self._tx.preview_many(calls), strict=True):

@@ -8,6 +8,7 @@ from typing import Final
 
 from multiraft.kv.redis.commands import storing
 from multiraft.kv.redis.commands.plan import (
+    STRINGS_AT_ONCE,
     Command,
     Plan,
     Procedure,
@@ -29,8 +30,6 @@ _BAD_TYPE: Final = (
 _UNITS: Final = {b"BYTE": bits.BYTE, b"BIT": 1}
 _ACTIONS: Final = {b"GET": bits.GET, b"SET": bits.SET, b"INCRBY": bits.INCRBY}
 _OVERFLOWS: Final = {b"WRAP": bits.WRAP, b"SAT": bits.SAT, b"FAIL": bits.FAIL}
-_SOURCES_AT_ONCE: Final = 8
-"""So many of the largest strings fit one read."""
 _OPERATORS: Final = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor, b"NOT": operator.xor}
 
 
@@ -107,10 +106,8 @@ def _combine(words: Words, _: int) -> Procedure:
 
     async def run(tx: Transaction) -> Reply:
         size, result = 0, 0
-        for at in range(0, len(sources), _SOURCES_AT_ONCE):
-            values = await tx.preview_many(
-                [(strings.get, key) for key in sources[at : at + _SOURCES_AT_ONCE]]
-            )
+        for at in range(0, len(sources), STRINGS_AT_ONCE):
+            values = await tx.preview_many([(strings.get, key) for key in sources[at : at + STRINGS_AT_ONCE]])
             if refusal := refusal_in(values):
                 return refusal
             size = max(size, *(len(value or b"") for value in values))

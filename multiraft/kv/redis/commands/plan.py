@@ -7,7 +7,7 @@ error is a `Refused` reply, and the command has buffered no change then.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import attrs
 
@@ -21,6 +21,9 @@ AnyFunction = Function[..., Any]
 Call = tuple[Any, ...]
 """A function, a key and the function's arguments."""
 Shape = Callable[[Any], Reply]
+
+STRINGS_AT_ONCE: Final = 8
+"""So many of the largest strings fit one read."""
 
 
 class Transaction(Protocol):

@@ -2,40 +2,68 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
+from operator import itemgetter
 from typing import Final
 
 import attrs
 
 from multiraft.kv.redis.budget import reserve_fields
 from multiraft.kv.redis.commands import elements, storing
-from multiraft.kv.redis.commands.plan import Call, Command, Procedure, Transaction
+from multiraft.kv.redis.commands.plan import STRINGS_AT_ONCE, Call, Command, Procedure, Transaction
 from multiraft.kv.redis.commands.reply import Reply
 from multiraft.kv.redis.words import Words, Wrong, double, keywords, number
 from multiraft.kv.types import hashes, keys, lists, reading, sets, sorted_sets, strings
 from multiraft.kv.types.sorted_sets import RANK
 from multiraft.kv.types.tags import LIST, SET, SORTED_SET, WRONG_TYPE
-from multiraft.ranges import KEY_BYTES_MAX, Refused
+from multiraft.ranges import KEY_BYTES_MAX, Refused, TransactionTooLarge
 
 _OPTIONS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1}
 _GETS_MAX: Final = 1_000_000
 _NOT_NUMERIC: Final = "ERR One or more scores can't be converted into double"
 
 
-async def _look_up(tx: Transaction, pattern: bytes, values: Words) -> Sequence[bytes | None]:
-    """Read the string or hash field that `pattern` names for each value."""
+async def _look_up(
+    tx: Transaction, pattern: bytes, values: Words, take: Callable[[Mapping[bytes, bytes | None]], None]
+) -> None:
+    """Give `take` the string or hash field that `pattern` names for each value, in one or more pieces."""
     if pattern == b"#":
-        return values
+        take(dict(zip(values, values, strict=True)))
+        return
     before, star, after = pattern.partition(b"*")
     suffix, _, field = after.partition(b"->")
-    calls: dict[bytes, Call] = {}
-    for value in values if star else ():
-        key = before + value + (suffix if field else after)
-        if 0 < len(key) <= KEY_BYTES_MAX:
-            calls[value] = (hashes.get_field, key, field) if field else (strings.get, key)
-    found = dict(zip(calls, await tx.preview_many([*calls.values()]), strict=True))
-    return [each if isinstance(each, bytes) else None for each in map(found.get, values)]
+
+    async def read(some: Words) -> dict[bytes, bytes | None]:
+        calls: dict[bytes, Call] = {}
+        for value in some if star else ():
+            key = before + value + (suffix if field else after)
+            if 0 < len(key) <= KEY_BYTES_MAX:
+                calls[value] = (hashes.get_field, key, field) if field else (strings.get, key)
+        found = zip(calls, await tx.preview_many([*calls.values()]), strict=True)
+        return dict.fromkeys(some) | {value: each for value, each in found if isinstance(each, bytes)}
+
+    with suppress(TransactionTooLarge):  # most fit one read
+        take(await read(values))
+        return
+    distinct = [*dict.fromkeys(values)]
+    for at in range(0, len(distinct), STRINGS_AT_ONCE):
+        take(await read(distinct[at : at + STRINGS_AT_ONCE]))
+
+
+async def _column(tx: Transaction, pattern: bytes, values: Words) -> list[bytes | None]:
+    """What one GET returns. Raises: Wrong."""
+    found, size = dict[bytes, bytes | None](), 0
+
+    def take(piece: Mapping[bytes, bytes | None]) -> None:
+        nonlocal size
+        if (size := size + sum(len(each or b"") for each in piece.values())) > reading.BYTES_MAX:
+            raise Wrong(reading.TOO_LARGE.reason)
+        found.update(piece)
+
+    await _look_up(tx, pattern, values, take)
+    return [found[value] for value in values]
 
 
 @attrs.define
@@ -75,7 +103,10 @@ class _Sort:
             return Refused(f"ERR SORT with GET returns at most {_GETS_MAX} values; use LIMIT")
         columns, size = [], 0
         for pattern in self.patterns or [b"#"]:
-            columns.append(await _look_up(tx, pattern, values))
+            try:
+                columns.append(await _column(tx, pattern, values))
+            except Wrong:
+                return reading.TOO_LARGE
             if (size := size + sum(len(each or b"") for each in columns[-1])) > reading.BYTES_MAX:
                 return reading.TOO_LARGE
         found = [each for row in zip(*columns, strict=True) for each in row]
@@ -88,16 +119,23 @@ class _Sort:
     async def _ordered(self, tx: Transaction, values: list[bytes]) -> list[bytes]:
         if self.unsorted:
             return values[::-1] if self.descending else values
-        weights = dict(zip(values, await _look_up(tx, self.by, values), strict=True))
+        ranks: dict[bytes, tuple[float, bytes]] = {}
+        wanted = len(values) if self.count < 0 else max(self.offset, 0) + self.count
 
-        def order(value: bytes) -> tuple[float, bytes]:
-            weight = weights[value]
+        def rank(value: bytes, weight: bytes | None) -> tuple[float, bytes]:
             if self.alpha:
                 return weight is not None, weight or b""
             text = (weight or b"").partition(b"\0")[0] or b"0"
             return double(text.lstrip(), _NOT_NUMERIC), value
 
-        return sorted(values, key=order, reverse=self.descending)
+        def take(weights: Mapping[bytes, bytes | None]) -> None:
+            nonlocal ranks
+            if len(ranks) > 2 * wanted:  # the others cannot get within LIMIT any more
+                ranks = dict(sorted(ranks.items(), key=itemgetter(1), reverse=self.descending)[:wanted])
+            ranks.update((value, rank(value, weight)) for value, weight in weights.items())
+
+        await _look_up(tx, self.by, values, take)
+        return sorted(filter(ranks.__contains__, values), key=ranks.__getitem__, reverse=self.descending)
 
 
 def _plan(arities: Mapping[bytes, int], words: Words, _: int) -> Procedure:

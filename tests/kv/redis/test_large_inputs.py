@@ -1,0 +1,42 @@
+"""Commands with a small reply work on more input than one read can return. The limits are scaled down."""
+
+import pytest
+
+from multiraft.kv.redis.commands import COMMANDS
+from multiraft.kv.redis.workspace import Workspace
+from multiraft.kv.serve import Ranges, open_kv
+from multiraft.kv.types import reading
+from multiraft.ranges.requests import partial_reads, previews
+from tests.kv.hosts import config
+from tests.ranges.hosts import until
+
+pytestmark = pytest.mark.slow
+
+KEYS, LIMIT = [b"%02d" % number for number in range(40)], 100_000
+
+
+async def test_sort_and_scripts_read_large_inputs_in_pieces(tmp_path, monkeypatch):
+    for module in (partial_reads, previews):
+        monkeypatch.setattr(module, "RESULT_BYTES_MAX", LIMIT)
+    monkeypatch.setattr(reading, "BYTES_MAX", LIMIT)
+    async with open_kv(config(tmp_path), ranges=Ranges(KEYS[10::10])) as served:
+        db = served.db
+        await until(lambda: db.node.not_ready() is None)
+
+        async def run(line, times=1):
+            async def body(tx):
+                workspace, (name, *words) = Workspace(tx, db.now_ms()), line.encode().split()
+                return [await COMMANDS[name].plan(words, 0).run(workspace) for _ in range(times)][-1]
+
+            return await db.transact(body)
+
+        await db.put_many((key, (b"%d" % (int(key) % 7)).ljust(5000, b"\0")) for key in KEYS)
+        names = b" ".join(KEYS).decode()
+        await run(f"RPUSH list {names} 07")
+        ordered = sorted([*KEYS, b"07"], key=lambda key: int(key) % 7)
+        assert await run("SORT list BY * ALPHA") == ordered
+        assert await run("SORT list BY * ALPHA LIMIT 1 7") == ordered[1:8]
+        assert await run("SORT list BY * ALPHA DESC LIMIT 0 2") == [b"06", b"13"]
+        assert await run("SORT list BY * LIMIT 0 4") == [b"00", b"07", b"07", b"14"]
+        assert await run("SORT list GET *") == reading.TOO_LARGE
+        assert await run(f"EXISTS {names}", times=16) == len(KEYS)  # then the items are worth a copy
