@@ -87,6 +87,33 @@ def test_a_loop_of_failing_imports_ends_like_any_other(monkeypatch):
     assert call(run, 0.02, 0.01) == FAILED
 
 
+@LIMITS
+def test_a_loop_of_imports_that_work_and_then_fail_ends(package, monkeypatch, limit_s, timeout_s, code):
+    def run(_):
+        while True:
+            with suppress(ImportError):
+                import_module("lazy")
+
+    monkeypatch.setattr(watchdog, "IMPORT_S", 1e9)
+    package(f"import {__name__}; {__name__}.outlast_the_limit(); import no_such_module")
+    assert call(run, limit_s, timeout_s * (1e6 if code == SLOW else 1)) == code
+
+
+def test_first_imports_in_a_row_are_not_cut_short(tmp_path, monkeypatch):
+    names, begun = [f"lazy_{number}" for number in range(6)], []
+    for name in names:
+        source = (
+            f"import builtins, {__name__} as test; builtins.begun.append(__name__); test.outlast_the_limit()"
+        )
+        (tmp_path / f"{name}.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr("builtins.begun", begun, raising=False)
+    monkeypatch.setattr(watchdog, "IMPORT_S", 1e9)
+    while names[-1] not in sys.modules:  # the interrupt may arrive between two imports
+        call(lambda _: [import_module(name).__name__ for name in names], 0.02, 0.01)
+    assert begun == [sys.modules.pop(name).__name__ for name in names]
+
+
 def test_a_lock_is_released_before_the_function_ends():
     class Lock:
         entered = left = False

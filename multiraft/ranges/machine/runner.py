@@ -19,7 +19,7 @@ import trio
 from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import ReadFailed
 from multiraft.ranges.machine.safe_points import forget_partial_imports
-from multiraft.ranges.machine.watchdog import TICKS_MIN, TIMEOUT_S_MAX, Interrupted, Watchdog
+from multiraft.ranges.machine.watchdog import TICKS_MIN, Interrupted, Watchdog
 from multiraft.ranges.model.errors import TRACEBACK, Abort
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.item import Item, OverLimit
@@ -110,7 +110,7 @@ class Runner:
         except (OverLimit, ReadFailed):
             raise
         except BaseException as error:
-            raise self._failure(function, key, error) from None
+            raise self._failure(function, key, error, perf_counter() - began) from None
         finally:
             took_s = perf_counter() - began
             usage.seconds += took_s
@@ -121,7 +121,7 @@ class Runner:
                     self._loop.run_sync_soon(self._next_turn)
         raise Rejected(*outcome)
 
-    def _failure(self, function: AnyFunction, key: bytes, error: BaseException) -> Rejected:
+    def _failure(self, function: AnyFunction, key: bytes, error: BaseException, took_s: float) -> Rejected:
         if not isinstance(error, Interrupted):
             text = describe(function.name, key, error)
         else:
@@ -129,7 +129,7 @@ class Runner:
             # Without a timeout, one long call says nothing about the next.
             if (was_importing and self._loop is not None) or (may_move and function.timeout_s < inf):
                 self._slow_until[function.name] = perf_counter() + PENALTY_S
-            if may_move and not (was_importing and function.timeout_s <= TIMEOUT_S_MAX):
+            if may_move and not (was_importing and took_s >= function.timeout_s):
                 return Rejected(SLOW)
             text = f"{function.name}({key!r:.100}) ran for more than timeout_s ({function.timeout_s:g} s)"
         self.usage[function.name].failures += 1

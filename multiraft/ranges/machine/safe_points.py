@@ -8,26 +8,51 @@ from __future__ import annotations
 
 import sys
 import traceback
-from types import CodeType
+from types import CodeType, FrameType
 from typing import Final
 
+FAILED_IMPORTS_MAX: Final = 4
 _LOADING: Final = frozenset({"create_module", "exec_module"})
 _IMPORT_LOCKS: Final = frozenset({"importlib._bootstrap", "_frozen_importlib"})
 _LOCKING: Final = frozenset({"__enter__", "__exit__", "acquire", "release", "_acquireLock", "_releaseLock"})
 
 
-def hazards(thread: int, base: CodeType) -> tuple[bool, bool]:
-    """Whether the function that `base` has called in a thread is importing, and whether it handles a lock.
+def hazards(thread: int, base: CodeType) -> tuple[FrameType | None, bool, bool]:
+    """What the function that `base` has called in a thread is doing.
 
-    The search for a module does not count, or a loop of failing imports could hardly be interrupted.
+    Returns the outermost frame that loads a module, whether the thread is in the import system's own code,
+    and whether it handles another lock. The search for a module does not count, or a loop of failing imports
+    could hardly be interrupted.
     """
-    frame, names = sys._current_frames().get(thread), []
-    is_importing = frame is not None and frame.f_globals.get("__name__") in _IMPORT_LOCKS
+    frame, frames = sys._current_frames().get(thread), []
+    is_in_importlib = frame is not None and frame.f_globals.get("__name__") in _IMPORT_LOCKS
     while frame is not None and frame.f_code is not base:
-        names.append(frame.f_code.co_name)
+        frames.append(frame)
         frame = frame.f_back
-    called = {*names[:-1]}  # the function itself may have any name
-    return is_importing or bool(called & _LOADING), bool(called & _LOCKING)
+    called = frames[-2::-1]  # the function itself may have any name
+    loading = next((each for each in called if each.f_code.co_name in _LOADING), None)
+    return loading, is_in_importlib, any(each.f_code.co_name in _LOCKING for each in called)
+
+
+class Imports:
+    """Those that the watchdog has found in one call after its limit.
+
+    It waits for the one that was running, and for first imports that follow it without a gap. It does not
+    wait for a module that is loaded again, or after several have failed: such a loop need not end.
+    """
+
+    def __init__(self) -> None:
+        self._seen: dict[tuple[str, str], tuple[FrameType, float]] = {}
+
+    def began_s(self, loading: FrameType | None, now_s: float) -> float | None:
+        """When the import of a frame from `hazards` was first seen. None if it is not to be waited for."""
+        if loading is None:
+            return now_s
+        found = loading.f_locals  # the loader protocol is exec_module(module) and create_module(spec)
+        name = getattr(found.get("module"), "__name__", None) or getattr(found.get("spec"), "name", "")
+        first, began_s = self._seen.setdefault((loading.f_code.co_name, str(name)), (loading, now_s))
+        failed = {each for _, each in self._seen if each != name and each not in sys.modules}
+        return began_s if first is loading and len(failed) < FAILED_IMPORTS_MAX else None
 
 
 def forget_partial_imports(error: BaseException) -> bool:

@@ -20,7 +20,8 @@ TICKS_MIN: Final = 4
 IDLE_TICKS: Final = 40
 """The thread ends after this many ticks without a call."""
 IMPORT_S: Final = 10.0
-"""An import is interrupted this long after the function's timeout, or after `TIMEOUT_S_MAX`."""
+"""An import is interrupted this long after the function's timeout, or after `TIMEOUT_S_MAX`. One that has
+begun by then gets this long for itself."""
 TIMEOUT_S_MAX: Final = 60.0
 LOCK_S: Final = 0.5
 """For so long an interrupt waits for code that takes or releases a lock."""
@@ -116,18 +117,21 @@ class Watchdog:
                 self._thread = thread
 
     def _watch(self) -> None:
-        number, ticks, fired, locking = self._number, 0, 0, 0
+        number, ticks, fired, locking, imports = self._number, 0, 0, 0, safe_points.Imports()
         while not self._closed.wait(self._tick_s):
             if number != self._number:
-                number, ticks, fired, locking = self._number, 0, 0, 0
+                number, ticks, fired, locking, imports = self._number, 0, 0, 0, safe_points.Imports()
             ticks += 1
             limit_s = self._limit_s
             if limit_s and ticks * self._tick_s >= limit_s and ticks >= fired + TICKS_MIN:
-                is_importing, is_locking = safe_points.hazards(self._target.value, Watchdog.run.__code__)
-                if is_importing:
-                    if ticks * self._tick_s < min(self._timeout_s, TIMEOUT_S_MAX) + IMPORT_S:
+                loading, in_importlib, is_locking = safe_points.hazards(
+                    self._target.value, Watchdog.run.__code__
+                )
+                now_s, end_s = ticks * self._tick_s, min(self._timeout_s, TIMEOUT_S_MAX) + IMPORT_S
+                if (loading or in_importlib) and (began_s := imports.began_s(loading, now_s)) is not None:
+                    if now_s < end_s or (began_s < end_s and now_s < began_s + IMPORT_S):
                         continue
-                elif is_locking and (locking := locking + 1) * self._tick_s < LOCK_S:
+                elif (is_locking or in_importlib) and (locking := locking + 1) * self._tick_s < LOCK_S:
                     continue
                 # Nothing may block from here to the interrupt, or the function could move on.
                 fired = ticks
