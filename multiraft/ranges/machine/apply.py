@@ -42,7 +42,7 @@ from multiraft.ranges.model.effects import put_effect
 from multiraft.ranges.model.functions import PUT, STAGED, AnyFunction
 from multiraft.ranges.model.functions import frees_space as call_frees_space
 from multiraft.ranges.model.item import Effect, Item
-from multiraft.ranges.model.limits import BYTES_MAX, RETAINED_SPANS_MAX, SKEW_MS
+from multiraft.ranges.model.limits import BYTES_MAX, RETAINED_SPANS_MAX, SKEW_MS, WRITES_TOO_MUCH
 from multiraft.ranges.model.locks import Footprint, Lock
 from multiraft.ranges.model.outcomes import (
     AGAIN,
@@ -273,7 +273,7 @@ def _run(
         if effect.key in intents:
             size -= len(intents[effect.key].value or b"")
     if size > max_bytes:
-        raise Rejected(TOO_LARGE, f"a call or transaction can write at most {BYTES_MAX} bytes")
+        raise Rejected(TOO_LARGE, WRITES_TOO_MUCH)
     try:
         return dumps(results), effects, size
     except TypeError as error:

@@ -35,7 +35,7 @@ from multiraft.ranges.model.commands import (
 )
 from multiraft.ranges.model.effects import unpack
 from multiraft.ranges.model.item import Effect, Item
-from multiraft.ranges.model.limits import BYTES_MAX, FIELDS_MAX
+from multiraft.ranges.model.limits import BYTES_MAX, FIELDS_MAX, WRITES_TOO_MUCH
 from multiraft.ranges.model.outcomes import AGAIN, ALONE, BLOCKED, FAILED, LATE, SLOW, TOO_LARGE, Rejected
 from multiraft.ranges.model.timing import timing_in
 from multiraft.ranges.model.values import dumps
@@ -261,5 +261,5 @@ class Evaluator:
                 size += item._written_bytes + len(value) - (len(old) if intent and old else 0)
                 logged.append(packed)
         if size > (max(BYTES_MAX, len(body.data)) if body.max_bytes is None else body.max_bytes):
-            raise Rejected(TOO_LARGE, f"a call or transaction can write at most {BYTES_MAX} bytes")
+            raise Rejected(TOO_LARGE, WRITES_TOO_MUCH)
         return evaluated_body(body, guards, dumps(results), logged, size)

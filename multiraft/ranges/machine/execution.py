@@ -15,7 +15,7 @@ from multiraft.ranges.model.effects import is_packed, pack
 from multiraft.ranges.model.errors import Abort
 from multiraft.ranges.model.functions import BUILT_IN_NAMES, EFFECT, UNRETAINED, VERSION, AnyFunction
 from multiraft.ranges.model.item import Effect, Item, OverLimit
-from multiraft.ranges.model.limits import BYTES_MAX
+from multiraft.ranges.model.limits import BYTES_MAX, WRITES_TOO_MUCH
 from multiraft.ranges.model.outcomes import (
     ABORTED,
     CHANGED,
@@ -33,7 +33,6 @@ RESULT_BYTES_MAX: Final = 64 << 20
 """Values that the calls of one request return."""
 CHANGED_BYTES_MAX: Final = 8 * BYTES_MAX
 """Changed values beyond its arguments. It is above the limit on writes, as later calls may delete some."""
-WRITES_TOO_MUCH: Final = f"a call or transaction can write at most {BYTES_MAX} bytes"
 LOCAL_ERRORS: Final = (StorageFailed, MemoryError, RecursionError, KeyboardInterrupt)
 """These can happen on one replica and not on another. As an outcome they would make replicas diverge
 in a range that has not switched."""

@@ -176,14 +176,14 @@ class Forecast:
         base = 0 if expected is None else expected.base
         for key, version, _, _ in guards:
             holds = holds and self.version(key) == version and self.is_sure(version, base)
+        if packed and not holds:
+            self.refuse(body)
+            return
         effects = []
-        for each in packed if holds else ():
+        for each in packed:
             if type(each[1]) is not list:
                 effects.append(unpack(each))
             else:
                 effects.append(unpack_spliced(each, self.load(each[0])._value or b"")[0])
-        if len(effects) < len(packed):
-            self.refuse(body)
-            return
         for effect in effects:
             self.store(effect)

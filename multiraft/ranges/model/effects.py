@@ -15,7 +15,7 @@ from zlib import crc32
 
 from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.model.item import Effect, Item, Pair, StoredFields
-from multiraft.ranges.model.limits import BYTES_MAX, DELETED_BYTES_MAX, TIME_MAX
+from multiraft.ranges.model.limits import BYTES_MAX, DELETED_BYTES_MAX, TIME_MAX, WRITES_TOO_MUCH
 
 Packed = Sequence[Any]
 
@@ -101,7 +101,7 @@ def field_bytes(effect: Effect) -> tuple[int, int]:
 
 def check_effect_bytes(written: int, deleted: int) -> None:
     if written > BYTES_MAX:
-        raise TransactionTooLarge(f"a call or transaction can write at most {BYTES_MAX} bytes")
+        raise TransactionTooLarge(WRITES_TOO_MUCH)
     if deleted > DELETED_BYTES_MAX:
         raise TransactionTooLarge(
             f"a call or transaction can delete at most {DELETED_BYTES_MAX} bytes of field names"

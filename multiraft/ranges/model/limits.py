@@ -11,6 +11,8 @@ KEYS_MAX: Final = 10_000
 """Keys that one batch or transaction reads or writes."""
 BYTES_MAX: Final = 8 << 20
 """Bytes that one call writes, and bytes of arguments in one batch or transaction."""
+WRITES_TOO_MUCH: Final = f"a call or transaction can write at most {BYTES_MAX} bytes"
+"""Receipts hold this text, so it must not change."""
 DELETED_BYTES_MAX: Final = 64 << 20
 """Names of the fields that one call, batch or transaction deletes."""
 FIELDS_MAX: Final = 10_000

@@ -16,7 +16,6 @@ from multiraft.groups.group import Group
 from multiraft.ranges.machine.execution import (
     CHANGED_BYTES_MAX,
     RESULT_BYTES_MAX,
-    WRITES_TOO_MUCH,
     packed_effect,
     result_bytes,
     run_calls,
@@ -31,7 +30,7 @@ from multiraft.ranges.model.effects import Layer, Packed, check_effect_bytes, fi
 from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.model.functions import STAGED, AnyFunction
 from multiraft.ranges.model.item import Item
-from multiraft.ranges.model.limits import check_key
+from multiraft.ranges.model.limits import WRITES_TOO_MUCH, check_key
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import AGAIN, SLOW, TOO_LARGE, Rejected
 from multiraft.ranges.model.timing import Timing, Window

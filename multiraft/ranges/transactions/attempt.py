@@ -12,7 +12,7 @@ from multiraft.cluster.routing.range_map import Range
 from multiraft.cluster.standing import is_member, key_range
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.host.unexpected import failure
-from multiraft.ranges.machine.execution import WRITES_TOO_MUCH, result_bytes
+from multiraft.ranges.machine.execution import result_bytes
 from multiraft.ranges.machine.staging import RESULTS
 from multiraft.ranges.model.commands import (
     Body,
@@ -31,7 +31,7 @@ from multiraft.ranges.model.errors import (
     UpgradeInProgress,
 )
 from multiraft.ranges.model.functions import EFFECT, PUT, STAGED, frees_space
-from multiraft.ranges.model.limits import BYTES_MAX, TIME_MAX
+from multiraft.ranges.model.limits import BYTES_MAX, TIME_MAX, WRITES_TOO_MUCH
 from multiraft.ranges.model.outcomes import BARRED_NOW, REPLAYED, code_of, error_of
 from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.timing import Timing, Window
