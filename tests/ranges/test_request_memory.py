@@ -170,6 +170,8 @@ async def test_results_that_a_client_cannot_receive_are_refused_before_they_are_
                 with little_memory(), pytest.raises(TransactionTooLarge, match="client"):
                     await run(each(shown))
                 assert (await run(each(shown)[:100]))[:100] == values[:100]
+            with pytest.raises(TransactionTooLarge, match="values"):  # the lower limit, so it comes first
+                await db.transact(lambda tx: tx.get_many(KEYS))
     async with open_database(config(tmp_path / "embedded", boundaries=KEYS[20::20]), FUNCTIONS) as db:
         await db.put_many(zip(KEYS, values, strict=True))
         assert await db.batch(each(shown)) == values

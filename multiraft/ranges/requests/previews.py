@@ -276,7 +276,11 @@ async def preview_ranges(
         found, reported, failure, some, changed = loads(outcome)
         window.note(timing.time, *reported)
         versions.update(zip(keys, found, strict=False))
-        if reply is not None and failure is None and not failures:
+        counted = 0
+        if len(results) > 1:  # as in `run_calls`
+            functions = proposer.peers.functions
+            counted = result_bytes(some) if limits_results else value_bytes(functions, part.calls, some)
+        if reply is not None and failure is None and not failures and returned + counted <= RESULT_BYTES_MAX:
             try:
                 if reply.skips(size := result_bytes(some)):
                     skipped.extend(positions)
@@ -285,9 +289,7 @@ async def preview_ranges(
             except TransactionTooLarge as error:
                 failures[positions[0]] = [TOO_LARGE, str(error)]
                 return len(outcome)
-        if len(results) > 1:  # as in `run_calls`
-            functions = proposer.peers.functions
-            returned += result_bytes(some) if limits_results else value_bytes(functions, part.calls, some)
+        returned += counted
         changed_bytes += sum(len(each[1] or b"") for each in changed)
         if failure is not None:
             failures[positions[min(len(some), len(positions) - 1)]] = failure
