@@ -236,6 +236,49 @@ def _sort_fields(packed: list[Any]) -> None:
     packed[7] = [fields[name] for name in packed[6]]
 
 
+class _Gathered:
+    """The answers of the ranges so far, within the limits on their total size.
+
+    Attributes:
+        skipped: Positions of calls whose results were only measured.
+    """
+
+    def __init__(self, proposer: Proposer, calls: int, limits_results: bool, reply_bytes_max: int) -> None:
+        self._functions, self._limits_results = proposer.peers.functions, limits_results
+        self._changed_max = max(CHANGED_BYTES_MAX, proposer.router.host.config.max_proposal_bytes)
+        self._returned = self._changed = 0
+        self.results: list[Any] = [None] * calls
+        self.effects, self.failures, self.skipped = list[Packed](), dict[int, Any](), list[int]()
+        self.reply = Reply(reply_bytes_max) if reply_bytes_max else None
+
+    def add(self, positions: list[int], calls: Sequence[Call], part: Previewed) -> None:
+        (failure, some, changed), failures, reply, counted = part, self.failures, self.reply, 0
+        if len(self.results) > 1:  # as in `run_calls`
+            counted = (
+                result_bytes(some) if self._limits_results else value_bytes(self._functions, calls, some)
+            )
+        fits = self._returned + counted <= RESULT_BYTES_MAX
+        if reply is not None and failure is None and not failures and fits:
+            try:
+                if reply.skips(size := result_bytes(some)):
+                    self.skipped.extend(positions)
+                    return
+                reply.kept += size
+            except TransactionTooLarge as error:
+                failures[positions[0]] = [TOO_LARGE, str(error)]
+                return
+        self._returned += counted
+        self._changed += sum(len(each[1] or b"") for each in changed)
+        if failure is not None:
+            failures[positions[min(len(some), len(positions) - 1)]] = failure
+        elif not fits or self._changed > self._changed_max:
+            failures[positions[0]] = [TOO_LARGE, WRITES_TOO_MUCH if fits else VALUES_TOO_LARGE]
+        if not failures:
+            self.effects.extend(changed)
+            for at, result in zip(positions, some, strict=True):
+                self.results[at] = result
+
+
 async def preview_ranges(
     proposer: Proposer,
     preview: Preview,
@@ -252,15 +295,13 @@ async def preview_ranges(
         reply_bytes_max: What the client can receive, if the results are for one.
     """
     await in_task()
-    router, retry, reads = proposer.router, Retry(), 0
-    results: list[Any] = [None] * len(preview.calls)
-    versions, effects, failures = dict[bytes, int](), list[Packed](), dict[int, Any]()
-    bases, left = {base[0]: base for base in preview.bases}, [*range(len(results))]
-    returned, changed_bytes, changed_max = 0, 0, max(CHANGED_BYTES_MAX, router.host.config.max_proposal_bytes)
-    skipped, reply = list[int](), Reply(reply_bytes_max) if reply_bytes_max else None
+    router, retry, reads, versions = proposer.router, Retry(), 0, dict[bytes, int]()
+    bases, left = {base[0]: base for base in preview.bases}, [*range(len(preview.calls))]
+    gathered = _Gathered(proposer, len(left), limits_results, reply_bytes_max)
+    failures = gathered.failures
 
     async def preview_part(positions: list[int]) -> int:
-        nonlocal reads, returned, changed_bytes
+        nonlocal reads
         if failures and positions[0] > min(failures):  # the first failure decides, whatever these would do
             return 0
         part = Preview([preview.calls[at] for at in positions], (), preview.name)
@@ -276,32 +317,7 @@ async def preview_ranges(
         found, reported, failure, some, changed = loads(outcome)
         window.note(timing.time, *reported)
         versions.update(zip(keys, found, strict=False))
-        counted = 0
-        if len(results) > 1:  # as in `run_calls`
-            functions = proposer.peers.functions
-            counted = result_bytes(some) if limits_results else value_bytes(functions, part.calls, some)
-        if reply is not None and failure is None and not failures and returned + counted <= RESULT_BYTES_MAX:
-            try:
-                if reply.skips(size := result_bytes(some)):
-                    skipped.extend(positions)
-                    return len(outcome)
-                reply.kept += size
-            except TransactionTooLarge as error:
-                failures[positions[0]] = [TOO_LARGE, str(error)]
-                return len(outcome)
-        returned += counted
-        changed_bytes += sum(len(each[1] or b"") for each in changed)
-        if failure is not None:
-            failures[positions[min(len(some), len(positions) - 1)]] = failure
-        elif returned > RESULT_BYTES_MAX or changed_bytes > changed_max:
-            failures[positions[0]] = [
-                TOO_LARGE,
-                VALUES_TOO_LARGE if returned > RESULT_BYTES_MAX else WRITES_TOO_MUCH,
-            ]
-        if not failures:
-            effects.extend(changed)
-            for at, result in zip(positions, some, strict=True):
-                results[at] = result
+        gathered.add(positions, part.calls, Previewed(failure, some, changed))
         return len(outcome)
 
     with window.reading(preview.keys()) as timing:
@@ -311,8 +327,9 @@ async def preview_ranges(
                 parts.setdefault(router.ranges.find(preview.calls[at][1]), []).append(at)
             left.clear()
             await paced(preview_part, [(each, len(each)) for each in parts.values()])
-            if not left and not failures and reply is not None:
-                reply.end_measuring()
-                left, skipped = skipped, []
-    previewed = Previewed(failures[min(failures)], [], []) if failures else Previewed(None, results, effects)
-    return previewed, versions, reads
+            if not left and not failures and gathered.reply is not None:
+                gathered.reply.end_measuring()
+                left, gathered.skipped = gathered.skipped, []
+    if failures:
+        return Previewed(failures[min(failures)], [], []), versions, reads
+    return Previewed(None, gathered.results, gathered.effects), versions, reads
