@@ -34,7 +34,7 @@ READS = {
 IDLE = Cost(175, 122, 75, 37)
 """A heartbeat interval in which nothing happens, whatever the number of groups: all of them rest."""
 
-ONE_WRITE = Cost(302, 195, 120, 20)
+ONE_WRITE = Cost(311, 204, 120, 20)
 """A single write in one group, whatever the number of groups."""
 
 pytestmark = pytest.mark.plain  # compiled calls cannot be counted

@@ -22,7 +22,7 @@ WRONG = {
     "TornGuess": ("chain", Forecast, "refuse", "max(self.torn, self.mark)", "self.torn"),
     "SinceBase": ("lagging", guards, "_hold", "or 0) > base", "or 0) >= version"),
     "KeepBase": ("chain", Evaluator, "_entry", "forecast.base", "self._machine.mark"),
-    "FoldGuards": ("lagging", Forecast, "_add_evaluated", "packed if holds else ()", "packed"),
+    "FoldGuards": ("lagging", Forecast, "_add_evaluated", "packed and not holds", "False"),
     "Discard": ("elections", Evaluator, "_forecast", "self._term != term", "False"),
     "Originals": ("elections", Leader, "propose_again", "[original]", "[_logged]"),
     "MergeTears": ("shapes", RangeMachine, "merge", "keys.switched or other.switched", "False"),

@@ -39,7 +39,7 @@ def test_a_seed_replays_exactly_in_another_process():
     ("plant", "symptoms"),
     [
         (store_glue.sync_does_nothing, ("SnapshotInvalid", "not linearizable", "pipeline order")),
-        (store_glue.ranges_accept_any_key, ("not linearizable", "pipeline order")),
+        (store_glue.ranges_accept_any_key, ("not linearizable", "pipeline order", "all replicas are equal")),
         (store_glue.queued_requests_are_reversed, ("pipeline order",)),
     ],
 )
