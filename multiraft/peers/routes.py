@@ -14,7 +14,7 @@ from multiraft.events import INFO, PeerDown, PeerUp
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.members import MEMBER_ID_MAX
-from multiraft.messages import NO_MEMBER, Hello, Lane, Message, MessageType, Removal
+from multiraft.messages import NO_MEMBER, Hello, Lane, Message, MessageType, ProposalRefused, Removal
 from multiraft.peers.greetings import Greetings
 from multiraft.peers.peer import PASSED_ON, Peer, pieces_of
 from multiraft.peers.sender import Sender
@@ -75,6 +75,10 @@ class Routes:
             if home is route:
                 continue
             _point(group, id_, home)
+            # While the link to a host that has moved was down, refusals went to its old address.
+            for group_id, _, refusal in route.refusals if home.connected else ():
+                if group_id == group.id and type(refusal) is ProposalRefused and refusal.to == id_:
+                    self._sender.refuse(group, id_, refusal.sequence, refusal.reason)
             if id_ == raft.leader:
                 self._leader_found(group)
             elif raft.role is RaftRole.LEADER:
@@ -122,8 +126,11 @@ class Routes:
             _point(group, sender, self._sender.peer(host.address))
 
     def tell_if_removed(self, group: Group, sender: MemberId, host: Hello) -> bool:
-        """Whether `sender` was removed. If so it is told: it may hear it from nobody else."""
-        if not group.membership.has_removed(sender):
+        """Whether `sender` was removed. If so it is told: it may hear it from nobody else.
+
+        Not during a joint change. One that is told never stands, and may be the only one that can win.
+        """
+        if not group.membership.has_removed(sender) or sender in group.raft.progress:
             return False
         self._sender.send(host.address, (group.id, group.generation, Removal(sender)))
         return True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from multiraft.groups.members import Step, Verb, predefined
 from multiraft.groups.meta import GroupMeta
+from multiraft.messages import Lane
 from multiraft.types import Member, Role
 from tests.sim.agreement_scenes import SCENES
 from tests.sim.host import SimHost
@@ -50,6 +51,23 @@ def members_meet_also_where_another_group_was_told_that_they_have_moved() -> Non
     stage.until(lambda: stage.leads(b) or stage.leads(c), 40 * stage.election_s)
     stage.write(b)
     stage.write(c)
+
+
+def a_refusal_follows_a_member_that_has_moved() -> None:
+    """A refuses B's change while its link to B's new address is down, and the group lists the old one."""
+    stage = Stage(faults=("move",))
+    a, b, _ = stage.cast()
+    _move(stage, b)
+    stage.write(b, 20 * stage.election_s)
+    _require(stage.leads(a), "A still leads")
+    member, members = stage.group(b).member_id, stage.cluster.members
+    stage.hold((a, b))
+    stage.break_lane(a, b, Lane.BULK)
+    stage.until(lambda: stage.group(a).routes[member].address != b.address)
+    members._change(b, stage.group(b), [Step(Verb.REMOVE, 999)])
+    stage.until(lambda: bool(stage.group(a).routes[member].refusals))
+    stage.let_go((a, b))
+    stage.until(lambda: not members.pending, 5 * stage.election_s)
 
 
 def a_folder_that_is_older_than_its_host_is_refused() -> None:
@@ -207,6 +225,7 @@ SCENES |= {
     for scene in (
         members_that_never_heard_each_other_meet_where_they_have_moved,
         members_meet_also_where_another_group_was_told_that_they_have_moved,
+        a_refusal_follows_a_member_that_has_moved,
         a_folder_that_is_older_than_its_host_is_refused,
         a_copy_is_not_heard_beside_its_original,
         answers_reach_members_wherever_their_hosts_are,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from multiraft.groups.members import Step, Verb
-from multiraft.messages import JoinRequest, Lane
+from multiraft.messages import JoinRequest, Lane, Message, MessageType
 from multiraft.types import Role
 from tests.sim.scenes import SCENES, _require
 from tests.sim.stage import Stage
@@ -14,6 +14,24 @@ __all__ = ["SCENES"]
 
 SPARE: dict[str, Any] = {"change_every_s": 1.0, "spare_hosts": 1}
 """One host more that may join."""
+
+
+def an_outgoing_voter_is_not_told_of_its_removal() -> None:
+    """B and C leave, and A lacks that change. Only one of them can be elected, and neither would if told."""
+    stage = Stage()
+    b, c, a = stage.cast()
+    stage.hold((b, a), (c, a))
+    leaving = [stage.group(host).member_id for host in (b, c)]
+    stage.group(b).raft.progress[stage.group(a).member_id].recent_active = False  # no hand-over
+    stage.cluster.members._change(b, stage.group(b), [Step(Verb.REMOVE, each) for each in leaving])
+    stage.until(lambda: stage.group(b).raft.joint and stage.group(c).raft.joint)
+    for host, other in ((b, c), (c, b)):  # a message for a member that was there before
+        group = stage.group(other)
+        stage.say(other, host, Message(MessageType.HEARTBEAT_RESP, 999, group.member_id, group.raft.term))
+    stage.run(3 * stage.election_s)
+    stage.cut_off(a)  # the change is lost on its way
+    stage.cluster.network.heal()
+    stage.until(lambda: stage.leads(a) and not stage.group(a).raft.joint, 20 * stage.election_s)
 
 
 def who_missed_all_changes_hears_its_leader() -> None:
