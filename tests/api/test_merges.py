@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from functools import partial
 from pathlib import Path
 
@@ -35,6 +34,7 @@ from tests.api.programs import (
     until,
 )
 from tests.api.test_splits import at_ports
+from tests.copies import copy_running
 
 pytestmark = pytest.mark.slow  # real sockets, files and elections
 
@@ -189,7 +189,7 @@ async def test_a_group_that_was_taken_in_and_discarded_is_not_restored_at_a_star
         left, right = await host.create_group(7), await host.create_group(8)
         await right.propose(change(zoe=1))
         await right.snapshot()
-        vars(right.machine)["discard"] = partial(shutil.copytree, config.data_dir, tmp_path / "after")
+        vars(right.machine)["discard"] = partial(copy_running, config.data_dir, tmp_path / "after")
         await left.merge(right.id)
         await until(lambda: 8 not in host._registry._changing)
     machines = {7: Accounts(), 8: Accounts()}

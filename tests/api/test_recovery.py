@@ -25,6 +25,7 @@ from multiraft import (
     open_host,
 )
 from tests.api.programs import PATIENCE_S, Ledger, change, create_on, host_config, open_hosts, until
+from tests.copies import copy_running
 
 pytestmark = pytest.mark.slow  # real sockets, files and elections
 
@@ -40,7 +41,7 @@ async def open_one(stack: AsyncExitStack, folder: Path, name: str, listen: str =
 
 async def copy_of(source: Path, target: Path) -> None:
     """The disk as a crash leaves it: in mid-run, without last words."""
-    await trio.to_thread.run_sync(shutil.copytree, source, target)
+    await trio.to_thread.run_sync(copy_running, source, target)
 
 
 def roles(group: Group) -> dict[int, Role]:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -26,6 +24,7 @@ from multiraft import (
 )
 from multiraft.groups.meta import GroupMeta
 from multiraft.groups.waiters import TaskWaiter
+from tests.copies import copy_running
 from tests.host.helpers import cluster, config, create, journals, members, until
 from tests.host.machines import Journal
 
@@ -235,8 +234,7 @@ async def test_nothing_is_applied_twice_when_hundreds_of_groups_restart(tmp_path
         await host.create_groups({group: [Member(1, host.address)] for group in groups})
         await propose_all([host.group(group) for group in groups], 10)
         # A crash in mid-run. Snapshots that are just being written come and go.
-        copy = partial(shutil.copytree, ignore=shutil.ignore_patterns("*.tmp"))
-        await trio.to_thread.run_sync(copy, tmp_path / "a", tmp_path / "b")
+        await trio.to_thread.run_sync(copy_running, tmp_path / "a", tmp_path / "b", "*.tmp")
     for folder in ("a", "b"):
         kept = machines(tmp_path / folder)
         before = {group: machine.applied for group, machine in kept.items()}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import shutil
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -30,6 +29,7 @@ from multiraft.membership.joining import Joining
 from multiraft.messages import JoinRequest
 from multiraft.storage.files import OsFiles
 from multiraft.storage.inspect import Item, inspect_log
+from tests.copies import copy_running
 from tests.host.helpers import cluster, config, create, journals, leader_of, members, until
 from tests.host.machines import Journal
 
@@ -431,7 +431,7 @@ async def test_members_survive_a_crash(tmp_path: Path) -> None:
         await group.propose(b"a")
         await group.change_membership(add=[Member(5, "127.0.0.1:2", Role.LEARNER)], remove=[4])
         expected, version = dict(group.members), group.status().version
-        await trio.to_thread.run_sync(shutil.copytree, tmp_path / "a", tmp_path / "b")
+        await trio.to_thread.run_sync(copy_running, tmp_path / "a", tmp_path / "b")
     async with cluster(tmp_path / "b", 1) as (host,):
         group = host.group(7)
         with trio.fail_after(10):
@@ -451,7 +451,7 @@ async def test_joining_goes_on_after_a_crash(tmp_path: Path) -> None:
                 await second.join_group(9, "127.0.0.1:1")  # nobody is there
             assert not second.groups
             new = await joined(second, 7, first)
-            await trio.to_thread.run_sync(shutil.copytree, tmp_path / "b", tmp_path / "c")
+            await trio.to_thread.run_sync(copy_running, tmp_path / "b", tmp_path / "c")
         async with open_host(config(tmp_path / "c", listen=address), journals) as second:
             again = await joined(second, 7, first)
             assert again.member_id == new.member_id
@@ -469,7 +469,7 @@ async def test_nobody_is_asked_to_add_a_member_that_is_not_on_the_disk(
     def ask(self: Joining, via: str, group: int, request: JoinRequest, waiter: Waiter) -> int:
         if request.add:
             copy = tmp_path / f"copy{len(found)}"
-            shutil.copytree(tmp_path / "b", copy)
+            copy_running(tmp_path / "b", copy)
             found.append(
                 any(
                     isinstance(each, Item) and each.group == group

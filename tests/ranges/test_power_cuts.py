@@ -11,6 +11,7 @@ import pytest
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.state.rows import DELETED, NUMBER, STANDING, after, applied_row
 from multiraft.types import KeyRange
+from tests.copies import copy_running
 from tests.ranges.machines import (
     encode_delete,
     encode_operations,
@@ -50,7 +51,7 @@ def copy_of(folder: Path, to: Path) -> None:
     """As a power cut leaves it. The store merges files meanwhile: one that goes costs a try."""
     for _ in range(20):
         try:
-            shutil.copytree(folder, to, ignore=shutil.ignore_patterns("LOCK"))
+            copy_running(folder, to, "LOCK")
         except shutil.Error:
             shutil.rmtree(to)
         else:
