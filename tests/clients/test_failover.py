@@ -44,6 +44,7 @@ async def lossy(address, methods, fault):
                 if not ended or len(body) < int(re.search(rb"Content-Length: (\d+)", head)[1]):
                     continue
                 request = cbor2.loads(body)
+                request = request[3] if request[0] == "attempt" else request
                 if (f"tx-{request[4]}" if request[0] == "tx" else request[0]) in methods:
                     spoiled.append(body)
                     if fault == "reply lost":

@@ -118,7 +118,8 @@ async def test_the_store_client_reuses_its_record(tmp_path):
         for number in range(5):
             await client.put(b"a", b"%d" % number)
             await client.batch([(b"a", None)], expect={b"a": b"%d" % number})
-        assert [len(each.clients.records) for each in pending(served.db) if each.clients] == [1]
+        # One slot names the writes, and one the attempts of a conditional batch.
+        assert [len(each.clients.records) for each in pending(served.db) if each.clients] == [2]
         keys = served.host.group(served.db.range_of(b"a")).machine.keys
         assert len([*keys.side.by_anchor(keys.rows.iterate)]) == 1, "only the first write has a lasting key"
 

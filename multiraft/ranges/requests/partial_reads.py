@@ -21,7 +21,7 @@ from multiraft.ranges.model.functions import GET, AnyFunction
 TOTAL_BYTES: Final = 16 << 20
 SMALL_BYTES: Final = 64 << 10
 ELEMENT_BYTES: Final = 48
-VALUES_TOO_LARGE: Final = f"the values exceed {RESULT_BYTES_MAX >> 20} MiB; get fewer at once"
+VALUES_TOO_LARGE: Final = f"the result exceeds {RESULT_BYTES_MAX >> 20} MiB; request fewer values at once"
 
 
 def value_bytes(functions: Mapping[str, AnyFunction], calls: Sequence[Call], results: Sequence[Any]) -> int:
