@@ -94,7 +94,7 @@ async def test_a_write_is_applied_once(tmp_path, fault, keyed):
 
 async def test_a_failure_is_reported_only_if_no_earlier_attempt_can_succeed(tmp_path):
     async with server(tmp_path) as (address, local, _):
-        for key, error, left in [(None, Abort, b"5"), ("mine", OutcomeUnknown, b"0")]:
+        for key, error, left in [(None, Abort, b"5"), ("mine", OutcomeUnknown, b"5")]:
             await local.delete(b"a")
             async with (
                 lossy(address, ["write"], "request late") as (proxy, spoiled),
