@@ -3,6 +3,7 @@
 import sys
 from contextlib import closing, suppress
 from importlib import import_module
+from time import sleep
 
 import pytest
 
@@ -10,6 +11,9 @@ from multiraft.ranges import Function, Item
 from multiraft.ranges.machine import watchdog
 from multiraft.ranges.machine.runner import Runner
 from multiraft.ranges.model.outcomes import FAILED, SLOW, Rejected
+
+# An import that is interrupted between `open` and `with` leaves the file to the garbage collector.
+pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
 
 
 def outlast_the_limit():
@@ -114,22 +118,40 @@ def test_first_imports_in_a_row_are_not_cut_short(tmp_path, monkeypatch):
     assert begun == [sys.modules.pop(name).__name__ for name in names]
 
 
-def test_a_lock_is_released_before_the_function_ends():
-    class Lock:
-        entered = left = False
+class Lock:
+    entered = left = False
 
-        def __enter__(self):
-            self.entered = True
-            outlast_the_limit()
+    def __enter__(self):
+        self.entered = True
+        outlast_the_limit()
 
-        def __exit__(self, *_):
-            self.left = True
+    def __exit__(self, *_):
+        self.left = True
+
+
+@pytest.mark.parametrize("moves_on", [False, True], ids=["found in the lock", "enters it after the look"])
+def test_a_lock_is_released_before_the_function_ends(monkeypatch, moves_on):
+    lock, hazards, stages = Lock(), watchdog.safe_points.hazards, set()
+
+    def first_look(*arguments):
+        if "looked" in stages:
+            return hazards(*arguments)
+        if "running" not in stages:
+            return None, False, True
+        found = hazards(*arguments)
+        stages.add("looked")
+        while not lock.entered:
+            sleep(0.001)
+        return found if moves_on else hazards(*arguments)
 
     def run(_):
+        stages.add("running")
+        while "looked" not in stages:
+            pass
         with lock:
             spin()
 
-    lock = Lock()
-    while not lock.entered:
-        assert call(run, 0.02, 0.01) == FAILED
+    monkeypatch.setattr(watchdog, "LOCK_S", 1e9)
+    monkeypatch.setattr(watchdog.safe_points, "hazards", first_look)
+    assert call(run, 0.02, 0.01) == FAILED
     assert lock.left

@@ -9,6 +9,7 @@ but not forever.
 from __future__ import annotations
 
 import ctypes
+import sys
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -124,9 +125,9 @@ class Watchdog:
             ticks += 1
             limit_s = self._limit_s
             if limit_s and ticks * self._tick_s >= limit_s and ticks >= fired + TICKS_MIN:
-                loading, in_importlib, is_locking = safe_points.hazards(
-                    self._target.value, Watchdog.run.__code__
-                )
+                target = self._target.value
+                place = sys._current_frames().get(target)
+                loading, in_importlib, is_locking = safe_points.hazards(target, Watchdog.run.__code__)
                 now_s, end_s = ticks * self._tick_s, min(self._timeout_s, TIMEOUT_S_MAX) + IMPORT_S
                 if (loading or in_importlib) and (began_s := imports.began_s(loading, now_s)) is not None:
                     if now_s < end_s or (began_s < end_s and now_s < began_s + IMPORT_S):
@@ -134,8 +135,10 @@ class Watchdog:
                 elif (is_locking or in_importlib) and (locking := locking + 1) * self._tick_s < LOCK_S:
                     continue
                 # Nothing may block from here to the interrupt, or the function could move on.
-                fired = ticks
                 with self._lock:
+                    if sys._current_frames().get(target) is not place:  # it ran on during the look
+                        continue
+                    fired = ticks
                     self._overdue, self._firing = number, True
                     if self._armed and number == self._number:
                         _raise_in(self._target, ctypes.py_object(Interrupted))
