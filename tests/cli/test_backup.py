@@ -12,7 +12,8 @@ import httpx
 import pytest
 import trio
 
-from multiraft import ConfigError, Host, HostConfig, Member, StorageFull
+from multiraft import ConfigError, Host, HostConfig, Member, StorageFull, system
+from multiraft.backup import read_index
 from multiraft.cli import backup, main
 from multiraft.cluster import ClusterConfig
 from multiraft.kv.serve import open_kv
@@ -173,6 +174,23 @@ async def test_a_complete_backup_gains_only_whole_groups_that_fit(tmp_path, monk
     assert sorted(contents(folder)) == ["5.snap", "6.snap", "7.snap", "groups.json"]
     (folder / "6.snap").unlink()
     assert await cli("verify", folder) == 1
+
+
+async def test_added_files_are_durable_before_the_index_lists_them(tmp_path, monkeypatch):
+    folder, sync, synced = tmp_path / "backup", system.sync_directory, []
+
+    def watch(path):
+        sync(path)
+        if path == folder:
+            synced.append(((folder / "6.snap").exists(), 6 in read_index(folder).groups))
+
+    async with plain_hosts(tmp_path, "ab") as (a, b):
+        await create(a, 5)
+        await create(b, 6)
+        assert await cli("backup", folder, "--host", a.http_address) == 0
+        monkeypatch.setattr(system, "sync_directory", watch)
+        assert await cli("backup", folder, "--host", b.http_address) == 0
+    assert synced == [(True, False), (True, True)]
 
 
 async def test_a_per_group_backup_waits_for_a_consistent_one_in_its_directory(tmp_path, monkeypatch):
