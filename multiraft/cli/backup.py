@@ -33,6 +33,7 @@ from multiraft.cli.host import for_each
 from multiraft.cli.output import print_json
 from multiraft.counts import count
 from multiraft.errors import ConfigError, SnapshotInvalid
+from multiraft.groups.members import Membership
 from multiraft.host.saved import (
     complete_groups,
     first_lacking,
@@ -283,7 +284,7 @@ def _why_unfit(saved: dict[int, Path], added: dict[int, Path], rows: dict[int, A
     if (twice := overlapping(saved | added)) is not None:
         return f"groups {twice[0]} and {twice[1]} have some of the same keys"
     old, new = saved_heads(saved), saved_heads(added)
-    # Groups without a key range show no overlap. A split changes the version of the group that is split.
+    # Groups without a key range show no overlap. A split changes the version of a group, but not its members.
     may_be_split_off = any(
         each.key_range is None and rows[group]["first_index"] > MADE_FIRST_INDEX
         for group, (_, each) in new.items()
@@ -294,11 +295,23 @@ def _why_unfit(saved: dict[int, Path], added: dict[int, Path], rows: dict[int, A
         if generation != now["generation"]:
             return f"its group {group} is of another cluster, or from before a recovery"
         if may_be_split_off and membership.version < now["version"]:
-            return f"group {group} may have split since it was saved"
+            if _same_members(membership, now):
+                return f"group {group} may have split since it was saved"
+            click.echo(
+                f"warning: the members of group {group} changed since it was saved. If it also split, start "
+                "again with another directory",
+                err=True,
+            )
     have_keys = {all(each.key_range is not None for _, each in some.values()) for some in (old, new)}
     if len(have_keys) > 1 and not shared:
         return "a cluster cannot be restored together with groups that have no key range"
     return None
+
+
+def _same_members(saved: Membership, now: dict[str, Any]) -> bool:
+    present = [(id_, saved.members[id_].address, saved.members[id_].role.value) for id_ in saved.present]
+    listed = [(each["id"], each["address"], each["role"]) for each in now["members"]]
+    return present == listed and saved.members.keys() - {*saved.present} == {*now["removed"]}
 
 
 @click.command("restore")

@@ -12,13 +12,13 @@ import httpx
 import pytest
 import trio
 
-from multiraft import ConfigError, Host, HostConfig, Member, StorageFull, system
+from multiraft import ConfigError, Host, HostConfig, Member, Role, StorageFull, system
 from multiraft.backup import read_index
 from multiraft.cli import backup, main
 from multiraft.cluster import ClusterConfig
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import open_database
-from tests.api.programs import Accounts, change, open_hosts
+from tests.api.programs import Accounts, change, create_on, open_hosts
 
 pytestmark = pytest.mark.slow
 
@@ -174,6 +174,24 @@ async def test_a_complete_backup_gains_only_whole_groups_that_fit(tmp_path, monk
     assert sorted(contents(folder)) == ["5.snap", "6.snap", "7.snap", "groups.json"]
     (folder / "6.snap").unlink()
     assert await cli("verify", folder) == 1
+
+
+@pytest.mark.parametrize("moves", [False, True])
+async def test_a_change_of_members_does_not_stop_the_next_hosts_backup(tmp_path, capsys, moves):
+    folder = tmp_path / "backup"
+    async with open_hosts(
+        tmp_path, "ab", lambda _: Accounts(), http="127.0.0.1:0", snapshot_keep_entries=0
+    ) as (a, b):
+        shared, own = (await create_on([a, b], 5))[1], await create(b, 6)
+        await own.snapshot()
+        await shared.add_member(Member(3, "127.0.0.1:1", Role.LEARNER))
+        await a.group(5).read_barrier()
+        assert await cli("backup", folder, "--host", a.http_address) == 0
+        await (shared.update_member(3, address="127.0.0.1:2") if moves else shared.remove_member(3))
+        assert await cli("backup", folder, "--host", b.http_address) == 0
+    assert "the members of group 5 changed" in capsys.readouterr().err
+    assert sorted(contents(folder)) == ["5.snap", "6.snap", "groups.json"]
+    assert await cli("verify", folder) == 0
 
 
 async def test_added_files_are_durable_before_the_index_lists_them(tmp_path, monkeypatch):
