@@ -230,3 +230,18 @@ async def test_an_exception_in_the_background_is_only_logged(tmp_path, monkeypat
                 if any(change.key == b"b" for change in page.changes):
                     break
     unexpected.clear()
+
+
+async def test_a_commit_whose_reply_lacks_its_locks_keeps_its_record(tmp_path, monkeypatch, unexpected):
+    real = Proposer.write
+
+    async def without_locks(*arguments):
+        return (await real(*arguments))[:1]
+
+    async with open_database(config(tmp_path, boundaries=[b"m"]), FUNCTIONS) as db:
+        monkeypatch.setattr(Proposer, "write", without_locks)
+        assert await together(db.batch([(add, b"a", 1), (add, b"z", 1)])) == [OutcomeUnknown]
+        monkeypatch.undo()
+        await db.put(b"b", b"")  # would drop the record
+        assert await db.get_many([b"a", b"z"]) == [b"1", b"1"]
+    unexpected.pop()
