@@ -238,8 +238,7 @@ def _save_missing_groups(folder: Path, timeout_s: float, api: Api, as_json: bool
         try:
             with TemporaryDirectory(prefix="adding-", dir=folder) as staging:
                 status = save_all(Path(staging))
-                if status == DONE:  # or the backup would seem to have all groups of this host
-                    _add_groups(folder, Path(staging), rows, api)
+                _add_groups(folder, Path(staging), rows, api)
         except OSError as error:
             raise HostRefused(f"cannot add groups to {folder}: {error}") from None
     if ids and status == DONE:

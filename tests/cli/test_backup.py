@@ -159,13 +159,18 @@ async def test_a_complete_backup_gains_only_whole_groups_that_fit(tmp_path, monk
         before, real = contents(folder), backup._copy
         await create(b, 7)
         for copy in (
-            lambda source, file, place: real(source if file.stem == "6" else tmp_path / "lost", file, place),
             lambda _, *rest: real(tmp_path / "on another machine", *rest),
             lambda source, file, _: file.write_bytes(source.read_bytes()[:-9]),
         ):
             monkeypatch.setattr(backup, "_copy", copy)
             assert await cli("backup", folder, "--host", b.http_address) == 1
             assert contents(folder) == before
+        monkeypatch.setattr(
+            backup, "_copy", lambda at, file, place: real(at if file.stem == "6" else folder, file, place)
+        )
+        assert await cli("backup", folder, "--host", b.http_address) == 1
+        assert read_index(folder).groups == {5, 6}  # what it reports as saved is kept
+        assert await cli("verify", folder) == 0
         monkeypatch.undo()
         assert await cli("backup", folder, "--host", b.http_address) == 0
         await group.split(b"m")
