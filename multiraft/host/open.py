@@ -53,7 +53,7 @@ from multiraft.host.runner import Receiver, Runner
 from multiraft.host.sync_watch import SyncWatch
 from multiraft.host.tombstones import Tombstones
 from multiraft.host.upgrade.directory import upgrade_directory
-from multiraft.host.upgrade.hooks import warn_of_hooks
+from multiraft.host.upgrade.hooks import is_unchecked, note_checked, warn_of_hooks
 from multiraft.host.upgrade.snapshots import ConvertingImporter
 from multiraft.host.workers import RightOfWay, ThreadExecutor
 from multiraft.interfaces import Executor, Files, MachineFactory, Tracer
@@ -142,6 +142,7 @@ class _Opening:
         tls = None if config.tls is None else await run_in_thread(load_tls, config.tls)
         is_older = not await run_in_thread(os.path.exists, f"{data_dir}/{LOG_END}")  # 0.3 has none
         store = await self._open_log()
+        warns = await run_in_thread(is_unchecked, data_dir, is_older and bool(store.groups()))
         identity = await self._start_identity(store)
         self._receiver.end_for_good = self._end_for_good
         ours = identity.cluster_id, identity.host_id, identity.epoch
@@ -183,13 +184,15 @@ class _Opening:
             registry.load_groups()
         except OSError as error:
             raise StorageFailed(f"reading the snapshots in {data_dir} failed: {error}") from error
-        if is_older:
+        if warns:
             warn_of_hooks(group.machine for group in scheduler.groups.values())
         young = Young(scheduler.groups)
         self._stack.callback(young.close)
         nursery = await self._run(scheduler, store, clock, young, identity)
         calls = self._receiver.calls = Calls(scheduler, environment.hello, transport.refusal, nursery)
         self._report(scheduler, transport.address, identity)
+        if warns:
+            await run_in_thread(note_checked, data_dir)
         unknown = {*await run_in_thread(snapshots.groups)} - scheduler.groups.keys() - tombstones.groups()
         return Host(
             config,

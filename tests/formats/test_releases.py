@@ -3,6 +3,7 @@
 import inspect
 import random
 import re
+import socket
 import sys
 import tarfile
 from contextlib import AsyncExitStack, asynccontextmanager, closing
@@ -22,6 +23,7 @@ from multiraft import (
     HostStatistics,
     Member,
     MembershipRejected,
+    MultiraftError,
     RecoveryMode,
     Role,
     StateMachine,
@@ -153,6 +155,10 @@ async def test_the_first_start_after_0_2_warns_of_methods_that_became_hooks(kind
     opener = (
         partial(open_host, host) if kind == "library" else partial(open_cluster, ClusterConfig(host=host))
     )
+    address, port = host.listen.rsplit(":", 1)
+    with socket.create_server((address, int(port))), pytest.raises(MultiraftError, match="in use"):
+        async with opener(lambda _: machine()):
+            pass
     for expected in ([f"Ledger.{method}"] if method else [], []):
         caplog.clear()
         async with opener(lambda _: machine()):

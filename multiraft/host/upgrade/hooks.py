@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from inspect import iscoroutinefunction
+from pathlib import Path
 from typing import Final
 
 from multiraft.groups.contract import inner
@@ -15,7 +17,23 @@ HOOKS: Final = {
     "find_receipt": "the engine calls it for proposals with an idempotency key, and keeps no receipts itself",
 }
 
+UNCHECKED: Final = "hooks-unchecked"
+"""An empty file in the data directory, until a start has got as far as the warning."""
+
 log = get_logger("multiraft")
+
+
+def is_unchecked(data_dir: str, is_older: bool) -> bool:
+    """Whether to warn. Only the first start can recognise an older directory, and that one may fail."""
+    if is_older:
+        with suppress(OSError):
+            Path(data_dir, UNCHECKED).touch(0o600)
+    return is_older or Path(data_dir, UNCHECKED).exists()
+
+
+def note_checked(data_dir: str) -> None:
+    with suppress(OSError):
+        Path(data_dir, UNCHECKED).unlink()
 
 
 def warn_of_hooks(machines: Iterable[StateMachine]) -> None:
