@@ -1,5 +1,6 @@
 """What a damaged leader logs never stops the healthy replicas."""
 
+import struct
 from contextlib import closing
 from zlib import crc32
 
@@ -9,7 +10,8 @@ import trio
 from multiraft import MultiraftError
 from multiraft.ranges.model import commands as c
 from multiraft.ranges.model.values import dumps
-from multiraft.ranges.state.rows import EXPIRES
+from multiraft.ranges.state.rows import EXPIRES, Space
+from multiraft.ranges.state.shares import others
 from multiraft.types import Entry
 from tests.ranges.hosts import push
 from tests.ranges.replay import open_machines
@@ -25,11 +27,15 @@ def leader_of(hosts):
 
 
 def damage(host, at, bits):
+    """Flips `bits` in the row of key "k". With None, the row ends there."""
     machine = host.node.host.group(1).machine
     machine.sync()
     row = machine.keys.parts.of(b"k").keys + b"k"
     stored = bytearray(host.drive.rows.get(row))
-    stored[at] ^= bits
+    if bits is None:
+        del stored[at:]
+    else:
+        stored[at] ^= bits
     host.drive.rows.write({row: bytes(stored)})
 
 
@@ -58,18 +64,57 @@ async def test_a_wrong_byte_on_the_leader_leaves_the_others_running_and_equal(fl
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("on_leader", [True, False])
+@pytest.mark.parametrize(("at", "bits"), [(8, 1), (8, 128), (1, 128)])
 @simulated
-async def test_a_row_that_cannot_be_read_stops_its_own_replica_and_is_not_sent(fleet):
+async def test_a_wrong_version_does_not_keep_an_acknowledged_call_from_any_replica(
+    fleet, at, bits, on_leader
+):
+    hosts = await fleet.start(3, functions=[append])
+    await fleet.place(1, *hosts)
+    await hosts[0].server.put(b"k", b"1")
+    await hosts[0].server.put(b"paid", b"")
+    await trio.sleep(1)
+    damage(next(each for each in hosts if (each is leader_of(hosts)) == on_leader), at, bits)
+    await leader_of(hosts).server.batch([(append, b"k", b"2"), (append, b"paid", b"yes")])
+    await trio.sleep(1)
+    for host in hosts:
+        assert [await host.server.get(key, stale=True) for key in (b"k", b"paid")] == [b"12", b"yes"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("at", "bits"), [(18, 128), (12, None)])
+@simulated
+async def test_a_range_with_a_damaged_row_still_has_a_size(fleet, at, bits):
+    (host,) = await fleet.start(1, functions=[push])
+    await host.server.batch([(push, b"k", b"field")])
+    damage(host, at, bits)
+    size, _ = host.node.host.group(1).machine.measure()()
+    assert 0 < size < 1 << 63
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("at", "bits"), [(0, EXPIRES), (4, None)])
+@simulated
+async def test_a_row_that_cannot_be_read_stops_its_own_replica_and_is_not_sent(fleet, at, bits):
     *hosts, new = await fleet.start(4)
     await fleet.place(1, *hosts)
     await hosts[0].server.put(b"k", b"1")
     await trio.sleep(1)
     leader = leader_of(hosts)
-    damage(leader, 0, EXPIRES)
+    damage(leader, at, bits)
+    with pytest.raises(struct.error):  # so it is not checked, and cannot outvote a healthy replica
+        [*leader.node.host.group(1).machine.canonical_state()]
     await hosts[0].node.move(1, [each.address for each in (*hosts, new)])
     await trio.sleep(30)
     assert "damaged" in str(leader.node.host.groups[1].failed)
     assert new.node.host.group(1).machine.keys.load(b"k").value == b"1"
+
+
+@pytest.mark.parametrize("value", [b"", bytes(4), bytes([EXPIRES]) + bytes(9)])
+def test_a_row_that_cannot_be_read_can_be_cleaned_up(value):
+    space = Space.of(1)
+    assert others(space, space.keys + b"k", value) == [space.order_row(b"k")]
 
 
 @pytest.mark.parametrize("own", [b"right", b"wrong"])

@@ -19,7 +19,7 @@ from multiraft.ranges.machine.deletions import FIRST_SLOT
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.receipts import LOCK, RECEIPT
 from multiraft.ranges.model.locks import Footprint, Lock
-from multiraft.ranges.state.rows import KEY_AT, NUMBER, STRING, Head, Row, after, pending_rows
+from multiraft.ranges.state.rows import HEAD_BYTES, KEY_AT, NUMBER, STRING, Head, Row, after, pending_rows
 from multiraft.types import Chunk
 
 VERSION: Final = 2
@@ -46,7 +46,7 @@ def _chunks(keys: Keyspace, ahead: int, history: Iterable[Row]) -> Iterator[Chun
     for row, value in keys.parts.by_key(iterate, b"\0", None):
         key = row[KEY_AT:]
         yield key, value
-        if value[0] != STRING and (birth := Head.decode(value).birth):
+        if (len(value) < HEAD_BYTES or value[0] != STRING) and (birth := Head.decode(value).birth):
             prefix = keys.parts.of(key).fields_of(key, birth)
             for name, field in iterate(prefix, after(prefix)):
                 yield key, _pair(name[len(prefix) :], field)

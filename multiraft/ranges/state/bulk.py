@@ -8,6 +8,7 @@ from zlib import crc32
 
 from multiraft.ranges.state.rows import (
     EXPIRES,
+    HEAD_BYTES,
     NUMBER,
     STRING,
     SUM_BYTES,
@@ -41,13 +42,13 @@ def read_block(iterator: Any) -> Block:
 def check_items(rows: list[bytes], values: list[bytes]) -> None:
     """Raise `ValueError` if a block has an item that cannot be decoded.
 
-    It passes all that the consistency check can compare, because a repair exports a snapshot.
+    The consistency check must fail on the same rows, because a repair exports a snapshot.
     """
-    plain = STRING
+    plain, head_bytes = STRING, HEAD_BYTES
     for at, row in enumerate(rows):
         data = values[at]
         is_item = len(row) > 1 and row.startswith(b"k")  # the bootstrap record has no head
-        if is_item and (not data or data[0] != plain):
+        if is_item and (len(data) < head_bytes or data[0] != plain):
             try:
                 Head.decode(data)
             except (struct.error, IndexError):

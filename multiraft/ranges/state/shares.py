@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 
 from multiraft.ranges.state.rows import DELETED, IDEMPOTENCY, KEY_AT, NUMBER, Record, Row, Space, after, ended
 from multiraft.types import KeyRange
@@ -30,7 +32,9 @@ def by_anchor(space: Space, keys: KeyRange) -> tuple[bytes, bytes]:
 
 def others(space: Space, row: bytes, value: bytes) -> list[bytes]:
     """The rows that a key has in the tables of another order, "h" and "x", by its row in the "k" table."""
-    key, expires = row[KEY_AT:], Record.decode(value).expires
+    key, expires = row[KEY_AT:], 0
+    with suppress(struct.error, IndexError):  # a damaged row must not keep its replica from being deleted
+        expires = Record.decode(value).expires
     return [space.order_row(key), *([space.moment_row(expires, key)] if expires else ())]
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import islice
 from typing import Final
 
@@ -31,6 +33,8 @@ SIZE_VALUES: Final = 200
 SIZE_HASHES: Final = 50
 SIZE_FIELDS: Final = 10
 """How many fields of how many hashes are looked at."""
+COUNTED_FIELDS_MAX: Final = 1 << 30
+"""Of one item, so that a damaged count leaves the estimate within 64 bits."""
 PIECE_ROWS: Final = 2000
 PIECE_BYTES: Final = 1 << 20
 """What is read at a time of a group that is weighed: some milliseconds."""
@@ -101,8 +105,10 @@ class _Weights:
     def add(self, key: bytes, row: bytes | None) -> bytes:
         """`row`: what stands at the key, if it still is there. Returns the key."""
         self._rows += len(key) + len(row or b"")
-        if row and row[0] != STRING and (head := Head.decode(row)).field_count:
-            self._hashes.append((self._parts.of(key).fields_of(key, head.birth), head.field_count))
+        if row and row[0] != STRING:
+            with suppress(struct.error, IndexError):  # a damaged row is for the consistency check to report
+                if count := min((head := Head.decode(row)).field_count, COUNTED_FIELDS_MAX):
+                    self._hashes.append((self._parts.of(key).fields_of(key, head.birth), count))
         return key
 
     def total(self) -> int:
