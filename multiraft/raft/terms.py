@@ -42,9 +42,10 @@ def _meet_higher_term(state: State, message: Message) -> bool:
         )
     waited = state.election_elapsed if state.role is not RaftRole.LEADER else 0
     state.become_follower(message.term, message.sender if kind in _FROM_LEADER else NO_MEMBER)
-    if kind is MessageType.VOTE and state.config.coalesce_beats:
+    if kind in (MessageType.VOTE, MessageType.HEARTBEAT_RESP) and state.config.coalesce_beats:
         # Only a vote that is granted, or a leader, is worth another timeout (thesis §3.4). Else a member with
         # a shorter timeout than ours, and a log that nobody votes for, would keep us from standing for ever.
+        # So would a learner that looks for a leader, and passes that member's terms on.
         state.election_elapsed = waited
     return True
 

@@ -257,6 +257,18 @@ def test_a_real_grant_restarts_the_timer_and_is_persisted_before_it_leaves() -> 
     assert [answer.type for answer in ready.responses] == [MessageType.VOTE_RESP]
 
 
+@pytest.mark.parametrize("kind", [MessageType.VOTE, MessageType.HEARTBEAT_RESP])
+def test_rising_terms_without_a_leader_do_not_keep_a_voter_from_standing(kind: MessageType) -> None:
+    """A member that cannot win stands again and again. A learner hears it, and looks for a leader."""
+    member = make_member(1, terms=(1,), state=HardState(1, 0, 1), coalesce_beats=True)
+    asked = []
+    for _ in range(2 * ELECTION_TICKS):
+        member.core.step(Message(kind, 1, 2, member.core.term + 1))
+        member.core.tick()
+        asked += only(member.process(), MessageType.VOTE)
+    assert asked
+
+
 def test_a_learner_votes_when_asked() -> None:
     """It may have become a voter without knowing it yet; a refusal could leave a group stuck."""
     member = make_member(1, voters=(2, 3), learners=(1,))
