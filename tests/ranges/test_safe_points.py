@@ -1,6 +1,7 @@
 """The watchdog ends a function without damaging the process."""
 
 import sys
+import threading
 from contextlib import closing, suppress
 from importlib import import_module
 from time import sleep
@@ -68,6 +69,15 @@ def test_an_import_is_finished_before_the_function_ends(package, limit_s, timeou
     while "lazy.first" not in sys.modules:  # a slow machine can use up the limit before the import starts
         assert call(lambda _: (import_module("lazy"), spin()), limit_s, timeout_s) == code
     assert sys.modules["lazy"].first.VALUE == 7
+
+
+@pytest.mark.parametrize("name", ["create_module", "exec_module"])
+def test_a_helper_with_the_name_of_a_loader_is_no_import(name):
+    def helper():
+        return watchdog.safe_points.hazards(threading.get_ident(), sys._getframe(2).f_code)[0]
+
+    helper.__code__ = helper.__code__.replace(co_name=name)
+    assert (lambda: helper())() is None
 
 
 def test_an_endless_import_ends_and_can_start_afresh(package, monkeypatch):

@@ -30,8 +30,16 @@ def hazards(thread: int, base: CodeType) -> tuple[FrameType | None, bool, bool]:
         frames.append(frame)
         frame = frame.f_back
     called = frames[-2::-1]  # the function itself may have any name
-    loading = next((each for each in called if each.f_code.co_name in _LOADING), None)
+    loading = next(filter(_is_loading, called), None)
     return loading, is_in_importlib, any(each.f_code.co_name in _LOCKING for each in called)
+
+
+def _is_loading(frame: FrameType) -> bool:
+    """A loader is part of the import system, or called by it. An application's function may have its name."""
+    return frame.f_code.co_name in _LOADING and any(
+        str(each.f_globals.get("__name__")).startswith(("importlib.", "_frozen_importlib"))
+        for each in (frame, frame.f_back or frame)
+    )
 
 
 class Imports:
