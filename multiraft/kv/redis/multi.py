@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -26,7 +26,7 @@ from multiraft.kv.redis.wire import ReplyTooLarge, reply_bytes
 from multiraft.kv.redis.words import Words, Wrong
 from multiraft.kv.redis.workspace import Workspace, transact
 from multiraft.kv.types import keys
-from multiraft.ranges import Refused, Seen, WatchConflict
+from multiraft.ranges import Refused, Seen, TransactionTooLarge, WatchConflict
 
 if TYPE_CHECKING:
     from multiraft.kv.redis.session import Session
@@ -78,9 +78,9 @@ async def execute(session: Session, commands: Sequence[Words], versions: dict[by
     plans = {at: step for at, step in steps.items() if isinstance(step, Plan)}
     try:
         if len(plans) == len(steps):
-            replies |= await _run_batch(session, plans, watched)
+            replies |= await _run_plans(session, commands, plans, watched)
         else:
-            replies |= await _run_transaction(session, commands, steps, watched)
+            replies |= await _run_transaction(session, commands, steps, watched, str(ReplyTooLarge()))
     except WatchConflict:
         return NULL_ARRAY
     # Only now, so that a subscriber who gets a message also sees the writes.
@@ -93,6 +93,18 @@ async def execute(session: Session, commands: Sequence[Words], versions: dict[by
         except Wrong as wrong:
             replies[at] = Refused(str(wrong))
     return [replies[at] for at in range(len(commands))]
+
+
+async def _run_plans(
+    session: Session, commands: Sequence[Words], plans: dict[int, Plan], watched: Sequence[Seen]
+) -> dict[int, Reply]:
+    """As one batch, or else one by one: some commands, such as HEXISTS, read much more than they reply."""
+    try:
+        return await _run_batch(session, plans, watched)
+    except TransactionTooLarge as error:
+        if "the result exceeds" not in (too_large := str(error)) or len(plans) == 1:
+            raise
+    return await _run_transaction(session, commands, plans, watched, too_large)
 
 
 async def _run_batch(session: Session, plans: dict[int, Plan], watched: Sequence[Seen]) -> dict[int, Reply]:
@@ -114,7 +126,11 @@ async def _run_batch(session: Session, plans: dict[int, Plan], watched: Sequence
 
 
 async def _run_transaction(
-    session: Session, commands: Sequence[Words], steps: dict[int, AnyPlan | None], watched: Sequence[Seen]
+    session: Session,
+    commands: Sequence[Words],
+    steps: Mapping[int, AnyPlan | None],
+    watched: Sequence[Seen],
+    too_large: str,
 ) -> dict[int, Reply]:
     async def run(tx: Workspace) -> dict[int, Reply]:
         replies, size = dict[int, Reply](), 0
@@ -128,7 +144,7 @@ async def _run_transaction(
             except Wrong as wrong:
                 replies[at] = Refused(str(wrong))
             if (size := size + reply_bytes(replies[at])) > REPLY_BYTES_MAX:
-                raise Wrong(f"ERR {ReplyTooLarge()}")
+                raise Wrong(f"ERR {too_large}")
             await trio.lowlevel.checkpoint()
         return replies
 

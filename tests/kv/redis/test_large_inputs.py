@@ -1,7 +1,12 @@
 """Commands with a small reply work on more input than one read can return. The limits are scaled down."""
 
+import attrs
 import pytest
+import redis
+import trio
 
+from multiraft.kv.config import RedisPort
+from multiraft.kv.redis import multi
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.workspace import Workspace
 from multiraft.kv.serve import Ranges, open_kv
@@ -40,3 +45,33 @@ async def test_sort_and_scripts_read_large_inputs_in_pieces(tmp_path, monkeypatc
         assert await run("SORT list BY * LIMIT 0 4") == [b"00", b"07", b"07", b"14"]
         assert await run("SORT list GET *") == reading.TOO_LARGE
         assert await run(f"EXISTS {names}", times=16) == len(KEYS)  # then the items are worth a copy
+
+
+@pytest.mark.parametrize("writes", [False, True])
+async def test_a_multi_may_read_more_than_it_replies(tmp_path, monkeypatch, writes):
+    for module in (partial_reads, previews):
+        monkeypatch.setattr(module, "RESULT_BYTES_MAX", LIMIT)
+    monkeypatch.setattr(multi, "REPLY_BYTES_MAX", LIMIT)
+
+    def run(client, *words):
+        pipeline = client.pipeline()
+        for key in KEYS:
+            pipeline.execute_command(words[0], key, *words[1:])
+        return pipeline.incr("count").execute()[:-1] if writes else pipeline.execute()
+
+    def check(client):
+        for key in KEYS:
+            client.hset(key, "photo", bytes(5000))
+        assert run(client, "HEXISTS", "photo") == [True] * len(KEYS)
+        assert run(client, "HSTRLEN", "photo") == [5000] * len(KEYS)
+        assert run(client, "HKEYS") == [[b"photo"]] * len(KEYS)
+        with pytest.raises(redis.ResponseError):
+            run(client, "HGET", "photo")
+        assert client.get("count") == (b"3" if writes else None)
+
+    port = RedisPort(address="127.0.0.1:0")
+    host = attrs.evolve(config(tmp_path), max_proposal_bytes=20_000)  # so that results do not fit the log
+    async with open_kv(host, ranges=Ranges(KEYS[10::10]), redis=port) as served:
+        await until(lambda: served.db.node.not_ready() is None)
+        with redis.Redis.from_url(f"redis://{served.redis}") as client:
+            await trio.to_thread.run_sync(check, client)

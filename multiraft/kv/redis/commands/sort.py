@@ -47,9 +47,19 @@ async def _look_up(
     with suppress(TransactionTooLarge):  # most fit one read
         take(await read(values))
         return
-    distinct = [*dict.fromkeys(values)]
-    for at in range(0, len(distinct), STRINGS_AT_ONCE):
-        take(await read(distinct[at : at + STRINGS_AT_ONCE]))
+    distinct, at, count = [*dict.fromkeys(values)], 0, STRINGS_AT_ONCE
+    while at < len(distinct):
+        try:
+            piece = await read(distinct[at : at + count])
+        except TransactionTooLarge:
+            if count == STRINGS_AT_ONCE:
+                raise
+            count = STRINGS_AT_ONCE
+            continue
+        take(piece)
+        at += count
+        if sum(len(each or b"") for each in piece.values()) < reading.BYTES_MAX // 16:
+            count *= 2
 
 
 async def _column(tx: Transaction, pattern: bytes, values: Words) -> list[bytes | None]:
