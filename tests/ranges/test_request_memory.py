@@ -13,7 +13,7 @@ from multiraft.ranges import TransactionTooLarge, connect, function, open_databa
 from multiraft.ranges.machine import execution, loaded
 from multiraft.ranges.remote import wire
 from multiraft.ranges.requests import pacing, partial_reads, previews
-from multiraft.ranges.transactions import attempt
+from multiraft.ranges.transactions import attempt, coordinator
 from tests.kv import hosts
 from tests.ranges.hosts import config, until
 
@@ -44,7 +44,23 @@ def retag(item, only=None):
         item.tag = 1
 
 
-FUNCTIONS = [size, whole, shown, retag, strings.get]
+@function("in_set", read_only=True)
+def in_set(item):
+    return {item.value}
+
+
+@function("to_field")
+def to_field(item):
+    item.fields.put(b"old", item.value)
+    item.value = b""
+
+
+@function("erase")
+def erase(item):
+    item.delete()
+
+
+FUNCTIONS = [size, whole, shown, retag, to_field, erase, strings.get]
 
 
 @pytest.fixture(autouse=True)
@@ -80,6 +96,7 @@ async def check(db):
         lambda: db.get_many(KEYS),
         lambda: db.transact(lambda tx: tx.get_many(KEYS)),
         lambda: db.batch(each(retag)),
+        lambda: db.batch(each(to_field)),
         lambda: db.transact(lambda tx: tx.preview_many(each(retag))),
         lambda: db.batch([*each(strings.get), (retag, b"new")]),
         lambda: db.batch(each(whole), idempotency_key="results are stored"),
@@ -95,6 +112,40 @@ async def check(db):
         assert (await db.transact(lambda tx: tx.preview_many(writing)))[-len(KEYS) :] == sizes
         assert await db.get_many(KEYS[-30:]) == [key.ljust(VALUE_BYTES) for key in KEYS[-30:]]
         assert await db.transact(lambda tx: tx.delete_range(b"", None)) == len(KEYS)
+
+
+async def test_changes_that_later_calls_delete_may_exceed_the_limit(tmp_path):
+    async with open_database(config(tmp_path), FUNCTIONS) as db:
+        await db.put_many((key, bytes(VALUE_BYTES)) for key in KEYS)
+        with little_memory(), pytest.raises(TransactionTooLarge):
+            await db.batch(each(retag) + each(erase))
+        await db.batch(each(retag)[:100] + each(erase)[:100])
+        assert await db.count() == len(KEYS) - 100
+
+
+@pytest.mark.parametrize("locks", [False, True])
+@pytest.mark.parametrize("entry_bytes", [2 * VALUE_BYTES, LIMIT], ids=["previewed", "prepared"])
+async def test_a_transaction_holds_no_results_of_its_calls(tmp_path, monkeypatch, locks, entry_bytes):
+    async def body(tx):
+        for key in KEYS:
+            tx.call(whole, key)
+        tx.put(b"done", b"1")
+
+    real, held = attempt.Attempt.commit, []
+
+    async def commit(*arguments):
+        held.append(execution.result_bytes(results := await real(*arguments)))
+        return results
+
+    made = config(tmp_path, boundaries=KEYS[20::20])
+    made = attrs.evolve(made, host=attrs.evolve(made.host, max_proposal_bytes=entry_bytes))
+    async with open_database(made, FUNCTIONS) as db:
+        await db.put_many((key, bytes(VALUE_BYTES)) for key in KEYS)
+        monkeypatch.setattr(attempt.Attempt, "commit", commit)
+        monkeypatch.setattr(coordinator, "OPTIMISTIC_ATTEMPTS", 0 if locks else 3)
+        await db.transact(body)
+        assert await db.get(b"done") == b"1"
+    assert max(held) <= 20 * VALUE_BYTES  # those of the range that commits
 
 
 def small_entries(folder, **fields):
@@ -158,7 +209,7 @@ async def test_calls_that_alternate_over_items_reload_little_on_the_event_loop(t
 async def test_results_that_a_client_cannot_receive_are_refused_before_they_are_held(tmp_path, monkeypatch):
     monkeypatch.setattr(wire, "REPLY_BYTES_MAX", 16 * LIMIT)
     values, serving = [key.ljust(VALUE_BYTES) for key in KEYS], hosts.config(tmp_path / "served")
-    async with open_kv(serving, ranges=Ranges(KEYS[20::20]), functions=[shown, retag]) as served:
+    async with open_kv(serving, ranges=Ranges(KEYS[20::20]), functions=[shown, in_set, retag]) as served:
         await until(lambda: served.db.node.not_ready() is None)
         await served.db.put_many(zip(KEYS, values, strict=True))
         async with connect([served.http], attempt_s=600, timeout_s=600) as db:
@@ -167,8 +218,9 @@ async def test_results_that_a_client_cannot_receive_are_refused_before_they_are_
                 lambda calls: db.transact(lambda tx: tx.preview_many(calls)),
                 lambda calls: db.transact(lambda tx: tx.preview_many([*calls, (retag, KEYS[0])])),
             ):
-                with little_memory(), pytest.raises(TransactionTooLarge, match="client"):
-                    await run(each(shown))
+                for call in (shown, in_set):
+                    with little_memory(), pytest.raises(TransactionTooLarge, match="client"):
+                        await run(each(call))
                 assert (await run(each(shown)[:100]))[:100] == values[:100]
             with pytest.raises(TransactionTooLarge, match="values"):  # the lower limit, so it comes first
                 await db.transact(lambda tx: tx.get_many(KEYS))

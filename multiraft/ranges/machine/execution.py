@@ -11,7 +11,7 @@ from multiraft.ranges.machine.keyspace import Keyspace, ReadFailed
 from multiraft.ranges.machine.loaded import DROPPED, HELD_BYTES, Kept, restore
 from multiraft.ranges.machine.runner import Runner, describe
 from multiraft.ranges.model.commands import Call, Check
-from multiraft.ranges.model.effects import is_packed, pack
+from multiraft.ranges.model.effects import field_bytes, is_packed, pack
 from multiraft.ranges.model.errors import Abort
 from multiraft.ranges.model.functions import BUILT_IN_NAMES, EFFECT, UNRETAINED, VERSION, AnyFunction
 from multiraft.ranges.model.item import Effect, Item, OverLimit
@@ -32,7 +32,9 @@ from multiraft.ranges.model.values import copied, dumps
 RESULT_BYTES_MAX: Final = 64 << 20
 """Values that the calls of one request return."""
 CHANGED_BYTES_MAX: Final = 8 * BYTES_MAX
-"""Changed values beyond its arguments. It is above the limit on writes, as later calls may delete some."""
+"""Changed values and fields beyond its arguments. It is far above the limit on writes."""
+UNDECIDED_FACTOR: Final = 4
+"""So many times as much if later calls could still delete it."""
 LOCAL_ERRORS: Final = (StorageFailed, MemoryError, RecursionError, KeyboardInterrupt)
 """These can happen on one replica and not on another. As an outcome they would make replicas diverge
 in a range that has not switched."""
@@ -129,7 +131,7 @@ def run_calls(
         function, writes, expires = functions.get(name), item._writes, item._expires_ms
         if function is None:  # in apply, `footprint_of` has stopped the replica
             raise Rejected(UNKNOWN_FUNCTION, f"a host of key {key!r} does not have function {name!r}")
-        before = len(item._value or b"") if writes else 0
+        before = item._written_bytes + (len(item._value or b"") if writes else 0)
         result = _call(name, function, item, key, arguments, runner, deadline_s, inline_fields)
         if item._writes != writes:
             if function.read_only or read_only:
@@ -141,9 +143,10 @@ def run_calls(
             ):
                 item.delete()
             if len(calls) > 1 and runner is not None and name not in BUILT_IN_NAMES:
-                changed += len(item._value or b"") - before
-                if changed > CHANGED_BYTES_MAX and changed > CHANGED_BYTES_MAX + result_bytes(calls):
-                    raise Rejected(TOO_LARGE, WRITES_TOO_MUCH)
+                changed += item._written_bytes + len(item._value or b"") - before
+                if changed > CHANGED_BYTES_MAX:
+                    _check_changes(calls, len(results) + 1, items)
+                    changed = CHANGED_BYTES_MAX - CHANGED_BYTES_MAX // 8
         inline_fields -= len(item._touched or ())
         if len(calls) > 1 and (size := size + result_bytes(result)) > RESULT_BYTES_MAX:
             raise Rejected(
@@ -151,6 +154,20 @@ def run_calls(
             )
         results.append(result)
     return results
+
+
+def _check_changes(calls: Sequence[Call], done: int, items: Mapping[bytes, Item]) -> None:
+    """Raise `Rejected` if the first `done` calls have changed too much to go on."""
+    sizes = {
+        key: len(item._value or b"") + sum(field_bytes(item._effect(key)))
+        for key, item in items.items()
+        if item._writes
+    }
+    if (total := sum(sizes.values())) > CHANGED_BYTES_MAX:
+        total -= result_bytes(calls)
+        undecided = sum(sizes.get(key, 0) for key in {call[1] for call in calls[done:]})
+        if total - undecided > CHANGED_BYTES_MAX or total > UNDECIDED_FACTOR * CHANGED_BYTES_MAX:
+            raise Rejected(TOO_LARGE, WRITES_TOO_MUCH)
 
 
 def _call(

@@ -36,6 +36,15 @@ def value_bytes(functions: Mapping[str, AnyFunction], calls: Sequence[Call], res
     )
 
 
+def encoded_bytes(result: object) -> int:
+    """A lower bound for a result's size in a reply. Unlike `result_bytes`, it counts sets and numbers."""
+    if isinstance(result, (bytes, str)):
+        return len(result)
+    if isinstance(result, dict):
+        result = [*result, *result.values()]
+    return sum(map(encoded_bytes, result)) if isinstance(result, (list, tuple, set, frozenset)) else 1
+
+
 class Reply:
     """Measures the results for a client, which cannot receive more than `limit` bytes of them.
 
@@ -43,7 +52,7 @@ class Reply:
     only measured at first, and are read again once the whole is known to fit.
 
     Attributes:
-        kept: The caller adds the `result_bytes` of each part that it keeps.
+        kept: The caller adds the `encoded_bytes` of each part that it keeps.
     """
 
     def __init__(self, limit: int) -> None:
@@ -142,7 +151,7 @@ class _Part:
         read, reply, size = self._read, self._read.reply, self._count(results)
         if read.value_bytes + size > RESULT_BYTES_MAX:
             raise TransactionTooLarge(VALUES_TOO_LARGE)
-        if reply is not None and reply.skips(reply_size := result_bytes(results)):
+        if reply is not None and reply.skips(reply_size := encoded_bytes(results)):
             raise Skipped
         if not read.keeps(size_of(results)):
             return False

@@ -37,7 +37,7 @@ from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.pacing import paced
-from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE, Reply, value_bytes
+from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE, Reply, encoded_bytes, value_bytes
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.replica import INLINE_FIELDS, Replicas
 from multiraft.ranges.requests.retry import Retry
@@ -260,7 +260,7 @@ class _Gathered:
         fits = self._returned + counted <= RESULT_BYTES_MAX
         if reply is not None and failure is None and not failures and fits:
             try:
-                if reply.skips(size := result_bytes(some)):
+                if reply.skips(size := encoded_bytes(some)):
                     self.skipped.extend(positions)
                     return
                 reply.kept += size
@@ -268,7 +268,7 @@ class _Gathered:
                 failures[positions[0]] = [TOO_LARGE, str(error)]
                 return
         self._returned += counted
-        self._changed += sum(len(each[1] or b"") for each in changed)
+        self._changed += sum(len(each[1] or b"") + sum(map(len, filter(None, each[7]))) for each in changed)
         if failure is not None:
             failures[positions[min(len(some), len(positions) - 1)]] = failure
         elif not fits or self._changed > self._changed_max:
@@ -286,12 +286,14 @@ async def preview_ranges(
     window: Window,
     *,
     limits_results: bool = False,
+    keeps_results: bool = True,
     reply_bytes_max: int = 0,
 ) -> tuple[Previewed, dict[bytes, int], int]:
     """Preview in all ranges in parallel. Also returns the keys' versions, and the number of reads.
 
     Args:
         limits_results: All of them count towards `RESULT_BYTES_MAX`, because they will have to be stored.
+        keeps_results: If not, each is replaced by None.
         reply_bytes_max: What the client can receive, if the results are for one.
     """
     await in_task()
@@ -317,7 +319,8 @@ async def preview_ranges(
         found, reported, failure, some, changed = loads(outcome)
         window.note(timing.time, *reported)
         versions.update(zip(keys, found, strict=False))
-        gathered.add(positions, part.calls, Previewed(failure, some, changed))
+        kept = some if keeps_results else [None] * len(some)
+        gathered.add(positions, part.calls, Previewed(failure, kept, changed))
         return len(outcome)
 
     with window.reading(preview.keys()) as timing:

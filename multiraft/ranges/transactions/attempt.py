@@ -74,8 +74,10 @@ class Attempt:
         shared: `lock` takes shared locks. A write to such a key still waits for the other holders.
         slow: `commit` locks the keys, has workers run the functions, and commits their effects.
         may_be_large: Asked if these, with the results, exceed `LARGE_BYTES`.
+        keeps_results: False for a transaction, whose calls' results nobody receives.
     """
 
+    keeps_results = True
     may_be_large: Callable[[], bool] | None = None
 
     def __init__(
@@ -189,7 +191,12 @@ class Attempt:
         self.window.check()
         previewed = [call for call in calls if call[1] in frees]
         (failed, found, effects), _, ranges = await preview_ranges(
-            self._proposer, Preview(previewed, (), None), self.age, self.window, limits_results=stores_results
+            self._proposer,
+            Preview(previewed, (), None),
+            self.age,
+            self.window,
+            limits_results=stores_results,
+            keeps_results=self.keeps_results,
         )
         self.window.check()
         if failed is not None:
@@ -351,7 +358,9 @@ class Attempt:
         if results is None:
             left.add(work)
         else:
-            self._results.update(zip(work.calls, results, strict=True))
+            self._results.update(
+                zip(work.calls, results, strict=True) if self.keeps_results else dict.fromkeys(work.calls)
+            )
         return None
 
     async def _stage_call(self, position: int, call: Call) -> Call:

@@ -157,6 +157,7 @@ class Coordinator:
         time: int = 0,
         first: Sequence[bytes | Span] = (),
         waiter: object = None,
+        keeps_results: bool = True,
     ) -> list[Any]:
         if self._pause.held is not None:
             await self._unpaused(token, Work(dict(enumerate(calls)), [*reads]).used())
@@ -168,6 +169,7 @@ class Coordinator:
             while getattr(waiter, "listening", True):
                 try:
                     with self._new_attempt(age, anchor, time) as attempt:
+                        attempt.keeps_results = keeps_results
                         if slow:
                             turn = turn or _Turn(self._large)
                             attempt.slow, attempt.may_be_large = True, turn.try_take
@@ -236,7 +238,7 @@ class Coordinator:
             await self._unpaused(token, [*last_keys, *last_spans])
             with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
                 # Readers with exclusive locks would run one at a time, and writers queue behind them all.
-                locking.shared, locking.slow = not has_written, slow
+                locking.shared, locking.slow, locking.keeps_results = not has_written, slow, False
                 await locking.lock_first(first)
                 return await run(HostTransaction(self._sender, age, locking))
 
@@ -339,7 +341,7 @@ class Coordinator:
                 return await sender.request(
                     calls, True, [*reads, *timings], token, age=tx._age, is_piece=True
                 )
-        return await self._commit(calls, reads, token, tx._age, time=time)
+        return await self._commit(calls, reads, token, tx._age, time=time, keeps_results=False)
 
     async def _check_consistent(self, tx: HostTransaction) -> None:
         """Raise `Restart` or `Late` unless the attempt's reads were all true at one moment."""
