@@ -26,12 +26,18 @@ def leader_of(hosts):
     return next(each for each in hosts if each.node.host.group(1).leader.address == each.address)
 
 
-def damage(host, at, bits):
-    """Flips `bits` in the row of key "k". With None, the row ends there."""
+def stored_row(host):
+    """Writes out the state. Returns the row of key "k", and its value."""
     machine = host.node.host.group(1).machine
     machine.sync()
     row = machine.keys.parts.of(b"k").keys + b"k"
-    stored = bytearray(host.drive.rows.get(row))
+    return row, host.drive.rows.get(row)
+
+
+def damage(host, at, bits):
+    """Flips `bits` in the row of key "k". With None, the row ends there."""
+    row, value = stored_row(host)
+    stored = bytearray(value)
     if bits is None:
         del stored[at:]
     else:
@@ -64,22 +70,35 @@ async def test_a_wrong_byte_on_the_leader_leaves_the_others_running_and_equal(fl
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("on_leader", [True, False])
-@pytest.mark.parametrize(("at", "bits"), [(8, 1), (8, 128), (1, 128)])
+@pytest.mark.parametrize("at", [1, 8])
 @simulated
-async def test_a_wrong_version_does_not_keep_an_acknowledged_call_from_any_replica(
-    fleet, at, bits, on_leader
-):
+async def test_an_impossible_version_does_not_keep_an_acknowledged_call_from_any_replica(fleet, at):
     hosts = await fleet.start(3, functions=[append])
     await fleet.place(1, *hosts)
     await hosts[0].server.put(b"k", b"1")
-    await hosts[0].server.put(b"paid", b"")
     await trio.sleep(1)
-    damage(next(each for each in hosts if (each is leader_of(hosts)) == on_leader), at, bits)
+    damage(leader_of(hosts), at, 128)
     await leader_of(hosts).server.batch([(append, b"k", b"2"), (append, b"paid", b"yes")])
     await trio.sleep(1)
     for host in hosts:
         assert [await host.server.get(key, stale=True) for key in (b"k", b"paid")] == [b"12", b"yes"]
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_leader_that_has_lost_a_write_does_not_undo_it_on_the_others(fleet):
+    hosts = await fleet.start(3, functions=[append])
+    await fleet.place(1, *hosts)
+    await hosts[0].server.put(b"k", b"old")
+    await trio.sleep(1)
+    leader = leader_of(hosts)
+    row, old = stored_row(leader)
+    await leader.server.put(b"k", b"new")
+    stored_row(leader)
+    leader.drive.rows.write({row: old})
+    await outcome_of(leader.server.call(append, b"k", b"!"))
+    await trio.sleep(1)
+    assert [await each.server.get(b"k", stale=True) for each in hosts if each is not leader] == [b"new"] * 2
 
 
 @pytest.mark.slow

@@ -179,6 +179,8 @@ class Evaluator:
             outcome = [FAILED, f"the leader failed with {error!a:.200}"]
             made, effects = evaluated_body(body, guards, outcome, (), 0), []
         for item in items.values():
+            if item._version > forecast.mark:  # damaged: its guard would hold on this replica alone
+                return self._send_back(body, SLOW)
             if item._version_used and item._version == forecast.mark:
                 return self._send_back(body, AGAIN, ALONE)
         timing = timing_in(body.checks) if body.checks else None
@@ -242,6 +244,7 @@ class Evaluator:
         """Fills `effects`. Raises: Rejected."""
         machine, before = self._machine, [item._value for item in items.values()]
         timing = timing_in(body.checks) if body.checks else None
+        max_bytes = max(BYTES_MAX, len(body.data)) if body.max_bytes is None else body.max_bytes
         results = run_calls(
             forecast.keys,
             machine.functions,
@@ -250,6 +253,7 @@ class Evaluator:
             inline_fields=FIELDS_MAX,
             runner=machine.machines.runner,
             time=forecast.time if timing is None else timing.time,
+            max_bytes=max_bytes,
         )
         logged, size = [], 0
         for at, (key, _, _, intent) in enumerate(guards):
@@ -260,6 +264,6 @@ class Evaluator:
                 value = packed[1] or b""
                 size += item._written_bytes + len(value) - (len(old) if intent and old else 0)
                 logged.append(packed)
-        if size > (max(BYTES_MAX, len(body.data)) if body.max_bytes is None else body.max_bytes):
+        if size > max_bytes:
             raise Rejected(TOO_LARGE, WRITES_TOO_MUCH)
         return evaluated_body(body, guards, dumps(results), logged, size)

@@ -32,7 +32,7 @@ from multiraft.ranges.model.values import copied, dumps
 RESULT_BYTES_MAX: Final = 64 << 20
 """Values that the calls of one request return."""
 CHANGED_BYTES_MAX: Final = 8 * BYTES_MAX
-"""Changed values and fields beyond its arguments. It is far above the limit on writes."""
+"""Changed values and fields beyond what it may write."""
 UNDECIDED_FACTOR: Final = 4
 """So many times as much if later calls could still delete it."""
 LOCAL_ERRORS: Final = (StorageFailed, MemoryError, RecursionError, KeyboardInterrupt)
@@ -89,6 +89,7 @@ def run_calls(
     time: int | None = None,
     read_only: bool = False,
     results: list[object] | None = None,
+    max_bytes: int = 0,
 ) -> list[object]:
     """Return the calls' results, and leave their changes in `items`. Unchanged ones may lack their values.
 
@@ -99,6 +100,7 @@ def run_calls(
         time: `Item.now_ms`, in place of the range's time. None in apply.
         read_only: The caller will store nothing, whatever this host's functions declare.
         results: An empty list to fill. After a failure, its length tells which call it was.
+        max_bytes: What the request may write. The caller checks that; only far more is refused here.
 
     Raises:
         Rejected: A call failed.
@@ -145,7 +147,7 @@ def run_calls(
             if len(calls) > 1 and runner is not None and name not in BUILT_IN_NAMES:
                 changed += item._written_bytes + len(item._value or b"") - before
                 if changed > CHANGED_BYTES_MAX:
-                    _check_changes(calls, len(results) + 1, items)
+                    _check_changes(calls[len(results) + 1 :], items, max_bytes)
                     changed = CHANGED_BYTES_MAX - CHANGED_BYTES_MAX // 8
         inline_fields -= len(item._touched or ())
         if len(calls) > 1 and (size := size + result_bytes(result)) > RESULT_BYTES_MAX:
@@ -156,17 +158,16 @@ def run_calls(
     return results
 
 
-def _check_changes(calls: Sequence[Call], done: int, items: Mapping[bytes, Item]) -> None:
-    """Raise `Rejected` if the first `done` calls have changed too much to go on."""
+def _check_changes(remaining: Sequence[Call], items: Mapping[bytes, Item], max_bytes: int) -> None:
+    """Raise `Rejected` if the calls so far have changed too much to go on."""
     sizes = {
-        key: len(item._value or b"") + sum(field_bytes(item._effect(key)))
+        key: len(item._value or b"") + field_bytes(item._effect(key))[0]
         for key, item in items.items()
         if item._writes
     }
-    if (total := sum(sizes.values())) > CHANGED_BYTES_MAX:
-        total -= result_bytes(calls)
-        undecided = sum(sizes.get(key, 0) for key in {call[1] for call in calls[done:]})
-        if total - undecided > CHANGED_BYTES_MAX or total > UNDECIDED_FACTOR * CHANGED_BYTES_MAX:
+    if (excess := sum(sizes.values()) - max_bytes) > CHANGED_BYTES_MAX:
+        undecided = sum(sizes.get(key, 0) for key in {call[1] for call in remaining})
+        if excess - undecided > CHANGED_BYTES_MAX or excess > UNDECIDED_FACTOR * CHANGED_BYTES_MAX:
             raise Rejected(TOO_LARGE, WRITES_TOO_MUCH)
 
 

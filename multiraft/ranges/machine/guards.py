@@ -52,24 +52,10 @@ def _hold(keys: Keyspace, pending: Pending, id_: bytes, guards: Any, expected: E
         return False
     intents = None if pending.locks is None else pending.intent_marks(id_)
     for key, version, _, intent in guards:
-        if keys.version(key) != version and not _is_damaged(keys, key, version, base):
-            return False
-        if version > base and (pending.torn or 0) > base:
+        if keys.version(key) != version or (version > base and (pending.torn or 0) > base):
             return False
         if intent != (intents.get(key, 0) if intents else 0):
             return False
-    return True
-
-
-def _is_damaged(keys: Keyspace, key: bytes, logged: int, base: int) -> bool:
-    """Whether two versions differ although neither is of a write since the base, as no wrong forecast can.
-
-    The guard then holds. Otherwise a damaged leader would acknowledge a write that the others refuse.
-    """
-    for version in (logged, keys.version(key)):
-        if version <= 0 or base < version <= keys.mark:
-            return False
-    log.error("a version differs from the leader's; run `multiraft check`", group=keys.group)
     return True
 
 
