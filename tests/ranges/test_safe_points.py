@@ -4,7 +4,9 @@ import sys
 import threading
 from contextlib import closing, suppress
 from importlib import import_module
+from importlib.machinery import ModuleSpec
 from time import sleep
+from types import SimpleNamespace
 
 import pytest
 
@@ -78,6 +80,20 @@ def test_a_helper_with_the_name_of_a_loader_is_no_import(name):
 
     helper.__code__ = helper.__code__.replace(co_name=name)
     assert (lambda: helper())() is None
+
+
+def test_a_loader_behind_a_decorator_is_an_import():
+    found, base = [], sys._getframe().f_code
+
+    def exec_module(module):
+        found.append(watchdog.safe_points.hazards(threading.get_ident(), base)[0] and module)
+
+    loader = SimpleNamespace(create_module=lambda _: None, exec_module=lambda each: exec_module(each))
+    finder = SimpleNamespace(find_spec=lambda name, *_: ModuleSpec(name, loader) if name == "made" else None)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys, "meta_path", [*sys.meta_path, finder])
+        assert [import_module("made")] == found
+    del sys.modules["made"]
 
 
 def test_an_endless_import_ends_and_can_start_afresh(package, monkeypatch):

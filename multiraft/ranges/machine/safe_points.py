@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 import traceback
+from itertools import dropwhile
 from types import CodeType, FrameType
 from typing import Final
 
@@ -30,16 +31,13 @@ def hazards(thread: int, base: CodeType) -> tuple[FrameType | None, bool, bool]:
         frames.append(frame)
         frame = frame.f_back
     called = frames[-2::-1]  # the function itself may have any name
-    loading = next(filter(_is_loading, called), None)
+    loading = next((each for each in dropwhile(_is_foreign, called) if each.f_code.co_name in _LOADING), None)
     return loading, is_in_importlib, any(each.f_code.co_name in _LOCKING for each in called)
 
 
-def _is_loading(frame: FrameType) -> bool:
-    """A loader is part of the import system, or called by it. An application's function may have its name."""
-    return frame.f_code.co_name in _LOADING and any(
-        str(each.f_globals.get("__name__")).startswith(("importlib.", "_frozen_importlib"))
-        for each in (frame, frame.f_back or frame)
-    )
+def _is_foreign(frame: FrameType) -> bool:
+    """Not of the import system. Until that is entered, a function only shares its name with a loader."""
+    return not str(frame.f_globals.get("__name__")).startswith(("importlib.", "_frozen_importlib"))
 
 
 class Imports:
