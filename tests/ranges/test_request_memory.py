@@ -6,11 +6,12 @@ from contextlib import contextmanager
 
 import attrs
 import pytest
+import trio
 
 from multiraft.kv.serve import Ranges, open_kv
 from multiraft.kv.types import strings
 from multiraft.ranges import TransactionTooLarge, connect, function, open_database
-from multiraft.ranges.machine import execution, loaded
+from multiraft.ranges.machine import evaluator, execution, loaded
 from multiraft.ranges.remote import wire
 from multiraft.ranges.requests import pacing, partial_reads, previews
 from multiraft.ranges.transactions import attempt, coordinator
@@ -71,6 +72,7 @@ def small_limits(monkeypatch):
         monkeypatch.setattr(module, "CHANGED_BYTES_MAX", LIMIT)
     for module in (execution, loaded):
         monkeypatch.setattr(module, "HELD_BYTES", LIMIT // 16)
+    monkeypatch.setattr(evaluator, "BYTES_MAX", LIMIT)
     monkeypatch.setattr(loaded, "KEPT_BYTES", LIMIT)
     monkeypatch.setattr(pacing, "ROUND_BYTES", LIMIT // 4)
 
@@ -121,6 +123,28 @@ async def test_changes_that_later_calls_delete_may_exceed_the_limit(tmp_path):
             await db.batch(each(retag) + each(erase))
         await db.batch(each(retag)[:100] + each(erase)[:100])
         assert await db.count() == len(KEYS) - 100
+
+
+async def test_changes_may_be_as_large_as_max_proposal_bytes_allows(tmp_path):
+    made = config(tmp_path, boundaries=[b"m"])
+    made = attrs.evolve(made, host=attrs.evolve(made.host, max_proposal_bytes=16 * LIMIT))
+    async with open_database(made, FUNCTIONS) as db:
+        await db.put_many((key, bytes(VALUE_BYTES)) for key in KEYS)
+        assert await db.batch([*each(retag)[:300], (retag, b"z")]) == [None] * 301
+
+
+async def test_refused_reads_take_turns(tmp_path, monkeypatch):
+    async def read():
+        with pytest.raises(TransactionTooLarge):
+            await db.get_many(KEYS[:40])
+
+    monkeypatch.setattr(partial_reads, "TOTAL_BYTES", LIMIT // 4)
+    async with open_database(config(tmp_path, boundaries=KEYS[10:40:10]), FUNCTIONS) as db:
+        await db.put_many((key, bytes(VALUE_BYTES)) for key in KEYS[:40])
+        with little_memory():
+            async with trio.open_nursery() as nursery:
+                for _ in range(40):
+                    nursery.start_soon(read)
 
 
 @pytest.mark.parametrize("locks", [False, True])

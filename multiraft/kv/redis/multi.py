@@ -12,7 +12,7 @@ import trio
 from multiraft.kv.reads import read_within
 from multiraft.kv.redis import listing, pubsub, scripts
 from multiraft.kv.redis.commands import COMMANDS
-from multiraft.kv.redis.commands.plan import AnyPlan, Plan
+from multiraft.kv.redis.commands.plan import AnyPlan, Plan, same
 from multiraft.kv.redis.commands.reply import NULL_ARRAY, Reply
 from multiraft.kv.redis.databases import Selection
 from multiraft.kv.redis.limits import (
@@ -102,7 +102,9 @@ async def _run_plans(
     try:
         return await _run_batch(session, plans, watched)
     except TransactionTooLarge as error:
-        if "the result exceeds" not in (too_large := str(error)) or len(plans) == 1:
+        if "the result exceeds" not in (too_large := str(error)) or all(
+            each.shape is same for each in plans.values()
+        ):
             raise
     return await _run_transaction(session, commands, plans, watched, too_large)
 

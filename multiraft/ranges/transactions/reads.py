@@ -87,7 +87,11 @@ async def read_ranges(
     ):
         for _ in range(ROUNDS_MAX):
             parts, work = work.by_range(sender.router.ranges), Work()
-            await paced(read_part, [(each, calls_in(each)) for each in parts.values()])
+            try:
+                await paced(read_part, [(each, calls_in(each)) for each in parts.values()])
+            except Exception:
+                results.clear()  # the exception's frames outlive this read's share of `PartialReads`
+                raise
             if not work and reply is not None:
                 reply.end_measuring()
                 work, skipped = skipped, Work()

@@ -24,6 +24,7 @@ from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.timing import Window
 from multiraft.ranges.model.values import dumps, unshared
+from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE
 from multiraft.ranges.requests.previews import Preview, Previewed, preview_ranges
 from multiraft.ranges.requests.request import (
     OVERHEAD_BYTES,
@@ -431,10 +432,13 @@ class HostTransaction(Transaction):
         await self._lock(keys)
         try:
             return await self._read(keys, calls)
-        except (Abort, FunctionFailed, TransactionTooLarge):
+        except (Abort, FunctionFailed, TransactionTooLarge) as error:
             # A failure also tells the body something about the keys, but comes without their versions, and
-            # from any of the ranges. A preview has the versions, and the first failure.
-            previewed = await self._preview(Preview(calls, (), b""))
+            # from any of the ranges. A preview has the versions, and the first failure. But it takes no turns
+            # with other large reads, so it is not for results that are known to be too large.
+            previewed = (
+                None if str(error) == VALUES_TOO_LARGE else await self._preview(Preview(calls, (), b""))
+            )
             if previewed is not None and previewed.failure is not None:
                 raise error_of(*previewed.failure) from None
             # Otherwise read the versions, and fail again between that read and its validation.
