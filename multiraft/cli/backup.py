@@ -33,11 +33,11 @@ from multiraft.cli.host import for_each
 from multiraft.cli.output import print_json
 from multiraft.counts import count
 from multiraft.errors import ConfigError, SnapshotInvalid
-from multiraft.groups.members import Membership
 from multiraft.host.saved import (
     complete_groups,
     first_lacking,
     has_group_snapshots,
+    has_members,
     overlapping,
     range_files,
     saved_heads,
@@ -294,7 +294,7 @@ def _why_unfit(saved: dict[int, Path], added: dict[int, Path], rows: dict[int, A
         if generation != now["generation"]:
             return f"its group {group} is of another cluster, or from before a recovery"
         if may_be_split_off and membership.version < now["version"]:
-            if _same_members(membership, now):
+            if has_members(membership, now["members"], now["removed"]):
                 return f"group {group} may have split since it was saved"
             click.echo(
                 f"warning: the members of group {group} changed since it was saved. If it also split, start "
@@ -305,12 +305,6 @@ def _why_unfit(saved: dict[int, Path], added: dict[int, Path], rows: dict[int, A
     if len(have_keys) > 1 and not shared:
         return "a cluster cannot be restored together with groups that have no key range"
     return None
-
-
-def _same_members(saved: Membership, now: dict[str, Any]) -> bool:
-    present = [(id_, saved.members[id_].address, saved.members[id_].role.value) for id_ in saved.present]
-    listed = [(each["id"], each["address"], each["role"]) for each in now["members"]]
-    return present == listed and saved.members.keys() - {*saved.present} == {*now["removed"]}
 
 
 @click.command("restore")
