@@ -307,7 +307,15 @@ class Registry:
             return
         self._scheduler.drop_group(group, GroupNotFound(group_id))
         self.keep(group)
-        self.delete(group, waiter)
+        if group.removed is None or not group.machine.snapshot_on_demand:
+            self.delete(group, waiter)
+            return
+        # The removal is durable before the state goes. Otherwise a power cut brings back a member that takes
+        # itself for damaged, not for removed.
+        self._scheduler.pending_calls[waiter] = True
+        batch = self._env.store.batch()
+        batch.meta(group_id, group.meta.encode())
+        self._scheduler.submit(batch, partial(self.delete, group, waiter))
 
     def keep(self, group: Group) -> None:
         """A group that is not here any more is to be deleted: until then nobody makes one of its id."""

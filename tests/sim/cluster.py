@@ -179,10 +179,8 @@ class Cluster:
                 for host in self.hosts:
                     state_rules.nothing_is_left_over(host)
             except Violation:
-                if (
-                    not (self.plan.split_every_s or self._has_entries_in_flight())
-                    or self.world.now >= deadline
-                ):
+                is_early = self.plan.split_every_s or self._has_entries_in_flight() or self._has_jobs()
+                if not is_early or self.world.now >= deadline:
                     raise
                 self._run(0.1)
             else:
@@ -196,6 +194,11 @@ class Cluster:
             if host.scheduler is not None
             for group in host.scheduler.leading
         )
+
+    def _has_jobs(self) -> bool:
+        """A snapshot worker that was held up may still be writing for a group that has left."""
+        workers = (host._executors[1] for host in self.hosts if host.scheduler is not None)
+        return any(each._jobs or each._mail._waiting for each in workers)
 
     def _run(self, seconds: float, stop: Callable[[], bool] | None = None) -> bool:
         found = self.world.run_until(self.world.now + seconds, stop)
