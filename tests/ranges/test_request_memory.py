@@ -10,11 +10,11 @@ import trio
 
 from multiraft.kv.serve import Ranges, open_kv
 from multiraft.kv.types import strings
-from multiraft.ranges import TransactionTooLarge, connect, function, open_database
+from multiraft.ranges import Abort, TransactionTooLarge, connect, function, open_database
 from multiraft.ranges.machine import evaluator, execution, loaded
 from multiraft.ranges.remote import wire
 from multiraft.ranges.requests import pacing, partial_reads, previews
-from multiraft.ranges.transactions import attempt, coordinator
+from multiraft.ranges.transactions import attempt, coordinator, transaction
 from tests.kv import hosts
 from tests.ranges.hosts import config, until
 
@@ -131,6 +131,22 @@ async def test_changes_may_be_as_large_as_max_proposal_bytes_allows(tmp_path):
     async with open_database(made, FUNCTIONS) as db:
         await db.put_many((key, bytes(VALUE_BYTES)) for key in KEYS)
         assert await db.batch([*each(retag)[:300], (retag, b"z")]) == [None] * 301
+
+
+async def test_the_first_failure_counts_also_if_another_range_returns_too_much(tmp_path, monkeypatch):
+    monkeypatch.setattr(transaction, "VALUES_TOO_LARGE", partial_reads.VALUES_TOO_LARGE.replace("64", "1"))
+
+    @function("refuse", read_only=True)
+    def refuse(_):
+        raise Abort("no")
+
+    async with open_database(config(tmp_path, boundaries=[b"1", b"2"]), [refuse, shown]) as db:
+        await db.put_many((key, bytes(VALUE_BYTES)) for key in KEYS[100:140])
+        for _ in range(20):
+            with pytest.raises(Abort):
+                await db.transact(lambda tx: tx.preview_many([(refuse, b"0"), *each(shown)[100:140]]))
+            with pytest.raises(TransactionTooLarge):
+                await db.transact(lambda tx: tx.preview_many([*each(shown)[100:140], (refuse, b"0")]))
 
 
 async def test_refused_reads_take_turns(tmp_path, monkeypatch):

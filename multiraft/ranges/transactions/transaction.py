@@ -435,16 +435,20 @@ class HostTransaction(Transaction):
         except (Abort, FunctionFailed, TransactionTooLarge) as error:
             # A failure also tells the body something about the keys, but comes without their versions, and
             # from any of the ranges. A preview has the versions, and the first failure. But it takes no turns
-            # with other large reads, so it is not for results that are known to be too large.
-            previewed = (
-                None if str(error) == VALUES_TOO_LARGE else await self._preview(Preview(calls, (), b""))
-            )
+            # with other large reads, so it is left out if no other failure is possible.
+            is_certain = str(error) == VALUES_TOO_LARGE and not self._may_abort(calls)
+            previewed = None if is_certain else await self._preview(Preview(calls, (), b""))
             if previewed is not None and previewed.failure is not None:
                 raise error_of(*previewed.failure) from None
             # Otherwise read the versions, and fail again between that read and its validation.
             await self._read(keys, ())
             self._read_requests += 1
             return await self._read(keys, calls)
+
+    def _may_abort(self, calls: Sequence[Call]) -> bool:
+        """Gets cannot, and the store's functions return their errors."""
+        functions = self._sender.peers.functions
+        return any(name not in (GET, VERSION) and not functions[name].takes_turns for name, *_ in calls)
 
     def _get_now(self, calls: Sequence[Call]) -> list[Any] | None:
         """A single get of an item that does not expire and is not locked, from the local replica."""
