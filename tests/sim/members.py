@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from multiraft.errors import (
     GroupExists,
+    GroupMerged,
     HostClosed,
     MembershipRejected,
     OutcomeUnknown,
@@ -246,8 +247,8 @@ class Members:
             # Any member tells the generation.
             meta = GroupMeta(own, self.cluster.generations[group_id], origin=Origin.JOINED)
             host.registry.create_groups({group_id: (None, meta)}, waiter)
-        except GroupExists:
-            return False  # it is being made, or removed
+        except (GroupExists, GroupMerged):
+            return False  # it is being made or removed, or a worker has yet to merge its state
         self.cluster.invariants.place(host, group_id, own)
         return True
 

@@ -556,6 +556,27 @@ def entries_behind_a_refused_union_are_applied() -> None:
     stage.until(lambda: stage.group(cast.other).applied == left.applied, stage.election_s)
 
 
+def a_host_that_was_removed_while_away_keeps_its_frozen_replica() -> None:
+    """It never sees the union, and joining the left group again does not tell it. A warning does."""
+    cast = _cast()
+    stage, away = cast.stage, cast.other
+    member = stage.group(away).member_id
+    cast.freeze()
+    stage.run(4 * STEP_S)
+    away.stop(power_lost=False)
+    stage.until(lambda: cast.united(cast.left, cast.right))
+    _require(not stage.cluster.merges.all_gone(), "a member that is away has yet to delete it")
+    stage.run(4 * stage.election_s)  # the leader waits for a member that has answered lately
+    stage.change(cast.left, Step(Verb.REMOVE, member))
+    away.restart()
+    stage.until(lambda: away.scheduler is not None and stage.group(away).removed is not None)
+    stage.cluster.invariants.forget(away, LEFT)
+    away.registry.remove_group(LEFT, Unheard())
+    stage.run(stage.election_s)
+    stage.add(cast.left, away)
+    _require(RIGHT in away.journal.durable and stage.cluster.merges.all_gone(), "it is for people to delete")
+
+
 SCENES |= {
     name: scene
     for name, scene in list(globals().items())

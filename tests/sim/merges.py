@@ -14,7 +14,7 @@ from multiraft.groups.members import Change
 from multiraft.groups.proposals import QueuedChange
 from multiraft.groups.unions import Freeze
 from multiraft.testing.simulator.world import Violation, between
-from multiraft.types import Entry, GroupId
+from multiraft.types import Entry, GroupId, MemberId
 from tests.sim.machines import Chain, State
 from tests.sim.members import ChangeCall
 
@@ -32,6 +32,8 @@ class Merges:
         self._random = cluster.world.random("merges")
         self.merged: dict[GroupId, GroupId] = {}
         """By the group that is no more: the one that took it in."""
+        self._witnesses: dict[GroupId, set[MemberId]] = {}
+        """Its members at the union."""
 
     def start(self) -> None:
         if self._cluster.plan.merge_every_s:
@@ -92,25 +94,25 @@ class Merges:
         cluster = self._cluster
         cluster.invariants.groups[right].last_state = state
         self.merged[right] = left
+        self._witnesses[right] = cluster.present(left)
         cluster.group_ids.remove(right)
         cluster.members.outcomes["merged"] += 1
 
     def all_gone(self) -> bool:
         """No host of a group has anything of what that took in.
 
-        One that was removed while it was away keeps it: people delete that, with the rest of the group.
+        One that was removed while it was away keeps it, even if it joins again: people delete that, with the
+        rest of the group.
         """
         return not any(
-            group_id in host.journal.durable and host.lost is None and host in self._hosts_of(group_id)
+            group_id in host.journal.durable and host.lost is None
             for group_id in self.merged
-            for host in self._hosts_of(self._into(group_id))
+            for host in self._stayed(group_id)
         )
 
-    def _into(self, group_id: GroupId) -> GroupId:
-        while group_id in self.merged:
-            group_id = self.merged[group_id]
-        return group_id
-
-    def _hosts_of(self, group_id: GroupId) -> list[SimHost]:
-        places = self._cluster.invariants.groups[group_id].places
-        return [places[id_] for id_ in sorted(self._cluster.present(group_id))]
+    def _stayed(self, right: GroupId) -> set[SimHost]:
+        """The hosts that were members at the union, and have been ever since."""
+        left = self.merged[right]
+        places = self._cluster.invariants.groups[left].places
+        hosts = {places[id_] for id_ in self._witnesses[right] & self._cluster.present(left)}
+        return hosts & self._stayed(left) if left in self.merged else hosts
