@@ -183,9 +183,15 @@ class Sender:
 
         A link stays for a whole interval without any group: what was said last has to get there, and a member
         that leaves is often followed by another one at the same place.
+
+        A second link to a host that groups need stays too. The host may have moved there, while the link to
+        its old address is not yet known to be dead, and nothing would name the new address again.
         """
         released: list[Peer] = []
+        needed = {peer.host_id for peer in self.peers.values() if peer.groups and peer.host_id}
         for peer in [peer for peer in self.peers.values() if not peer.groups and not peer.kept]:
+            if peer.host_id in needed:
+                continue
             if peer.idle and not peer.queued:
                 del self.peers[peer.address]
                 self._transport.release(peer.address)

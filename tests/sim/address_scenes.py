@@ -5,11 +5,13 @@ from __future__ import annotations
 from multiraft.groups.members import Step, Verb, predefined
 from multiraft.groups.meta import GroupMeta
 from multiraft.messages import Lane
+from multiraft.peers.routes import Routes
 from multiraft.types import Member, Role
 from tests.sim.agreement_scenes import SCENES
 from tests.sim.host import SimHost
 from tests.sim.member_scenes import SPARE
 from tests.sim.members import Unheard
+from tests.sim.mutants import replaced
 from tests.sim.scenes import LOOSE, _require
 from tests.sim.stage import Stage
 
@@ -68,6 +70,22 @@ def a_refusal_follows_a_member_that_has_moved() -> None:
     stage.until(lambda: bool(stage.group(a).routes[member].refusals))
     stage.let_go((a, b))
     stage.until(lambda: not members.pending, 5 * stage.election_s)
+
+
+def a_link_to_a_new_address_outlasts_a_dead_one() -> None:
+    """B moves, and A notices only much later that its link to the old address is dead."""
+    stage = Stage(faults=("move",))
+    a, b, _ = stage.cast()
+    assert a.scheduler is not None
+    member, routes = stage.group(b).member_id, a.scheduler._routes
+    old = stage.group(a).routes[member]
+    with replaced(Routes, "peer_down", lambda *_: None):
+        _move(stage, b)
+        stage.run(40 * stage.election_s)
+    _require(old.connected and stage.group(a).routes[member] is old, "A has not noticed")
+    _require(b.address in a.scheduler._sender.peers, "A still knows the new address")
+    routes.peer_down(old.address, Lane.BULK, "timeout")
+    stage.until(lambda: stage.group(a).routes[member].address == b.address, stage.election_s)
 
 
 def a_folder_that_is_older_than_its_host_is_refused() -> None:
@@ -226,6 +244,7 @@ SCENES |= {
         members_that_never_heard_each_other_meet_where_they_have_moved,
         members_meet_also_where_another_group_was_told_that_they_have_moved,
         a_refusal_follows_a_member_that_has_moved,
+        a_link_to_a_new_address_outlasts_a_dead_one,
         a_folder_that_is_older_than_its_host_is_refused,
         a_copy_is_not_heard_beside_its_original,
         answers_reach_members_wherever_their_hosts_are,
