@@ -196,9 +196,12 @@ class Cluster:
         )
 
     def _has_jobs(self) -> bool:
-        """A snapshot worker that was held up may still be writing for a group that has left."""
-        workers = (host._executors[1] for host in self.hosts if host.scheduler is not None)
-        return any(each._jobs or each._mail._waiting for each in workers)
+        """A worker or disk that was held up may still be writing for a group that has left."""
+        up = [host for host in self.hosts if host.scheduler is not None]
+        workers = [each for host in up for each in host._executors]
+        return any(each._jobs or each._mail._waiting for each in workers) or any(
+            host.scheduler._log.under_way for host in up
+        )
 
     def _run(self, seconds: float, stop: Callable[[], bool] | None = None) -> bool:
         found = self.world.run_until(self.world.now + seconds, stop)

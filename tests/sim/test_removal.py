@@ -1,5 +1,7 @@
 """A member is deleted while its host's disk or workers are held up."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from multiraft.groups.members import Step, Verb
@@ -38,4 +40,16 @@ def test_a_snapshot_that_outlasts_its_group_leaves_nothing(stuck_s):
     b.scheduler.want_snapshot(stage.group(b), Unheard())
     remove(stage, a, b)
     assert bool(b.scheduler._snapshots._told) == bool(stuck_s)
+    stage.cluster._look_for_leftovers(stage.world.now + 10)
+
+
+def test_a_binding_that_outlasts_its_group_leaves_nothing():
+    stage = Stage()
+    a, b, c = stage.cast()
+    b.disk_stuck_until = stage.world.now + 3
+    b.scheduler._bindings._bind(
+        SimpleNamespace(host_id=c.scheduler._routes._host_id), stage.group(b), stage.group(c).member_id
+    )
+    remove(stage, a, b)
+    assert b.scheduler._bindings._under_way
     stage.cluster._look_for_leftovers(stage.world.now + 10)
