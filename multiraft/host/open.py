@@ -140,9 +140,7 @@ class _Opening:
         config, files, data_dir = self._config, self._files, self._data_dir
         # This comes first, so that wrong files leave no trace in the data folder.
         tls = None if config.tls is None else await run_in_thread(load_tls, config.tls)
-        is_older = not await run_in_thread(os.path.exists, f"{data_dir}/{LOG_END}")  # 0.3 has none
-        store = await self._open_log()
-        warns = await run_in_thread(is_unchecked, data_dir, is_older and bool(store.groups()))
+        store, warns = await self._open_and_check_log()
         identity = await self._start_identity(store)
         self._receiver.end_for_good = self._end_for_good
         ours = identity.cluster_id, identity.host_id, identity.epoch
@@ -184,14 +182,13 @@ class _Opening:
             registry.load_groups()
         except OSError as error:
             raise StorageFailed(f"reading the snapshots in {data_dir} failed: {error}") from error
-        if warns:
-            warn_of_hooks(group.machine for group in scheduler.groups.values())
         young = Young(scheduler.groups)
         self._stack.callback(young.close)
         nursery = await self._run(scheduler, store, clock, young, identity)
         calls = self._receiver.calls = Calls(scheduler, environment.hello, transport.refusal, nursery)
         self._report(scheduler, transport.address, identity)
         if warns:
+            warn_of_hooks(group.machine for group in scheduler.groups.values())
             await run_in_thread(note_checked, data_dir)
         unknown = {*await run_in_thread(snapshots.groups)} - scheduler.groups.keys() - tombstones.groups()
         return Host(
@@ -207,6 +204,12 @@ class _Opening:
             young,
             calls,
         )
+
+    async def _open_and_check_log(self) -> tuple[Store, bool]:
+        """Also returns whether to warn of hooks."""
+        is_older = not await run_in_thread(os.path.exists, f"{self._data_dir}/{LOG_END}")  # 0.3 has none
+        store = await self._open_log()
+        return store, await run_in_thread(is_unchecked, self._data_dir, is_older and bool(store.groups()))
 
     async def _open_log(self) -> Store:
         config, files, data_dir = self._config, self._files, self._data_dir
