@@ -23,11 +23,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import Bench, Figures, Row, arguments
-from multiraft.cluster.layout import DRAINING, GONE, HostView
-from multiraft.cluster.planner import plan
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import GroupRow
-from multiraft.cluster.views import Views
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import GroupRow
+from multiraft.cluster.planning.layout import DRAINING, GONE, HostView
+from multiraft.cluster.planning.planner import plan
+from multiraft.cluster.planning.views import Views
 from multiraft.types import KeyRange, Member
 
 ZONES = 10

@@ -6,8 +6,8 @@ For bench_routes.py.
 from __future__ import annotations
 
 from multiraft.cli.main import main
+from multiraft.cluster.model.table import GroupRow
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.table import GroupRow
 
 _right = Router._addresses
 

@@ -9,7 +9,7 @@ from typing import Any, TypeVarTuple
 
 from multiraft.bridge.proxy import Attribute, Awaited, Iterated, Plain, Proxy
 from multiraft.cluster import Cluster
-from multiraft.cluster.table import HostRow
+from multiraft.cluster.model.table import HostRow
 from multiraft.config import HostConfig
 from multiraft.groups.group import Group
 from multiraft.host.host import Host

@@ -1,6 +1,6 @@
 """Hosts that join by naming any other, and find every key from everywhere.
 
-`table` and `moves` decide, and do no I/O; `router` and `reconciler` act. Public names are imported when one
+`model` and `planning` decide, and do no I/O; `routing` and `control` act. Public names are imported when one
 of them is asked for, as in `multiraft`: the command line knows a module here, and none of the engine.
 """
 
@@ -24,11 +24,11 @@ __all__ = [
 _MODULES = {
     "BootstrapState": "bootstrap.state",
     "Dismissed": "bootstrap.dismissal",
-    "FIRST_GROUP": "partition",
-    "GROUPS_MAX": "partition",
-    "NoSuchRange": "provisioning",
-    "Ranges": "partition",
-    "Site": "site",
+    "FIRST_GROUP": "model.partition",
+    "GROUPS_MAX": "model.partition",
+    "NoSuchRange": "control.provisioning",
+    "Ranges": "model.partition",
+    "Site": "model.site",
 }
 
 if TYPE_CHECKING:
@@ -37,13 +37,13 @@ if TYPE_CHECKING:
     from multiraft.cluster.bootstrap.peers import PeersConfig as PeersConfig
     from multiraft.cluster.bootstrap.state import BootstrapState as BootstrapState
     from multiraft.cluster.cluster import Cluster as Cluster
-    from multiraft.cluster.config import ClusterConfig as ClusterConfig
+    from multiraft.cluster.model.config import ClusterConfig as ClusterConfig
+    from multiraft.cluster.model.partition import FIRST_GROUP as FIRST_GROUP
+    from multiraft.cluster.model.partition import GROUPS_MAX as GROUPS_MAX
+    from multiraft.cluster.model.partition import Ranges as Ranges
+    from multiraft.cluster.model.site import Site as Site
     from multiraft.cluster.open import open_cluster as open_cluster
     from multiraft.cluster.open import open_node as open_node
-    from multiraft.cluster.partition import FIRST_GROUP as FIRST_GROUP
-    from multiraft.cluster.partition import GROUPS_MAX as GROUPS_MAX
-    from multiraft.cluster.partition import Ranges as Ranges
-    from multiraft.cluster.site import Site as Site
     from multiraft.errors import NoSuchRange as NoSuchRange
 else:
 

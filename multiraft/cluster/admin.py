@@ -26,9 +26,9 @@ from multiraft.admin.status import described_keys
 from multiraft.admin.web import HttpApp
 from multiraft.backup import CLIENT_CALL
 from multiraft.cluster import by_hand
+from multiraft.cluster.model.table import HostState
+from multiraft.cluster.planning.status import OUTDATED, UNLED
 from multiraft.cluster.range_list import HOT, PAGE_MAX
-from multiraft.cluster.status import OUTDATED, UNLED
-from multiraft.cluster.table import HostState
 from multiraft.errors import HostUnreachable, MultiraftError
 from multiraft.threads import run_in_thread
 

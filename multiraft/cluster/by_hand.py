@@ -7,9 +7,9 @@ from typing import Final
 
 import trio
 
-from multiraft.cluster.reconciler import propose
+from multiraft.cluster.control.reconciler import propose
+from multiraft.cluster.model.table import GroupRow
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.table import GroupRow
 from multiraft.errors import MembershipRejected
 from multiraft.types import GroupId
 

@@ -13,20 +13,20 @@ from multiraft import cbor
 from multiraft.cluster.bootstrap.homes import Home
 from multiraft.cluster.bootstrap.identity import PROGRAM
 from multiraft.cluster.bootstrap.join import DirectoryRequest, Joining
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.overseer import COPIES, Overseer, Overview
+from multiraft.cluster.control.overseer import COPIES, Overseer, Overview
+from multiraft.cluster.control.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, propose
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import key_range, present, stamp
+from multiraft.cluster.model.settings import PROTOCOLS, Settings
+from multiraft.cluster.model.table import HostRow, HostState
+from multiraft.cluster.planning.status import ClusterStatus, incomplete_ranges
 from multiraft.cluster.range_list import RangeList
-from multiraft.cluster.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, propose
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.verbs import PROGRAM_VERBS, READING, VERBS, propose_in_order, propose_once
 from multiraft.cluster.routing.wire import plain
-from multiraft.cluster.settings import PROTOCOLS, Settings
-from multiraft.cluster.splitter import Splitter
-from multiraft.cluster.standing import key_range, present, stamp
-from multiraft.cluster.status import ClusterStatus, incomplete_ranges
-from multiraft.cluster.table import HostRow, HostState
+from multiraft.cluster.sizing.splitter import Splitter
+from multiraft.cluster.sizing.uniter import Uniter
 from multiraft.cluster.tailing import ENTRIES, RangeEntries, Tailing
-from multiraft.cluster.uniter import Uniter
 from multiraft.config import dialable
 from multiraft.errors import (
     HostClosed,

@@ -12,8 +12,8 @@ from multiraft.cluster.bootstrap.node import Node
 from multiraft.cluster.bootstrap.peers import PeersConfig
 from multiraft.cluster.cluster import Cluster as Cluster
 from multiraft.cluster.cluster import Part as Part
-from multiraft.cluster.config import ClusterConfig
-from multiraft.cluster.machines import guarded, machines_of
+from multiraft.cluster.machine.machines import guarded, machines_of
+from multiraft.cluster.model.config import ClusterConfig
 from multiraft.errors import (
     ConfigError,
 )

@@ -10,9 +10,9 @@ import cbor2
 import trio
 
 from multiraft import cbor
+from multiraft.cluster.machine.standing import present
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.splitter import Splitter
-from multiraft.cluster.standing import present
+from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.errors import MultiraftError
 from multiraft.threads import run_in_thread
 from multiraft.types import GroupId, KeyRange

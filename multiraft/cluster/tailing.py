@@ -11,11 +11,11 @@ from typing import Any, Final, NamedTuple
 import attrs
 import trio
 
-from multiraft.cluster.machines import DIRECTORY, NOT_MINE
-from multiraft.cluster.pages import read_page
+from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE
+from multiraft.cluster.machine.pages import read_page
+from multiraft.cluster.machine.standing import key_range, present
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import is_stranded
-from multiraft.cluster.standing import key_range, present
 from multiraft.errors import EntriesCompacted, HostClosed, MembershipRejected, NoLeader, RangeChanged
 from multiraft.groups.group import Group
 from multiraft.groups.tail import EntryReader, Tail

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from multiraft.cluster.receipts import KeyedEntry, Token, digest_of
+from multiraft.cluster.machine.receipts import KeyedEntry, Token, digest_of
 from multiraft.interfaces import StateMachine
 from multiraft.types import Entry, KeyRange
 

@@ -11,8 +11,8 @@ from typing import Any
 import attrs
 
 from multiraft.cli.main import main
+from multiraft.cluster.model.table import GroupRow, Table
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.table import GroupRow, Table
 from multiraft.types import KeyRange
 
 MIDDLE = b"\x80"

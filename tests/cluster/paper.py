@@ -6,10 +6,10 @@ import random
 from collections import Counter
 from typing import Any
 
-from multiraft.cluster.layout import GroupView, HostView
-from multiraft.cluster.planner import FOLLOWS, Plan, plan
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import HostState
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import HostState
+from multiraft.cluster.planning.layout import GroupView, HostView
+from multiraft.cluster.planning.planner import FOLLOWS, Plan, plan
 
 SOON = 200
 """Rounds within which a copy that comes back to a host counts as moved in vain."""

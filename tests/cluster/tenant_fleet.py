@@ -7,7 +7,7 @@ import cbor2
 import trio
 
 from multiraft import HostConfig, StateMachine
-from multiraft.cluster.machines import guarded, machines_of
+from multiraft.cluster.machine.machines import guarded, machines_of
 from multiraft.testing.simulator.node import NodeProcess
 from multiraft.testing.simulator.process import DATA_DIR
 from tests.ranges.hosts import until

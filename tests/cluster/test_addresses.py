@@ -11,9 +11,9 @@ import trio
 
 from multiraft import Role
 from multiraft.cluster import Cluster, ClusterConfig, open_cluster
-from multiraft.cluster.addresses import NOWHERE, correction
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.standing import present
+from multiraft.cluster.control.addresses import NOWHERE, correction
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import present
 from tests.cluster.test_any_key import until, words
 from tests.host.helpers import config
 from tests.kv.hosts import free_addresses

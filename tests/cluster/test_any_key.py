@@ -22,17 +22,18 @@ from multiraft import (
     OutcomeUnknown,
 )
 from multiraft.cli.ports import free_ports
-from multiraft.cluster import Cluster, ClusterConfig, open_cluster, reconciler
+from multiraft.cluster import Cluster, ClusterConfig, open_cluster
 from multiraft.cluster.admin import described
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.moves import voters_for
-from multiraft.cluster.news import News
-from multiraft.cluster.reconciler import AGAIN_S, ANSWER_S, Reconciler
+from multiraft.cluster.control import reconciler
+from multiraft.cluster.control.reconciler import AGAIN_S, ANSWER_S, Reconciler
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import stand
+from multiraft.cluster.model.moves import voters_for
+from multiraft.cluster.model.news import News
+from multiraft.cluster.model.site import Site
+from multiraft.cluster.model.table import HostState
+from multiraft.cluster.planning.status import UNLED
 from multiraft.cluster.routing import verbs
-from multiraft.cluster.site import Site
-from multiraft.cluster.standing import stand
-from multiraft.cluster.status import UNLED
-from multiraft.cluster.table import HostState
 from multiraft.host.calls import Later
 from multiraft.interfaces import StateMachine
 from multiraft.raft.confchange import restore as configuration_of

@@ -12,8 +12,8 @@ import trio
 
 from multiraft.cli import main
 from multiraft.cluster import ClusterConfig, by_hand, open_cluster
+from multiraft.cluster.model.table import GroupRow, Table
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.table import GroupRow, Table
 from multiraft.interfaces import StateMachine
 from multiraft.types import Entry, KeyRange, Member
 from tests.cluster.joined import command, processes, until, write

@@ -11,8 +11,8 @@ import trio
 
 from multiraft.cli.ports import free_ports
 from multiraft.cluster import Cluster, ClusterConfig, open_cluster
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.standing import present
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import present
 from multiraft.types import Role
 from tests.cluster.test_any_key import clusters, place, until, words
 from tests.host.helpers import config

@@ -8,7 +8,7 @@ import cbor2
 import pytest
 
 from multiraft import Entry, StateMachine
-from multiraft.cluster.machines import FORMAT, Directory, Guarded, pack
+from multiraft.cluster.machine.machines import FORMAT, Directory, Guarded, pack
 from multiraft.errors import LaterVersion
 from multiraft.types import KeyRange
 

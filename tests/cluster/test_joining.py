@@ -18,7 +18,7 @@ import trio
 from multiraft import Member, open_host
 from multiraft.cli import cluster_commands, main
 from multiraft.cli.ports import free_ports
-from multiraft.cluster.machines import DIRECTORY
+from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import Served, open_kv
 from multiraft.ranges.model.legacy import encode_put

@@ -25,9 +25,9 @@ from multiraft import (
 )
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.bootstrap.identity import FORCED, OTHER
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.standing import TAGS
-from multiraft.cluster.status import UNLED
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import TAGS
+from multiraft.cluster.planning.status import UNLED
 from multiraft.types import Entry, Member, Role
 from tests.cluster.gate import Gated
 from tests.cluster.test_any_key import Words, until, words

@@ -10,16 +10,16 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from multiraft.cluster import overseer
-from multiraft.cluster.addresses import is_unsure
-from multiraft.cluster.machines import DIRECTORY, Directory
-from multiraft.cluster.moves import Step
-from multiraft.cluster.pace import APART_S, BESIDE_LEADERS, HEARD_S, LEAST
-from multiraft.cluster.planner import ON_LEAVING, WHY, Plan
-from multiraft.cluster.presence import Presence, Report
-from multiraft.cluster.reconciler import Reconciler
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import GroupRow, HostState, Table
+from multiraft.cluster.control import overseer
+from multiraft.cluster.control.addresses import is_unsure
+from multiraft.cluster.control.reconciler import Reconciler
+from multiraft.cluster.machine.machines import DIRECTORY, Directory
+from multiraft.cluster.model.moves import Step
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import GroupRow, HostState, Table
+from multiraft.cluster.planning.pace import APART_S, BESIDE_LEADERS, HEARD_S, LEAST
+from multiraft.cluster.planning.planner import ON_LEAVING, WHY, Plan
+from multiraft.cluster.planning.presence import Presence, Report
 from multiraft.host.calls import Later
 from multiraft.types import KeyRange, Member, Role
 

@@ -15,8 +15,8 @@ import redis
 import trio
 
 from multiraft.cli.ports import free_ports
-from multiraft.cluster import reconciler
-from multiraft.cluster.machines import DIRECTORY
+from multiraft.cluster.control import reconciler
+from multiraft.cluster.machine.machines import DIRECTORY
 from tests.cli.helpers import ROOT
 from tests.cluster.joined import Process, command, processes, until, write
 

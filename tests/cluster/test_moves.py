@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from multiraft.cluster.moves import Step, directory_step, next_step
+from multiraft.cluster.model.moves import Step, directory_step, next_step
 from multiraft.types import Member, Role
 
 VOTER, LEARNER = Role.VOTER, Role.LEARNER

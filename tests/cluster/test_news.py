@@ -5,8 +5,8 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from multiraft.cluster.news import UNDER_WAY_S, News
-from multiraft.cluster.table import GroupRow
+from multiraft.cluster.model.news import UNDER_WAY_S, News
+from multiraft.cluster.model.table import GroupRow
 from multiraft.types import KeyRange, Member, Role
 
 A, B, C, D = (Member(number, f"host:{number}") for number in range(1, 5))

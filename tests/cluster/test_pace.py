@@ -8,7 +8,7 @@ from statistics import mean
 
 import pytest
 
-from multiraft.cluster.pace import (
+from multiraft.cluster.planning.pace import (
     AHEAD_S,
     APART_S,
     FIRST,

@@ -8,10 +8,10 @@ import pytest
 import trio
 
 from multiraft import ConfigError, StateMachine
-from multiraft.cluster.machines import guarded, machines_of
-from multiraft.cluster.provisioning import choose_hosts
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import HostState, Table
+from multiraft.cluster.control.provisioning import choose_hosts
+from multiraft.cluster.machine.machines import guarded, machines_of
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import HostState, Table
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.node import NodeProcess
 from multiraft.types import DIRECTORY

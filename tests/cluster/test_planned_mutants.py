@@ -8,7 +8,8 @@ from types import ModuleType
 
 import pytest
 
-from multiraft.cluster import planner, presence, table
+from multiraft.cluster.model import table
+from multiraft.cluster.planning import planner, presence
 from tests.cluster import paper, test_planner, test_presence, test_table
 
 Bug = tuple[str, ModuleType, str, str, Callable[[], None]]

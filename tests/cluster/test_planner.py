@@ -7,12 +7,12 @@ from collections import Counter
 
 import pytest
 
-from multiraft.cluster.layout import GroupView, HostView, by_average, crowding, least_crowding
-from multiraft.cluster.loads import SMOOTH
-from multiraft.cluster.planner import LOAD_LEAST, plan
-from multiraft.cluster.presence import report_s
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import HostState
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import HostState
+from multiraft.cluster.planning.layout import GroupView, HostView, by_average, crowding, least_crowding
+from multiraft.cluster.planning.planner import LOAD_LEAST, plan
+from multiraft.cluster.planning.presence import report_s
+from multiraft.cluster.sizing.loads import SMOOTH
 from multiraft.errors import ConfigError
 from tests.cluster.paper import Paper, machines, settled
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from multiraft.cluster.layout import DRAINING, GONE, GroupView, HostView
-from multiraft.cluster.planner import plan
-from multiraft.cluster.presence import Burden
-from multiraft.cluster.settings import Settings
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.planning.layout import DRAINING, GONE, GroupView, HostView
+from multiraft.cluster.planning.planner import plan
+from multiraft.cluster.planning.presence import Burden
 from tests.cluster.paper import machines, settled
 
 

@@ -7,13 +7,13 @@ from collections.abc import Mapping
 import attrs
 import pytest
 
-from multiraft.cluster.layout import GroupView
-from multiraft.cluster.planner import plan
-from multiraft.cluster.presence import CLOSING, STARTING, Presence, Report, report_s
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import GroupRow, HostRow, HostState, Table
-from multiraft.cluster.views import host_views, small_neighbours
-from multiraft.cluster.writers import Writing
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import GroupRow, HostRow, HostState, Table
+from multiraft.cluster.planning.layout import GroupView
+from multiraft.cluster.planning.planner import plan
+from multiraft.cluster.planning.presence import CLOSING, STARTING, Presence, Report, report_s
+from multiraft.cluster.planning.views import host_views, small_neighbours
+from multiraft.cluster.planning.writers import Writing
 from multiraft.types import KeyRange
 
 SETTINGS = Settings(gone_after_s=60, ready_after_s=10)

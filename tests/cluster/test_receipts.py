@@ -7,9 +7,9 @@ import pytest
 
 from multiraft import ConfigError, Entry, HostConfig, KeyRange, Member
 from multiraft.cluster import ClusterConfig
-from multiraft.cluster.allocation import Allocation
-from multiraft.cluster.machines import Guarded, pack
-from multiraft.cluster.table import GroupRow, Refusal, Table
+from multiraft.cluster.machine.machines import Guarded, pack
+from multiraft.cluster.model.allocation import Allocation
+from multiraft.cluster.model.table import GroupRow, Refusal, Table
 from multiraft.groups.members import Change, Membership
 from tests.cluster.tenant_fleet import Lists
 

@@ -11,7 +11,7 @@ import trio
 
 from multiraft import ClusterMismatch, MembershipRejected
 from multiraft.cluster import ClusterConfig, open_cluster
-from multiraft.cluster.machines import FORMAT, Directory
+from multiraft.cluster.machine.machines import FORMAT, Directory
 from multiraft.cluster.routing.routes import CALL
 from multiraft.cluster.routing.wire import decode, plain
 from multiraft.errors import ConfigError, MultiraftError

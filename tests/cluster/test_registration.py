@@ -11,8 +11,8 @@ import trio
 from multiraft import HostConfig
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.bootstrap.registration import MOVES_PROTOCOL, put_host
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.reconciler import propose
+from multiraft.cluster.control.reconciler import propose
+from multiraft.cluster.machine.machines import DIRECTORY
 from tests.api.programs import Ledger
 from tests.cluster.test_any_key import until, words
 from tests.kv.hosts import free_addresses

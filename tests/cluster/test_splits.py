@@ -15,10 +15,11 @@ from structlog.testing import capture_logs
 
 from multiraft import Entry, Group, KeyRange, MembersChanged, MembershipRejected, StateMachine
 from multiraft.cluster import Cluster as ProgramCluster
-from multiraft.cluster import ClusterConfig, open_cluster, splitter
-from multiraft.cluster.machines import Guarded
-from multiraft.cluster.standing import leads, present
-from multiraft.cluster.table import GroupRow
+from multiraft.cluster import ClusterConfig, open_cluster
+from multiraft.cluster.machine.machines import Guarded
+from multiraft.cluster.machine.standing import leads, present
+from multiraft.cluster.model.table import GroupRow
+from multiraft.cluster.sizing import splitter
 from multiraft.groups.unions import NOT_TAKEN_IN
 from multiraft.host.calls import Later
 from tests.cluster.gate import Gated

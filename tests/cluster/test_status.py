@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
-from multiraft.cluster.layout import HostView
-from multiraft.cluster.planner import plan
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.status import Judged, alike, status_of
-from multiraft.cluster.table import GroupRow, HostState, Table
-from multiraft.cluster.views import Views
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import GroupRow, HostState, Table
+from multiraft.cluster.planning.layout import HostView
+from multiraft.cluster.planning.planner import plan
+from multiraft.cluster.planning.status import Judged, alike, status_of
+from multiraft.cluster.planning.views import Views
 from multiraft.types import KeyRange, Member, Role
 
 

@@ -6,10 +6,10 @@ import attrs
 import cbor2
 import pytest
 
-from multiraft.cluster.machines import FORMAT, Directory
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.status import status_of
-from multiraft.cluster.table import GroupRow, HostState, Refusal, Table, first_rows
+from multiraft.cluster.machine.machines import FORMAT, Directory
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import GroupRow, HostState, Refusal, Table, first_rows
+from multiraft.cluster.planning.status import status_of
 from multiraft.types import Entry, KeyRange, Member, Role
 
 

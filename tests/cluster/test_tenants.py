@@ -21,8 +21,9 @@ from multiraft import (
     RangeChanged,
     StateMachineFailed,
 )
-from multiraft.cluster import provisioning, tailing
-from multiraft.cluster.machines import pack
+from multiraft.cluster import tailing
+from multiraft.cluster.control import provisioning
+from multiraft.cluster.machine.machines import pack
 from multiraft.cluster.routing.routes import CALL
 from multiraft.groups.group import Group
 from multiraft.membership.merges import Merges

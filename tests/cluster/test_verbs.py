@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from multiraft.cluster.machines import NOT_MINE, guarded, pack
+from multiraft.cluster.machine.machines import NOT_MINE, guarded, pack
 from multiraft.cluster.routing.verbs import PROGRAM_VERBS
 from multiraft.errors import GroupMerged, GroupNotFound, MultiraftError, OutcomeUnknown
 from multiraft.groups.proposals import RUN_BYTES_MAX

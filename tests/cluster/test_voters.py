@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from multiraft.cluster.table import Table
-from multiraft.cluster.voters import next_change
+from multiraft.cluster.control.voters import next_change
+from multiraft.cluster.model.table import Table
 from multiraft.types import Member, Role
 
 

@@ -5,11 +5,11 @@ from collections import Counter
 import pytest
 import trio
 
-from multiraft.cluster.layout import GroupView, HostView
-from multiraft.cluster.planner import plan
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.standing import hand_over, leads
-from multiraft.cluster.writers import BACKOFF_S, IDLE_S, Writers, Writing
+from multiraft.cluster.machine.standing import hand_over, leads
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.planning.layout import GroupView, HostView
+from multiraft.cluster.planning.planner import plan
+from multiraft.cluster.planning.writers import BACKOFF_S, IDLE_S, Writers, Writing
 from tests.ranges.simulated_cluster import outcome_of, simulated
 
 
@@ -83,7 +83,7 @@ async def test_leaders_go_to_the_writer_except_one_placed_by_hand_and_return_lat
                     await writer.server.put(key, b"")
                 await trio.sleep(0.3)
 
-    monkeypatch.setattr("multiraft.cluster.writers.HOST_RATE_MIN", 5)
+    monkeypatch.setattr("multiraft.cluster.planning.writers.HOST_RATE_MIN", 5)
     keys = [b"a", b"b", b"c", b"d"]
     _, writer, other = hosts = await fleet.start(3, tuple(keys[1:]))
     await writer.node.configure(copies=3, paused=False)

@@ -13,9 +13,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from multiraft.cluster import overseer
-from multiraft.cluster.layout import HostView
-from multiraft.cluster.planner import Plan
+from multiraft.cluster.control import overseer
+from multiraft.cluster.planning.layout import HostView
+from multiraft.cluster.planning.planner import Plan
 from multiraft.types import GroupId
 
 NOWHERE = 99

@@ -19,7 +19,7 @@ import trio.testing
 
 from multiraft import ConfigError, Host
 from multiraft.cluster.bootstrap.legacy import begun_with, tell_keys
-from multiraft.cluster.standing import key_range
+from multiraft.cluster.machine.standing import key_range
 from multiraft.kv.config import KvTable, members_of
 from multiraft.kv.ranges import Ranges, encode_key
 from multiraft.kv.serve import open_kv

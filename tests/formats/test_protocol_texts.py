@@ -2,8 +2,8 @@
 
 import pytest
 
-from multiraft.cluster import presence
 from multiraft.cluster.bootstrap import join
+from multiraft.cluster.planning import presence
 from multiraft.groups import halves, members, proposals, unions
 from multiraft.transport import handshake
 

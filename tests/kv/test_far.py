@@ -15,7 +15,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from multiraft.cli.redis_door import RedisDoor
-from multiraft.cluster.news import News
+from multiraft.cluster.model.news import News
 from multiraft.cluster.routing import router
 from multiraft.errors import MembershipRejected, OutcomeUnknown
 from multiraft.groups.group import Group

@@ -8,7 +8,7 @@ from typing import Any
 
 from multiraft.cluster.bootstrap.directory import DirectoryFounding
 from multiraft.cluster.bootstrap.join import DirectoryRequest
-from multiraft.cluster.site import Site
+from multiraft.cluster.model.site import Site
 from multiraft.kv.ranges import Ranges
 from multiraft.ranges import StoreState
 from multiraft.ranges.model.legacy import encode_found

@@ -15,8 +15,8 @@ from structlog.testing import capture_logs
 from multiraft import Member, Role
 from multiraft.cluster.bootstrap.directory import DirectoryFounding
 from multiraft.cluster.bootstrap.homes import STRANGE
-from multiraft.cluster.machines import DIRECTORY, Directory
-from multiraft.cluster.reconciler import Reconciler
+from multiraft.cluster.control.reconciler import Reconciler
+from multiraft.cluster.machine.machines import DIRECTORY, Directory
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.calls import Later
 from multiraft.kv.config import RedisPort, members_of

@@ -11,9 +11,9 @@ import pytest
 import trio
 
 from multiraft import cluster
-from multiraft.cluster import splitter
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.splitter import Splitter
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.sizing import splitter
+from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.kv.ranges import Ranges
 from tests.kv.hosts import open_one, wait_ready
 

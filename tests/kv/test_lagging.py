@@ -13,9 +13,9 @@ import httpx
 import pytest
 import trio
 
+from multiraft.cluster.machine.standing import leads
 from multiraft.cluster.routing import router
 from multiraft.cluster.routing.wire import Elsewhere, decode
-from multiraft.cluster.standing import leads
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import Served
 from multiraft.messages import Envelope, Hello, Lane, MessageType, has_entries

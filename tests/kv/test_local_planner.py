@@ -7,8 +7,9 @@ import attrs
 import pytest
 import trio
 
-from multiraft.cluster import local_planner, writers
-from multiraft.cluster.standing import hand_over, leads, may_ask_to_lead, usual_leader
+from multiraft.cluster.control import local_planner
+from multiraft.cluster.machine.standing import hand_over, leads, may_ask_to_lead, usual_leader
+from multiraft.cluster.planning import writers
 from multiraft.kv.config import members_of
 from tests.host.helpers import until
 from tests.kv.hosts import catch_up, open_one, three_hosts, wait_ready

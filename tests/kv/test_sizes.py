@@ -14,14 +14,14 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from multiraft.cluster import splitter
-from multiraft.cluster.machines import Divisible
+from multiraft.cluster.machine.machines import Divisible
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import Table
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.sizes import GROWN_ENTRIES, Sizes, halving
-from multiraft.cluster.splitter import Splitter
-from multiraft.cluster.table import Table
-from multiraft.cluster.uniter import Small
+from multiraft.cluster.sizing import splitter
+from multiraft.cluster.sizing.sizes import GROWN_ENTRIES, Sizes, halving
+from multiraft.cluster.sizing.splitter import Splitter
+from multiraft.cluster.sizing.uniter import Small
 from multiraft.groups.group import Group
 from multiraft.kv.ranges import Ranges
 from multiraft.ranges import KEY_BYTES_MAX
@@ -124,7 +124,7 @@ async def test_a_group_is_small_again_when_its_heavy_keys_are_gone(
         await group.propose(encode_multi([(b"z1", None), (b"z2", None)]))
         sizes.wrote(1, GROWN_ENTRIES)
         await sizes.look(LIMIT)
-        monkeypatch.setattr("multiraft.cluster.sizes.MEASURED_S", 0.0)
+        monkeypatch.setattr("multiraft.cluster.sizing.sizes.MEASURED_S", 0.0)
         machine = group.machine
         assert isinstance(machine, Divisible)
         await until(lambda: sum(size for each in machine.weigh(1) for _, size in each.marks) < LIMIT // 4)

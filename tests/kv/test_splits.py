@@ -16,10 +16,10 @@ import pytest
 import trio
 
 from multiraft.cli.redis_door import RedisDoor
-from multiraft.cluster import splitter, uniter
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.splitter import Splitter
-from multiraft.cluster.standing import key_range
+from multiraft.cluster.machine.standing import key_range
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.sizing import splitter, uniter
+from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.host.host import Host

@@ -13,7 +13,7 @@ from zlib import crc32
 
 import cbor2
 
-from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.ranges import Abort, Refused, function
 from multiraft.ranges.open import RangeMachines, by_name, open_directory
 from multiraft.ranges.state.rows import KEY_AT, NUMBER, key_of_field

@@ -5,8 +5,8 @@ import pytest
 import trio
 
 from multiraft import MembershipRejected, Role
-from multiraft.cluster.checks import is_due
-from multiraft.cluster.standing import present
+from multiraft.cluster.control.checks import is_due
+from multiraft.cluster.machine.standing import present
 from multiraft.ranges import function
 from multiraft.ranges.state.rows import NUMBER, pending_rows
 from multiraft.storage.snapshots import read_chunks

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from multiraft import MultiraftError, OutcomeUnknown, StateMachine, errors
-from multiraft.cluster.machines import NOT_MINE, guarded, machines_of
+from multiraft.cluster.machine.machines import NOT_MINE, guarded, machines_of
 from multiraft.cluster.routing import verbs
 from multiraft.cluster.routing.batching import Order
 from multiraft.cluster.routing.wire import Elsewhere

@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 import trio
 
-from multiraft.cluster import splitter
+from multiraft.cluster.sizing import splitter
 from tests.ranges.hosts import one_host
 
 pytestmark = pytest.mark.slow

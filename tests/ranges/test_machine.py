@@ -6,7 +6,7 @@ from pathlib import Path
 import cbor2
 import pytest
 
-from multiraft.cluster.table import Table
+from multiraft.cluster.model.table import Table
 from multiraft.ranges.feeds import cursors
 from multiraft.ranges.feeds.pages import PageReader, find_problem
 from multiraft.ranges.machine.machine import RangeMachines

@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from multiraft import MultiraftError, NoLeader, OutcomeUnknown
+from multiraft.cluster.machine.standing import leads
 from multiraft.cluster.routing.range_map import Range
-from multiraft.cluster.standing import leads
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.ranges import Seen, UnknownFunction, WatchConflict, function

@@ -6,7 +6,7 @@ from itertools import count
 import cbor2
 import pytest
 
-from multiraft.cluster import receipts
+from multiraft.cluster.machine import receipts
 from multiraft.ranges import Refused, function
 from multiraft.ranges.machine import idempotency
 from multiraft.ranges.model import commands as c

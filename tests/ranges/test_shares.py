@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.ranges.machine.machine import RangeMachine, RangeMachines
 from multiraft.ranges.model.outcomes import MOVED, Rejected
 from multiraft.ranges.model.values import dumps

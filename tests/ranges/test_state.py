@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.errors import SnapshotInvalid, StorageFailed
 from multiraft.interfaces import Machines
 from multiraft.ranges.legacy.claims import _record

@@ -14,11 +14,11 @@ from typing import Final
 import pytest
 import trio
 
-from multiraft.cluster import reconciler
-from multiraft.cluster.machines import DIRECTORY, Directory
-from multiraft.cluster.moves import VOTERS_MAX, voters_for
+from multiraft.cluster.control import reconciler
+from multiraft.cluster.machine.machines import DIRECTORY, Directory
+from multiraft.cluster.model.moves import VOTERS_MAX, voters_for
+from multiraft.cluster.model.table import GroupRow, Table
 from multiraft.cluster.routing import verbs
-from multiraft.cluster.table import GroupRow, Table
 from multiraft.errors import MultiraftError
 from multiraft.groups.members import Membership
 from multiraft.testing.simulator.network import FleetNetwork
@@ -319,7 +319,7 @@ def run_fleet(fleet: Fleet, lines: int = 60) -> Outcome:
             patch = stack.enter_context(pytest.MonkeyPatch.context())
             stack.enter_context(without_real_resources())
             stack.enter_context(nothing_unexpected())
-            patch.setattr("multiraft.cluster.voters.SILENT_S", 5.0)
+            patch.setattr("multiraft.cluster.control.voters.SILENT_S", 5.0)
             patch.setattr(reconciler, "PIECE_GROUPS", 2)  # these hosts have few
             if seed % 2:  # what a host knows of keys may be old; then those behind the log are asked
                 patch.setattr(verbs, "_is_elsewhere", lambda *_: False)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import trio
 
-from multiraft.cluster import reconciler
+from multiraft.cluster.control import reconciler
 from multiraft.testing.simulator.node import HERE
 from multiraft.testing.simulator.world import between
 from multiraft.types import Role

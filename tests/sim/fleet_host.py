@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
 
-from multiraft.cluster.machines import guarded, machines_of
+from multiraft.cluster.machine.machines import guarded, machines_of
 from multiraft.groups.members import Membership
 from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.groups.proposals import Waiter

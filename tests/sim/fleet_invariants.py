@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from multiraft.cluster.machines import DIRECTORY, Directory
+from multiraft.cluster.machine.machines import DIRECTORY, Directory
 from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Verb
 from multiraft.messages import ConfChange, Run

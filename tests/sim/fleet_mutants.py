@@ -9,13 +9,16 @@ from typing import Any
 import attrs
 import cbor2
 
-from multiraft.cluster import moves, planner, reconciler, standing
 from multiraft.cluster.bootstrap.homes import Home
-from multiraft.cluster.machines import Guarded
-from multiraft.cluster.reconciler import Reconciler
+from multiraft.cluster.control import reconciler
+from multiraft.cluster.control.reconciler import Reconciler
+from multiraft.cluster.machine import standing
+from multiraft.cluster.machine.machines import Guarded
+from multiraft.cluster.machine.standing import is_member, leads, stamp
+from multiraft.cluster.model import moves
+from multiraft.cluster.model.table import GroupRow, Table
+from multiraft.cluster.planning import planner
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.standing import is_member, leads, stamp
-from multiraft.cluster.table import GroupRow, Table
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
 from multiraft.groups.members import Membership

@@ -12,10 +12,10 @@ from typing import Any
 import attrs
 import trio
 
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.standing import is_member, version_for_good
-from multiraft.cluster.table import HostState
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import is_member, version_for_good
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import HostState
 from multiraft.testing.simulator.world import Violation
 from multiraft.types import GroupId, Role
 from tests.sim.cluster import Outcome

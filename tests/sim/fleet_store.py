@@ -11,7 +11,7 @@ import attrs
 import pytest
 import trio
 
-from multiraft.cluster.standing import key_range
+from multiraft.cluster.machine.standing import key_range
 from multiraft.errors import MultiraftError
 from multiraft.kv.redis.server import Server
 from multiraft.kv.types import FUNCTIONS

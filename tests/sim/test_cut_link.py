@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 import trio
 
-from multiraft.cluster.standing import leads
+from multiraft.cluster.machine.standing import leads
 from multiraft.ranges.model.commands import WRITE
 from tests.sim.database_clients import add
 from tests.sim.database_stage import play

@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from multiraft.cluster import voters
-from multiraft.cluster.machines import DIRECTORY
+from multiraft.cluster.control import voters
+from multiraft.cluster.machine.machines import DIRECTORY
 from tests.sim.fleet import run_fleet
 from tests.sim.fleet_scenes import FleetStage
 

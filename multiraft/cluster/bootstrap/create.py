@@ -10,9 +10,9 @@ from typing import Final
 import trio
 
 from multiraft.backup import groups_in
-from multiraft.cluster.config import ClusterConfig
-from multiraft.cluster.partition import Ranges
-from multiraft.cluster.standing import key_range
+from multiraft.cluster.machine.standing import key_range
+from multiraft.cluster.model.config import ClusterConfig
+from multiraft.cluster.model.partition import Ranges
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.host.host import Host
 from multiraft.host.saved import overlapping, why_incomplete

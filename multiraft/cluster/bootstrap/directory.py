@@ -25,11 +25,11 @@ from multiraft.cluster.bootstrap.join import DirectoryRequest
 from multiraft.cluster.bootstrap.registration import was_given_up
 from multiraft.cluster.bootstrap.state import FOUNDED, MEMBERS, SAID_IN, BootstrapState, number_in
 from multiraft.cluster.cluster import Cluster
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.partition import FIRST_GROUP
-from multiraft.cluster.reconciler import propose
-from multiraft.cluster.site import Site
-from multiraft.cluster.standing import is_blank, is_member, present
+from multiraft.cluster.control.reconciler import propose
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import is_blank, is_member, present
+from multiraft.cluster.model.partition import FIRST_GROUP
+from multiraft.cluster.model.site import Site
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.host.host import Host

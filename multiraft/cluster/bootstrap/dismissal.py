@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from multiraft.cluster.machines import DIRECTORY
+from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.errors import ConfigError
 from multiraft.host.host import Host
 from multiraft.logs import get_logger

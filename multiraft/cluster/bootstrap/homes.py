@@ -21,7 +21,7 @@ import trio
 from multiraft import cbor
 from multiraft.cluster.bootstrap.identity import cluster_of, shares
 from multiraft.cluster.bootstrap.state import BootstrapState
-from multiraft.cluster.machines import DIRECTORY
+from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.host.host import Host

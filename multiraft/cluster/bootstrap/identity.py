@@ -13,8 +13,8 @@ import cbor2
 import trio
 
 from multiraft import cbor
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.standing import is_blank, own_groups
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import is_blank, own_groups
 from multiraft.errors import ClusterMismatch, HostClosed, HostUnreachable, MultiraftError
 from multiraft.host.calls import Later
 from multiraft.host.host import Host

@@ -10,15 +10,15 @@ import cbor2
 import trio
 
 from multiraft import cbor
-from multiraft.cluster.addresses import awaits_folder, awaits_lists
 from multiraft.cluster.bootstrap.homes import STRANGE, Home, belongs
 from multiraft.cluster.bootstrap.identity import check_alike, tell_which
 from multiraft.cluster.bootstrap.registration import answer_hosts, put_host
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.reconciler import Reconciler
+from multiraft.cluster.control.addresses import awaits_folder, awaits_lists
+from multiraft.cluster.control.reconciler import Reconciler
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import is_blank, own_groups, present
+from multiraft.cluster.model.site import Site
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.site import Site
-from multiraft.cluster.standing import is_blank, own_groups, present
 from multiraft.errors import (
     ConfigError,
     HostClosed,

@@ -12,8 +12,8 @@ from typing import Final
 import trio
 
 from multiraft.cluster.bootstrap.state import BootstrapState
-from multiraft.cluster.partition import FIRST_GROUP, GROUPS_MAX, Ranges
-from multiraft.cluster.standing import committed, is_member, key_range
+from multiraft.cluster.machine.standing import committed, is_member, key_range
+from multiraft.cluster.model.partition import FIRST_GROUP, GROUPS_MAX, Ranges
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.host.host import Host

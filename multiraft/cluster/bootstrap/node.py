@@ -17,9 +17,9 @@ from multiraft.cluster.bootstrap.join import DirectoryRequest
 from multiraft.cluster.bootstrap.peers import Peers, PeersConfig
 from multiraft.cluster.bootstrap.registration import meet_moved, register
 from multiraft.cluster.cluster import Cluster
-from multiraft.cluster.config import ClusterConfig
-from multiraft.cluster.partition import FIRST_GROUP
-from multiraft.cluster.standing import is_blank, key_range
+from multiraft.cluster.machine.standing import is_blank, key_range
+from multiraft.cluster.model.config import ClusterConfig
+from multiraft.cluster.model.partition import FIRST_GROUP
 from multiraft.errors import (
     ConfigError,
     NoLeader,

@@ -22,9 +22,9 @@ from multiraft.cluster.bootstrap.directory import DirectoryFounding, say_address
 from multiraft.cluster.bootstrap.legacy import begun_with, claimed, keyless, tell_keys
 from multiraft.cluster.bootstrap.state import BootstrapState
 from multiraft.cluster.cluster import Cluster
-from multiraft.cluster.partition import FIRST_GROUP, Ranges
-from multiraft.cluster.site import Site
-from multiraft.cluster.standing import is_member, key_range
+from multiraft.cluster.machine.standing import is_member, key_range
+from multiraft.cluster.model.partition import FIRST_GROUP, Ranges
+from multiraft.cluster.model.site import Site
 from multiraft.config import HostConfig
 from multiraft.counts import count
 from multiraft.errors import ConfigError, HostClosed, MemberForgotten, MultiraftError

@@ -12,10 +12,10 @@ import trio
 
 from multiraft import cbor
 from multiraft.cluster.bootstrap.identity import CALL
-from multiraft.cluster.machines import DIRECTORY, MOVE
-from multiraft.cluster.reconciler import ANSWER_S, Reconciler, propose
+from multiraft.cluster.control.reconciler import ANSWER_S, Reconciler, propose
+from multiraft.cluster.machine.machines import DIRECTORY, MOVE
+from multiraft.cluster.model.site import Site
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.site import Site
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.host.host import Host
 from multiraft.logs import get_logger

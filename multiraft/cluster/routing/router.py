@@ -15,7 +15,10 @@ from typing import Any, Final
 import cbor2
 import trio
 
-from multiraft.cluster.machines import DIRECTORY, NOT_MINE
+from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE
+from multiraft.cluster.machine.standing import TAGS, is_member, present
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import GroupRow
 from multiraft.cluster.routing.range_map import UNKNOWN, Range
 from multiraft.cluster.routing.routes import BARRIER, CALL, WAYS_MAX, Routes, is_stranded
 from multiraft.cluster.routing.wire import (
@@ -26,9 +29,6 @@ from multiraft.cluster.routing.wire import (
     is_elsewhere,
     plain,
 )
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.standing import TAGS, is_member, present
-from multiraft.cluster.table import GroupRow
 from multiraft.errors import (
     ClusterMismatch,
     GroupMerged,

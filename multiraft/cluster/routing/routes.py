@@ -7,7 +7,9 @@ from typing import Any, Final, cast
 
 import cbor2
 
-from multiraft.cluster.machines import DIRECTORY, NOT_MINE, Directory
+from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE, Directory
+from multiraft.cluster.machine.standing import is_blank, is_member, present, stamp
+from multiraft.cluster.model.table import GroupRow, Table
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.cluster.routing.wire import (
@@ -18,8 +20,6 @@ from multiraft.cluster.routing.wire import (
     encode_value,
     is_elsewhere,
 )
-from multiraft.cluster.standing import is_blank, is_member, present, stamp
-from multiraft.cluster.table import GroupRow, Table
 from multiraft.errors import (
     ClusterMismatch,
     HostUnreachable,

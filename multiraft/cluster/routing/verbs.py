@@ -10,12 +10,19 @@ from uuid import UUID
 import cbor2
 import trio
 
-from multiraft.cluster.machines import DIRECTORY, FORMAT_KEYED, KEYED_PROTOCOL, NOT_MINE, Guarded, pack
-from multiraft.cluster.receipts import Stored, Token, digest_of, would_lose_receipts
+from multiraft.cluster.machine.machines import (
+    DIRECTORY,
+    FORMAT_KEYED,
+    KEYED_PROTOCOL,
+    NOT_MINE,
+    Guarded,
+    pack,
+)
+from multiraft.cluster.machine.receipts import Stored, Token, digest_of, would_lose_receipts
+from multiraft.cluster.machine.standing import key_range, stamp
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER, Verb
 from multiraft.cluster.routing.wire import is_elsewhere
-from multiraft.cluster.standing import key_range, stamp
 from multiraft.errors import MembershipRejected, MultiraftError, OutcomeUnknown, ProposalDropped
 from multiraft.groups.group import Group
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 import cbor2
 
 from multiraft import native
-from multiraft.cluster.table import GroupRow
+from multiraft.cluster.model.table import GroupRow
 from multiraft.errors import (
     GroupFailed,
     GroupNotFound,

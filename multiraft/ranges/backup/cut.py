@@ -19,10 +19,10 @@ import trio
 
 from multiraft import cbor
 from multiraft.backup import CLIENT_CALL
+from multiraft.cluster.machine.standing import is_member, key_range, present
+from multiraft.cluster.model.table import HostState
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER
-from multiraft.cluster.standing import is_member, key_range, present
-from multiraft.cluster.table import HostState
 from multiraft.errors import MultiraftError, NoLeader
 from multiraft.ranges.backup.protocol import (
     CALL,

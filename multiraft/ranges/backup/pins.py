@@ -13,7 +13,7 @@ import cbor2
 import trio
 
 from multiraft import cbor
-from multiraft.cluster.standing import key_range, leads
+from multiraft.cluster.machine.standing import key_range, leads
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.ranges.backup.pages import BaseMarks, read_page

@@ -7,7 +7,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
-from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.cluster.routing.wire import is_elsewhere
 from multiraft.errors import GroupMerged, MultiraftError, OutcomeUnknown, ProposalTooLarge, StorageFull
 from multiraft.groups.group import Group

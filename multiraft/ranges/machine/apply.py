@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.ranges.machine import deletions, idempotency
 from multiraft.ranges.machine.execution import effects_of, run_calls, validate
 from multiraft.ranges.machine.expiry import delaying_expiry, expire_held, next_expiry

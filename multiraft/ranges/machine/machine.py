@@ -16,7 +16,7 @@ from typing import Final
 
 import attrs
 
-from multiraft.cluster.machines import ASKED_KEYS, Divisible, Measure, Piece
+from multiraft.cluster.machine.machines import ASKED_KEYS, Divisible, Measure, Piece
 from multiraft.errors import StorageFailed
 from multiraft.interfaces import StateMachine
 from multiraft.ranges.machine import canonical, deletions, legacy

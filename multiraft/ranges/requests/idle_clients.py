@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from multiraft.cluster.standing import leads
+from multiraft.cluster.machine.standing import leads
 from multiraft.errors import MultiraftError
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.commands import Forget

@@ -14,9 +14,9 @@ from typing import Final
 import cbor2
 import trio
 
+from multiraft.cluster.machine.standing import present
+from multiraft.cluster.model.table import HostState
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.standing import present
-from multiraft.cluster.table import HostState
 from multiraft.errors import MultiraftError, NoLeader
 from multiraft.host.calls import Later
 from multiraft.ranges.machine.machine import RangeMachines

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.cluster.routing.range_map import Range
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.wire import Elsewhere, is_elsewhere

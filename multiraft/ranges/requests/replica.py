@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar, cast
 
 import trio
 
-from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import is_stranded
 from multiraft.errors import GroupMerged, MultiraftError, NoLeader, OutcomeUnknown, SnapshotUnavailable

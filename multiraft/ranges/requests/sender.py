@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.cluster.machines import NOT_MINE
+from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.cluster.routing.batching import Batch, Batcher, Order
 from multiraft.cluster.routing.wire import Elsewhere, is_elsewhere
 from multiraft.compiled import task_entry

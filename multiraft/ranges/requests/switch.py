@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from multiraft.cluster.standing import leads
+from multiraft.cluster.machine.standing import leads
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later

@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from multiraft.cluster.machines import Piece
+from multiraft.cluster.machine.machines import Piece
 from multiraft.ranges.state.parts import Parts
 from multiraft.ranges.state.rocks import Database
 from multiraft.ranges.state.rows import (

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import trio
 
+from multiraft.cluster.machine.standing import is_member, key_range
 from multiraft.cluster.routing.range_map import Range
-from multiraft.cluster.standing import is_member, key_range
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.host.unexpected import failure
 from multiraft.ranges.machine.execution import result_bytes

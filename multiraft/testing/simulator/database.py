@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from multiraft.cluster import Cluster, ClusterConfig, Node
-from multiraft.cluster.machines import machines_of
+from multiraft.cluster.machine.machines import machines_of
 from multiraft.host.host import Host
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.ranges.database import Database

@@ -10,7 +10,8 @@ from unittest.mock import patch
 
 import trio
 
-from multiraft.cluster import Cluster, ClusterConfig, Node, overseer
+from multiraft.cluster import Cluster, ClusterConfig, Node
+from multiraft.cluster.control import overseer
 from multiraft.errors import HostClosed
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host import group_calls

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from itertools import chain
 from typing import Final
 
-from multiraft.cluster.standing import home_of, leads, present, stamp
-from multiraft.cluster.table import HostState, Table
+from multiraft.cluster.machine.standing import home_of, leads, present, stamp
+from multiraft.cluster.model.table import HostState, Table
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.logs import get_logger

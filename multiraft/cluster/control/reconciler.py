@@ -21,17 +21,13 @@ import cbor2
 import trio
 
 from multiraft import cbor
-from multiraft.cluster.addresses import is_unsure, moved, next_address, tell
-from multiraft.cluster.checks import Checker
-from multiraft.cluster.layout import HostView, crowding
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.moves import Step, next_step
-from multiraft.cluster.news import News
-from multiraft.cluster.pace import Timetable
-from multiraft.cluster.provisioning import Provisioning
-from multiraft.cluster.provisioning import propose as propose
-from multiraft.cluster.routing.router import Router
-from multiraft.cluster.standing import (
+from multiraft.cluster.control.addresses import is_unsure, moved, next_address, tell
+from multiraft.cluster.control.checks import Checker
+from multiraft.cluster.control.provisioning import Provisioning
+from multiraft.cluster.control.provisioning import propose as propose
+from multiraft.cluster.control.voters import keep_voters
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import (
     Stand,
     comes_with,
     committed,
@@ -46,8 +42,12 @@ from multiraft.cluster.standing import (
     stamp,
     stand,
 )
-from multiraft.cluster.table import GroupRow, HostRow, HostState, leaves_out
-from multiraft.cluster.voters import keep_voters
+from multiraft.cluster.model.moves import Step, next_step
+from multiraft.cluster.model.news import News
+from multiraft.cluster.model.table import GroupRow, HostRow, HostState, leaves_out
+from multiraft.cluster.planning.layout import HostView, crowding
+from multiraft.cluster.planning.pace import Timetable
+from multiraft.cluster.routing.router import Router
 from multiraft.errors import HostClosed, MemberRemoved, MembershipRejected, MultiraftError
 from multiraft.events import Event, GroupUnited
 from multiraft.groups.checks import mismatch_reason

@@ -10,10 +10,10 @@ import cbor2
 import trio
 
 from multiraft import cbor
-from multiraft.cluster.provisioning import propose
+from multiraft.cluster.control.provisioning import propose
+from multiraft.cluster.control.voters import Ask
+from multiraft.cluster.machine.standing import is_blank, is_member, leads, present, stamp
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.standing import is_blank, is_member, leads, present, stamp
-from multiraft.cluster.voters import Ask
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.checks import has_hook, is_inconsistent
 from multiraft.groups.group import Group

@@ -24,7 +24,8 @@ from itertools import chain
 from math import inf
 from typing import Final, NamedTuple
 
-from multiraft.cluster.layout import (
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.planning.layout import (
     DRAINING,
     GONE,
     UP,
@@ -36,8 +37,7 @@ from multiraft.cluster.layout import (
     least_crowding,
     shared_by,
 )
-from multiraft.cluster.presence import Burden, report_s
-from multiraft.cluster.settings import Settings
+from multiraft.cluster.planning.presence import Burden, report_s
 from multiraft.types import GroupId
 
 COPIES_BAND: Final = 0.05

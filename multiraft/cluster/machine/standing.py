@@ -6,7 +6,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final, NamedTuple
 
-from multiraft.cluster.table import GroupRow
+from multiraft.cluster.model.table import GroupRow
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role

@@ -20,12 +20,12 @@ from typing import Final
 import cbor2
 import trio
 
-from multiraft.cluster.layout import HostView, crowding
-from multiraft.cluster.machines import DIRECTORY, FORMAT, NOT_MINE
+from multiraft.cluster.machine.machines import DIRECTORY, FORMAT, NOT_MINE
+from multiraft.cluster.machine.standing import key_range, present
+from multiraft.cluster.model.table import GroupRow, HostRow, HostState, Table
+from multiraft.cluster.planning.layout import HostView, crowding
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER
-from multiraft.cluster.standing import key_range, present
-from multiraft.cluster.table import GroupRow, HostRow, HostState, Table
 from multiraft.errors import (
     GroupNotFound,
     MembershipRejected,

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
-from multiraft.cluster.presence import Burden
-from multiraft.cluster.table import HostState
+from multiraft.cluster.model.table import HostState
+from multiraft.cluster.planning.presence import Burden
 
 ON_ONE_MACHINE: Final = 10
 """How much worse two copies on one machine are than two in one zone."""

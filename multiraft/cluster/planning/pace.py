@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 import attrs
 
-from multiraft.cluster.settings import Settings
+from multiraft.cluster.model.settings import Settings
 from multiraft.types import GroupId
 
 ROOM_LEAST: Final = 5

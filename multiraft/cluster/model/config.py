@@ -8,7 +8,7 @@ from typing import Literal
 
 import attrs
 
-from multiraft.cluster.site import Site
+from multiraft.cluster.model.site import Site
 from multiraft.config import HostConfig, dialable
 from multiraft.errors import ConfigError
 

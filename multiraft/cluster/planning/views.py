@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Set
 
-from multiraft.cluster.layout import ROOM_MAX, GroupView, HostView
-from multiraft.cluster.moves import voters_for
-from multiraft.cluster.presence import Presence
-from multiraft.cluster.table import GroupRow, HostRow, coming
+from multiraft.cluster.model.moves import voters_for
+from multiraft.cluster.model.table import GroupRow, HostRow, coming
+from multiraft.cluster.planning.layout import ROOM_MAX, GroupView, HostView
+from multiraft.cluster.planning.presence import Presence
 from multiraft.types import GroupId, Role
 
 Places = Mapping[str, int]

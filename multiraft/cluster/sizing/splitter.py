@@ -19,12 +19,12 @@ from typing import Final
 import attrs
 import trio
 
-from multiraft.cluster.loads import Loads
-from multiraft.cluster.machines import Divisible
+from multiraft.cluster.machine.machines import Divisible
+from multiraft.cluster.machine.standing import key_range, present
+from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.sizes import Sizes, share_limit
-from multiraft.cluster.standing import key_range, present
+from multiraft.cluster.sizing.loads import Loads
+from multiraft.cluster.sizing.sizes import Sizes, share_limit
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger

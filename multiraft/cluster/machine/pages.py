@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import cbor2
 
-from multiraft.cluster.receipts import Token
-from multiraft.cluster.standing import key_range
+from multiraft.cluster.machine.receipts import Token
+from multiraft.cluster.machine.standing import key_range
 from multiraft.errors import EntriesCompacted, RangeChanged
 from multiraft.groups.group import Group
 from multiraft.groups.halves import Split

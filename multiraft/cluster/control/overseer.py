@@ -22,14 +22,17 @@ import cbor2
 import trio
 
 from multiraft import cbor
-from multiraft.cluster.layout import ROOM_MAX
-from multiraft.cluster.loads import Loads
-from multiraft.cluster.local_planner import LocalPlanner
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.mergeable import Verdicts
-from multiraft.cluster.pace import BESIDE_LEADERS, Brake, pace_of_copies, pace_of_leaders
-from multiraft.cluster.planner import Plan, plan
-from multiraft.cluster.presence import (
+from multiraft.cluster.control.local_planner import LocalPlanner
+from multiraft.cluster.control.reconciler import Reconciler, propose
+from multiraft.cluster.control.voters import lacks_voters
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import hand_over, leads, placed_by_hand, present, reclaim_leaders
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import GroupRow, HostState, Table
+from multiraft.cluster.planning.layout import ROOM_MAX
+from multiraft.cluster.planning.pace import BESIDE_LEADERS, Brake, pace_of_copies, pace_of_leaders
+from multiraft.cluster.planning.planner import Plan, plan
+from multiraft.cluster.planning.presence import (
     BEHIND,
     CLOSING,
     FILLING,
@@ -41,17 +44,14 @@ from multiraft.cluster.presence import (
     Report,
     report_s,
 )
-from multiraft.cluster.reconciler import Reconciler, propose
+from multiraft.cluster.planning.status import ClusterStatus, Judged, status_of
+from multiraft.cluster.planning.views import Views, host_views, small_neighbours
+from multiraft.cluster.planning.writers import NOTHING, Writing
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.splitter import Splitter
-from multiraft.cluster.standing import hand_over, leads, placed_by_hand, present, reclaim_leaders
-from multiraft.cluster.status import ClusterStatus, Judged, status_of
-from multiraft.cluster.table import GroupRow, HostState, Table
-from multiraft.cluster.uniter import Uniter
-from multiraft.cluster.views import Views, host_views, small_neighbours
-from multiraft.cluster.voters import lacks_voters
-from multiraft.cluster.writers import NOTHING, Writing
+from multiraft.cluster.sizing.loads import Loads
+from multiraft.cluster.sizing.mergeable import Verdicts
+from multiraft.cluster.sizing.splitter import Splitter
+from multiraft.cluster.sizing.uniter import Uniter
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger

@@ -9,12 +9,12 @@ from typing import Final
 
 import attrs
 
-from multiraft.cluster.layout import GroupView, HostView, crowding, least_crowding
-from multiraft.cluster.moves import voters_for
-from multiraft.cluster.presence import STOPPED
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import GroupRow, HostRow, HostState, Table
-from multiraft.cluster.views import group_view
+from multiraft.cluster.model.moves import voters_for
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import GroupRow, HostRow, HostState, Table
+from multiraft.cluster.planning.layout import GroupView, HostView, crowding, least_crowding
+from multiraft.cluster.planning.presence import STOPPED
+from multiraft.cluster.planning.views import group_view
 from multiraft.counts import count
 from multiraft.types import GroupId, KeyRange, Member, Role
 

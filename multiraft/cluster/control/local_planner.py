@@ -14,9 +14,16 @@ from typing import Final
 import attrs
 import trio
 
+from multiraft.cluster.machine.standing import committed, hand_over, leads, may_ask_to_lead, usual_leader
+from multiraft.cluster.planning.writers import (
+    BACKOFF_S,
+    BACKOFF_S_MAX,
+    SHARE_TO_GAIN,
+    STEADY_S,
+    Writers,
+    Writing,
+)
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.standing import committed, hand_over, leads, may_ask_to_lead, usual_leader
-from multiraft.cluster.writers import BACKOFF_S, BACKOFF_S_MAX, SHARE_TO_GAIN, STEADY_S, Writers, Writing
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.types import GroupId

@@ -7,12 +7,12 @@ from typing import Final
 
 import trio
 
-from multiraft.cluster.layout import HostView, crowding
-from multiraft.cluster.machines import DIRECTORY
-from multiraft.cluster.moves import Step, directory_step, voters_for
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import Stand, committed, leads, present, stamp
+from multiraft.cluster.model.moves import Step, directory_step, voters_for
+from multiraft.cluster.model.table import HostState, Table
+from multiraft.cluster.planning.layout import HostView, crowding
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.standing import Stand, committed, leads, present, stamp
-from multiraft.cluster.table import HostState, Table
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger

@@ -11,9 +11,9 @@ from typing import Final
 
 import trio
 
-from multiraft.cluster.machines import Guarded
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.standing import is_member, key_range
+from multiraft.cluster.machine.machines import Guarded
+from multiraft.cluster.machine.standing import is_member, key_range
+from multiraft.cluster.model.settings import Settings
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.types import GroupId

@@ -16,9 +16,9 @@ from typing import Any, Final, cast
 import attrs
 import cbor2
 
-from multiraft.cluster.allocation import Allocation
-from multiraft.cluster.moves import voters_for
-from multiraft.cluster.settings import COPIES_MAX, SHARES, Settings
+from multiraft.cluster.model.allocation import Allocation
+from multiraft.cluster.model.moves import voters_for
+from multiraft.cluster.model.settings import COPIES_MAX, SHARES, Settings
 from multiraft.counts import count
 from multiraft.errors import ConfigError
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role

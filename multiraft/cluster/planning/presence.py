@@ -16,9 +16,9 @@ from typing import Any, Final
 
 import attrs
 
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.table import HostState, Table
-from multiraft.cluster.writers import NOTHING, Writers, Writing
+from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.model.table import HostState, Table
+from multiraft.cluster.planning.writers import NOTHING, Writers, Writing
 from multiraft.types import GroupId
 
 REPORT_S_MAX: Final = 5.0

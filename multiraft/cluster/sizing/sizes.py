@@ -18,9 +18,9 @@ from typing import Final, cast
 import attrs
 import trio
 
-from multiraft.cluster.machines import Divisible, Guarded, SizeQuery
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.standing import key_range, written
+from multiraft.cluster.machine.machines import Divisible, Guarded, SizeQuery
+from multiraft.cluster.machine.standing import key_range, written
+from multiraft.cluster.model.settings import Settings
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger

@@ -11,10 +11,10 @@ import cbor2
 import trio
 
 from multiraft import interfaces
-from multiraft.cluster.pace import PLANS_KEPT, Planned
-from multiraft.cluster.pages import read_page
-from multiraft.cluster.receipts import KeyedEntry, MemoryReceipts, Token, apply_once, find
-from multiraft.cluster.table import LIST, GroupRow, HostState, Refusal, Table
+from multiraft.cluster.machine.pages import read_page
+from multiraft.cluster.machine.receipts import KeyedEntry, MemoryReceipts, Token, apply_once, find
+from multiraft.cluster.model.table import LIST, GroupRow, HostState, Refusal, Table
+from multiraft.cluster.planning.pace import PLANS_KEPT, Planned
 from multiraft.errors import LaterVersion, ProposalDropped, SnapshotInvalid
 from multiraft.groups.contract import captured, restore
 from multiraft.interfaces import MachineFactory, StateMachine

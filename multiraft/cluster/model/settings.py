@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import attrs
 
-from multiraft.cluster.site import NAME_MAX
+from multiraft.cluster.model.site import NAME_MAX
 from multiraft.errors import ConfigError
 
 COPIES_MAX: Final = 15

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from multiraft.cluster.table import GroupRow, first_rows
+from multiraft.cluster.model.table import GroupRow, first_rows
 from multiraft.types import GroupId
 
 UNDER_WAY_S: Final = 4.0

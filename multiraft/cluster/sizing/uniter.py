@@ -19,12 +19,12 @@ import cbor2
 import trio
 
 from multiraft import cbor
-from multiraft.cluster.mergeable import accepts
+from multiraft.cluster.machine.standing import is_member, key_range, present, stamp
+from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.settings import Settings
-from multiraft.cluster.sizes import QUARTER
-from multiraft.cluster.splitter import Splitter
-from multiraft.cluster.standing import is_member, key_range, present, stamp
+from multiraft.cluster.sizing.mergeable import accepts
+from multiraft.cluster.sizing.sizes import QUARTER
+from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger

@@ -1,0 +1,1 @@
+"""Where replicas and leaders should be. Decisions only, without I/O."""

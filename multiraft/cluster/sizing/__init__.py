@@ -1,0 +1,1 @@
+"""Measuring ranges, and splitting or merging them by size and load."""
