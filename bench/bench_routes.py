@@ -33,12 +33,12 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import Bench, Figure, Others, arguments, percentile
-from multiraft.cli.changes import Changes
-from multiraft.cli.cluster import Cluster, ClusterHost, open_cluster
+from multiraft.cli.demo.changes import Changes
+from multiraft.cli.demo.cluster import Cluster, ClusterHost, open_cluster
+from multiraft.cli.demo.redis_door import RedisDoor
+from multiraft.cli.demo.workload import write
 from multiraft.cli.ports import free_ports
-from multiraft.cli.redis_door import RedisDoor
 from multiraft.cli.scratch import scratch_folder
-from multiraft.cli.workload import write
 
 BEGIN, HOSTS = 3, 6
 RELAY = str(Path(__file__).with_name("relay.py"))

@@ -21,7 +21,7 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import Bench, Figures, Row, arguments
-from multiraft.cli.cluster import open_cluster
+from multiraft.cli.demo.cluster import open_cluster
 from multiraft.cli.interrupt import run_async
 from multiraft.cli.scratch import scratch_folder
 

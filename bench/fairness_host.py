@@ -7,7 +7,7 @@ from typing import Any
 
 import trio
 
-from multiraft.cli.bench_host import Load, Worker, main
+from multiraft.cli.lab.bench_host import Load, Worker, main
 from multiraft.groups.group import Group
 
 HOT = 1

@@ -83,7 +83,7 @@ class Hosts:
 
 
 @asynccontextmanager
-async def hosts(module: str = "multiraft.cli.bench_host") -> AsyncIterator[Hosts]:
+async def hosts(module: str = "multiraft.cli.lab.bench_host") -> AsyncIterator[Hosts]:
     """Processes that run `module`, ended with the block; their data goes as well."""
     before = os.getcwd()
     os.chdir(ROOT)  # `python -m` finds this checkout there

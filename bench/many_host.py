@@ -10,7 +10,7 @@ from typing import Any
 import trio
 
 from bench.measure import percentile
-from multiraft.cli.bench_host import Worker, main, resident_bytes
+from multiraft.cli.lab.bench_host import Worker, main, resident_bytes
 
 PAYLOAD = bytes(16)
 

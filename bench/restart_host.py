@@ -5,7 +5,7 @@ from __future__ import annotations
 from time import perf_counter
 from typing import Any
 
-from multiraft.cli.bench_host import Counter, Worker, main
+from multiraft.cli.lab.bench_host import Counter, Worker, main
 from multiraft.interfaces import StateMachine
 from multiraft.types import GroupId
 

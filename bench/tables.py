@@ -10,7 +10,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import RESULTS, ROOT, digits, recorded
-from multiraft.cli.ycsb import WORKLOADS
+from multiraft.cli.lab.ycsb import WORKLOADS
 
 QUIET_PERCENT = 10
 """What others may take of the machine before a table says that its figures suffer from it."""

@@ -29,8 +29,8 @@ SECTIONS = {
     "Run": {
         "serve": ("multiraft.cli.serve:command", "Run a host of the key-value store."),
         "config": ("multiraft.cli.config:command", "Create and check configuration files."),
-        "demo": ("multiraft.cli.demo:command", "Run a local cluster through failures."),
-        "bench": ("multiraft.cli.bench:command", "Measure throughput, latency, CPU and memory."),
+        "demo": ("multiraft.cli.demo.demo:command", "Run a local cluster through failures."),
+        "bench": ("multiraft.cli.lab.bench:command", "Measure throughput, latency, CPU and memory."),
         "completion": (
             "multiraft.cli.completion:command",
             "Print a completion script for bash, zsh or fish.",

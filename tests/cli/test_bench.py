@@ -11,9 +11,9 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from multiraft.cli.arrivals import Arrivals
-from multiraft.cli.bench import _print_others
-from multiraft.cli.bench_host import Counter, Load
+from multiraft.cli.lab.arrivals import Arrivals
+from multiraft.cli.lab.bench import _print_others
+from multiraft.cli.lab.bench_host import Counter, Load
 from multiraft.cli.lab.hosts import balancing_moves
 from multiraft.cli.lab.run import Plan, shares, summary
 from multiraft.types import Entry

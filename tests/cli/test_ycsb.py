@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from multiraft.cli.ycsb import SKEW, WORKLOADS, Chooser, Zipfian, key_of
+from multiraft.cli.lab.ycsb import SKEW, WORKLOADS, Chooser, Zipfian, key_of
 from tests.cli.helpers import assert_one_clear_line, multiraft
 
 DRAWS = 50_000

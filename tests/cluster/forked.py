@@ -30,10 +30,10 @@ _CONTEXT.set_forkserver_preload(
         __name__,
         "multiraft.cli.serve",
         "multiraft.kv.serve",
-        "multiraft.cli.bench_host",
-        "multiraft.cli.bench",
-        "multiraft.cli.demo",
-        "multiraft.cli.ycsb_host",
+        "multiraft.cli.lab.bench_host",
+        "multiraft.cli.lab.bench",
+        "multiraft.cli.demo.demo",
+        "multiraft.cli.lab.ycsb_host",
     ]
 )
 

@@ -14,7 +14,7 @@ from typing import Any
 import trio
 
 from multiraft import Group, Host, HostConfig, Member, MultiraftError, open_host
-from multiraft.cli.bench_host import read_lines
+from multiraft.cli.lab.bench_host import read_lines
 from multiraft.config import config_from
 from multiraft.interfaces import Files, MachineFactory
 from multiraft.logs import log_to_stderr

@@ -12,7 +12,7 @@ from typing import Any
 
 import trio
 
-from multiraft.cli.bench_host import read_lines
+from multiraft.cli.lab.bench_host import read_lines
 from multiraft.cli.ports import free_ports
 from tests.cluster.forked import Program
 from tests.cluster.proxy import Proxy, open_proxy

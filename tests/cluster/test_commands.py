@@ -18,11 +18,11 @@ import httpx
 import pytest
 import trio
 
-from multiraft.cli import redis_door
-from multiraft.cli.changes import Changes
 from multiraft.cli.children import ChildFailed
-from multiraft.cli.cluster import open_cluster
 from multiraft.cli.deadline import TookTooLong
+from multiraft.cli.demo import redis_door
+from multiraft.cli.demo.changes import Changes
+from multiraft.cli.demo.cluster import open_cluster
 from multiraft.cli.scratch import MEMORY_FILE_SYSTEMS, file_system_type
 from tests.cli.helpers import ROOT, assert_one_clear_line, command_line, multiraft
 
@@ -235,7 +235,7 @@ def test_hosts_end_with_a_parent_that_is_killed(disk: Path, name: str) -> None:
 @pytest.mark.slow
 def test_a_bench_host_ends_with_its_parent_whatever_it_is_doing(tmp_path: Path) -> None:
     """Also while it waits for a leader, of whom the others have none to offer: they ended first."""
-    command = [sys.executable, "-m", "multiraft.cli.bench_host"]
+    command = [sys.executable, "-m", "multiraft.cli.lab.bench_host"]
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT
     ) as process:
@@ -263,7 +263,7 @@ def test_a_bench_host_ends_with_its_parent_whatever_it_is_doing(tmp_path: Path) 
 @pytest.mark.slow
 @pytest.mark.parametrize("said", ["", "{"])
 def test_a_bench_host_that_is_told_nothing_does_nothing(said: str) -> None:
-    command = [sys.executable, "-m", "multiraft.cli.bench_host"]
+    command = [sys.executable, "-m", "multiraft.cli.lab.bench_host"]
     ended = subprocess.run(command, input=said, capture_output=True, text=True, cwd=ROOT, timeout=20)
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "", "")
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import trio
 
-from multiraft.cli.bench_host import read_lines
+from multiraft.cli.lab.bench_host import read_lines
 from tests.cli.helpers import ROOT, command_line
 from tests.cluster.fleet import (
     TICK_S,

@@ -11,7 +11,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from multiraft.cli import bench
+from multiraft.cli.lab import bench
 from multiraft.cli.lab.charts import WIDTH, Line, line_chart
 from multiraft.cli.lab.compare import comparison
 from multiraft.cli.lab.report import read_report

@@ -14,7 +14,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from multiraft.cli.redis_door import RedisDoor
+from multiraft.cli.demo.redis_door import RedisDoor
 from multiraft.cluster.model.news import News
 from multiraft.cluster.routing import router
 from multiraft.errors import MembershipRejected, OutcomeUnknown

@@ -15,7 +15,7 @@ import httpx
 import pytest
 import trio
 
-from multiraft.cli.redis_door import RedisDoor
+from multiraft.cli.demo.redis_door import RedisDoor
 from multiraft.cluster.machine.standing import key_range
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.sizing import splitter, uniter

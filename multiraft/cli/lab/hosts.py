@@ -8,10 +8,10 @@ from typing import Any
 
 import trio
 
-from multiraft.cli.bench_config import TRANSACTION_MODES
 from multiraft.cli.children import Child, ask_all, start_child
+from multiraft.cli.lab.bench_config import TRANSACTION_MODES
+from multiraft.cli.lab.ycsb import MODE
 from multiraft.cli.output import Progress
-from multiraft.cli.ycsb import MODE
 from multiraft.counts import count
 
 GROUPS_AT_ONCE = 1000
@@ -51,7 +51,7 @@ async def start_again(
 async def _spawn(number: int, folder: str, first: Mapping[str, Any]) -> Child:
     log = os.path.join(folder, f"host{number}.log")
     on_store = first["mode"].startswith(MODE) or first["mode"] in TRANSACTION_MODES
-    module = "multiraft.cli.ycsb_host" if on_store else "multiraft.cli.bench_host"
+    module = "multiraft.cli.lab.ycsb_host" if on_store else "multiraft.cli.lab.bench_host"
     child = await start_child(f"host {number}", module, [], log)
     try:
         await child.send({"data_dir": os.path.join(folder, f"host{number}"), **first})

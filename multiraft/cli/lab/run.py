@@ -14,9 +14,9 @@ from typing import Any
 import attrs
 import trio
 
-from multiraft.cli.bench_config import TRANSACTION_MODES
 from multiraft.cli.children import Child, ChildFailed, ask_all, stop_all
 from multiraft.cli.deadline import deadline
+from multiraft.cli.lab.bench_config import TRANSACTION_MODES
 from multiraft.cli.lab.faults import Faults, inflict
 from multiraft.cli.lab.hosts import make_groups, spread_leaders, start_again, start_hosts, wait_settled
 from multiraft.cli.lab.watch import Processors, histogram, load_curves, quantile_ms, step_s

@@ -10,8 +10,8 @@ import attrs
 import click
 
 from multiraft.cli.lab.run import Plan, measure
+from multiraft.cli.lab.ycsb import WORKLOADS
 from multiraft.cli.output import Progress
-from multiraft.cli.ycsb import WORKLOADS
 
 Record = dict[str, Any]
 """What `measure` returns."""

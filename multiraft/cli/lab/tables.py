@@ -7,7 +7,7 @@ from html import escape
 from typing import Any
 
 from multiraft.cli.lab.words import digits
-from multiraft.cli.ycsb import MODE, WORKLOADS
+from multiraft.cli.lab.ycsb import MODE, WORKLOADS
 
 
 def table(columns: Iterable[str], rows: Iterable[Sequence[str]]) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from multiraft.cli.ycsb import MODE, WORKLOADS
+from multiraft.cli.lab.ycsb import MODE, WORKLOADS
 from multiraft.counts import count
 
 OPERATIONS = {

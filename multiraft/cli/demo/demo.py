@@ -12,16 +12,16 @@ import attrs
 import click
 import trio
 
-from multiraft.cli.bank import ACCOUNTS, BALANCE, Bank
-from multiraft.cli.changes import SETTINGS, STEP_TIMEOUT_S, Changes, timed
-from multiraft.cli.checks import busiest_leader, measure_failover, verify, wait_caught_up
-from multiraft.cli.cluster import Cluster, open_cluster
 from multiraft.cli.deadline import deadline
-from multiraft.cli.demo_view import View, viewing
+from multiraft.cli.demo.bank import ACCOUNTS, BALANCE, Bank
+from multiraft.cli.demo.changes import SETTINGS, STEP_TIMEOUT_S, Changes, timed
+from multiraft.cli.demo.checks import busiest_leader, measure_failover, verify, wait_caught_up
+from multiraft.cli.demo.cluster import Cluster, open_cluster
+from multiraft.cli.demo.demo_view import View, viewing
+from multiraft.cli.demo.workload import Ledger, Workload, unicode_names
 from multiraft.cli.interrupt import run_async
 from multiraft.cli.output import print_facts, print_json
 from multiraft.cli.scratch import scratch_folder
-from multiraft.cli.workload import Ledger, Workload, unicode_names
 from multiraft.counts import count
 
 BEGIN: Final = 3

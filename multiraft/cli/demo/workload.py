@@ -18,7 +18,7 @@ from typing import Literal
 import hiredis
 import trio
 
-from multiraft.cli.cluster import Cluster, ClusterHost
+from multiraft.cli.demo.cluster import Cluster, ClusterHost
 
 Pair = tuple[bytes, bytes]
 Outcome = Literal["ok", "no", "maybe"]

@@ -9,8 +9,8 @@ from typing import Final
 
 import trio
 
-from multiraft.cli.cluster import Cluster
-from multiraft.cli.workload import Ledger
+from multiraft.cli.demo.cluster import Cluster
+from multiraft.cli.demo.workload import Ledger
 
 ACCOUNTS: Final = 10
 BALANCE: Final = 1000

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Protocol
 
-from multiraft.cli.workload import Ledger
+from multiraft.cli.demo.workload import Ledger
 from multiraft.counts import count
 
 BAR = 24

@@ -11,8 +11,8 @@ import httpx
 import trio
 
 from multiraft.cli.children import Child, start_child, stop_all
+from multiraft.cli.demo.redis_door import RedisDoor
 from multiraft.cli.ports import free_ports
-from multiraft.cli.redis_door import RedisDoor
 from multiraft.errors import MultiraftError
 from multiraft.kv.ranges import FIRST_GROUP, Ranges, encode_key
 

@@ -1,4 +1,4 @@
-"""One host of a store benchmark: `python -m multiraft.cli.ycsb_host`, started by `multiraft bench`.
+"""One host of a store benchmark: `python -m multiraft.cli.lab.ycsb_host`, started by `multiraft bench`.
 
 As bench_host.py, but with the key-value store in its groups. Clients within the process use the store as the
 ports for HTTP and Redis do. They know nothing of groups: other hosts lead two thirds of their keys.
@@ -17,10 +17,10 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.cli.bench_config import TRANSACTION_MODES
-from multiraft.cli.bench_host import Load, Worker, main
-from multiraft.cli.transaction_load import TransactionLoad
-from multiraft.cli.ycsb import MODE, SCAN_MAX, WORKLOADS, Chooser, key_of
+from multiraft.cli.lab.bench_config import TRANSACTION_MODES
+from multiraft.cli.lab.bench_host import Load, Worker, main
+from multiraft.cli.lab.transaction_load import TransactionLoad
+from multiraft.cli.lab.ycsb import MODE, SCAN_MAX, WORKLOADS, Chooser, key_of
 from multiraft.cluster import Node, PeersConfig
 from multiraft.errors import MembershipRejected, NoLeader, OutcomeUnknown, ProposalDropped
 from multiraft.groups.group import Group

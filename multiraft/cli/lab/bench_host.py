@@ -1,4 +1,4 @@
-"""One host of a benchmark: `python -m multiraft.cli.bench_host`, started by `multiraft bench`.
+"""One host of a benchmark: `python -m multiraft.cli.lab.bench_host`, started by `multiraft bench`.
 
 Its parent tells it what to do in lines of JSON on standard input, one at a time, and reads one
 line for each on standard output. It ends when its standard input does. The load comes from
@@ -21,8 +21,8 @@ from typing import Any
 import attrs
 import trio
 
-from multiraft.cli.arrivals import Arrivals
-from multiraft.cli.bench_config import host_config
+from multiraft.cli.lab.arrivals import Arrivals
+from multiraft.cli.lab.bench_config import host_config
 from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown, ProposalDropped
 from multiraft.groups.group import Group
 from multiraft.host.host import Host

@@ -11,8 +11,8 @@ import cbor2
 import httpx
 import trio
 
-from multiraft.cli.cluster import POLL_S, Cluster, ClusterHost
-from multiraft.cli.workload import Ledger
+from multiraft.cli.demo.cluster import POLL_S, Cluster, ClusterHost
+from multiraft.cli.demo.workload import Ledger
 
 CHUNK_KEYS = 1_000
 CHUNKS_AT_ONCE_PER_HOST = 3

@@ -12,8 +12,8 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from multiraft.cli.bench_config import TRANSACTION_MODES, host_config
 from multiraft.cli.interrupt import run_async
+from multiraft.cli.lab.bench_config import TRANSACTION_MODES, host_config
 from multiraft.cli.lab.faults import Faults
 from multiraft.cli.lab.fit import COLUMNS, rows
 from multiraft.cli.lab.fit import fit as find_fit
@@ -21,9 +21,9 @@ from multiraft.cli.lab.fit_page import fit_words
 from multiraft.cli.lab.report import check_place, document_of, read_report, write_report
 from multiraft.cli.lab.run import Plan
 from multiraft.cli.lab.sweep import SWEPT, Numbers, Point, Workloads, measure_all
+from multiraft.cli.lab.ycsb import MODE
 from multiraft.cli.output import print_facts, print_json, print_table, progress
 from multiraft.cli.settings import settings_option
-from multiraft.cli.ycsb import MODE
 from multiraft.compiled import BUILD
 
 RECORD_BYTES = 1000

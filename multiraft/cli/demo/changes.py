@@ -9,9 +9,9 @@ from typing import Any, Final
 import httpx
 import trio
 
-from multiraft.cli.checks import measure_failover
-from multiraft.cli.cluster import POLL_S, Cluster, ClusterHost
 from multiraft.cli.deadline import TookTooLong, deadline
+from multiraft.cli.demo.checks import measure_failover
+from multiraft.cli.demo.cluster import POLL_S, Cluster, ClusterHost
 from multiraft.counts import count
 from multiraft.errors import MultiraftError
 
