@@ -29,8 +29,8 @@ from multiraft.errors import HostClosed
 from multiraft.ranges import Item
 from multiraft.ranges.everyday.bulk import Bulk, Pairs, write_windows
 from multiraft.ranges.model.tokens import IdempotencyKey
-from multiraft.ranges.remote.client import configure, connected
-from multiraft.ranges.remote.link import Remote
+from multiraft.ranges.remote.client.client import configure, connected
+from multiraft.ranges.remote.client.link import Remote
 
 __all__ = [
     "Cluster",

@@ -33,8 +33,8 @@ from multiraft.ranges import Item
 from multiraft.ranges.everyday.bulk import Bulk, windows
 from multiraft.ranges.everyday.lease import CLEANUP_S
 from multiraft.ranges.model.tokens import IdempotencyKey
-from multiraft.ranges.remote.client import configure, connected
-from multiraft.ranges.remote.link import Remote
+from multiraft.ranges.remote.client.client import configure, connected
+from multiraft.ranges.remote.client.link import Remote
 
 __all__ = [
     "Cluster",

@@ -14,10 +14,10 @@ from weakref import WeakSet
 from multiraft.bridge.drivers import AsyncioDriver, BlockingDriver, time_left_s
 from multiraft.errors import HostClosed
 from multiraft.ranges.database import Database
-from multiraft.ranges.remote.client import RemoteBackend
-from multiraft.ranges.remote.driver import Semaphore
-from multiraft.ranges.remote.hosts import Hosts
-from multiraft.ranges.remote.link import Remote
+from multiraft.ranges.remote.client.client import RemoteBackend
+from multiraft.ranges.remote.client.driver import Semaphore
+from multiraft.ranges.remote.client.hosts import Hosts
+from multiraft.ranges.remote.client.link import Remote
 
 _open: WeakSet[Direct] = WeakSet()
 

@@ -1,4 +1,4 @@
-"""The client's drivers for asyncio and for blocking code. See `ranges/remote/driver.py`."""
+"""The client's drivers for asyncio and for blocking code. See `ranges/remote/client/driver.py`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from multiraft.ranges.backend import Job
-from multiraft.ranges.remote.driver import Callback, Signal
+from multiraft.ranges.remote.client.driver import Callback, Signal
 
 R = TypeVar("R")
 

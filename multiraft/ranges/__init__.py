@@ -35,10 +35,10 @@ if TYPE_CHECKING:
     from multiraft.ranges.model.limits import KEY_BYTES_MAX, KEYS_MAX, check_key
     from multiraft.ranges.model.values import Refused
     from multiraft.ranges.open import open_database
-    from multiraft.ranges.remote.client import connect
-    from multiraft.ranges.remote.server import serve_clients
+    from multiraft.ranges.reads.scans import Page
+    from multiraft.ranges.remote.client.client import connect
+    from multiraft.ranges.remote.server.server import serve_clients
     from multiraft.ranges.requests.request import Seen
-    from multiraft.ranges.requests.scans import Page
     from multiraft.ranges.transactions.transaction import Transaction
 
 __all__ = [
@@ -108,10 +108,10 @@ _EXPORTS = {
     "legacy.claims": ("StoreState",),
     "model.limits": ("KEYS_MAX", "KEY_BYTES_MAX", "check_key"),
     "open": ("open_database",),
-    "remote.client": ("connect",),
-    "remote.server": ("serve_clients",),
+    "remote.client.client": ("connect",),
+    "remote.server.server": ("serve_clients",),
     "requests.request": ("Seen",),
-    "requests.scans": ("Page",),
+    "reads.scans": ("Page",),
     "transactions.transaction": ("Transaction",),
     "model.values": ("Refused",),
 }

@@ -1,4 +1,4 @@
-"""What `Database` needs once it has checked its arguments. `local.py` and `remote/client.py` provide it."""
+"""What `Database` needs once it has checked its arguments. `local.py` and `remote/client/client.py` provide it."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import trio
 from multiraft.ranges.feeds.change import ChangePage
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.tokens import IdempotencyKey
+from multiraft.ranges.reads.scans import Page
 from multiraft.ranges.requests.request import Seen
-from multiraft.ranges.requests.scans import Page
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.transaction import Catalog
 

@@ -28,8 +28,8 @@ from multiraft.ranges.model.item import Item, Pair
 from multiraft.ranges.model.limits import check_bytes, check_key, checked_keys
 from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.tokens import IdempotencyKey, digest_of
+from multiraft.ranges.reads.scans import PAGE_BYTES, PAGE_ITEMS, Page, checked_span
 from multiraft.ranges.requests.request import Invocation, Request, Seen, check_key_count, checked_seen
-from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, Page, checked_span
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.state.rows import SUMS
 from multiraft.ranges.transactions.transaction import Transaction

@@ -21,16 +21,16 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.outcomes import code_of, error_of
 from multiraft.ranges.model.tokens import IdempotencyKey, Token, make_token, stamp_token
 from multiraft.ranges.model.values import dumps, loads
-from multiraft.ranges.requests.housekeeping import Housekeeping
-from multiraft.ranges.requests.listing import Listing
-from multiraft.ranges.requests.long_polls import LongPolls
+from multiraft.ranges.reads.listing import Listing
+from multiraft.ranges.reads.long_polls import LongPolls
+from multiraft.ranges.reads.scans import Page, read_page
+from multiraft.ranges.reads.waiting import Waiting
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.replica import READ_ONE
 from multiraft.ranges.requests.request import Request, Seen
-from multiraft.ranges.requests.scans import Page, read_page
 from multiraft.ranges.requests.sender import Sender
-from multiraft.ranges.requests.waiting import Waiting
 from multiraft.ranges.transactions.coordinator import Body, Coordinator
+from multiraft.ranges.upkeep.housekeeping import Housekeeping
 from multiraft.stamps import stamp_in
 
 BOUNDARIES_MAX: Final = 1024

@@ -19,8 +19,7 @@ from multiraft.ranges.legacy import server as legacy
 from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.functions import AnyFunction, by_name
-from multiraft.ranges.requests.housekeeping import Housekeeping
-from multiraft.ranges.requests.idle_clients import forget_idle_clients
+from multiraft.ranges.reads.scans import SCAN, serve_page
 from multiraft.ranges.requests.legacy import LegacyClient
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.previews import PREVIEW, Previews
@@ -28,14 +27,15 @@ from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.replica import Replicas
-from multiraft.ranges.requests.scans import SCAN, serve_page
 from multiraft.ranges.requests.sender import Sender
-from multiraft.ranges.requests.switch import Switch
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.shared import open_directory
 from multiraft.ranges.state.watched import WatchedStore
 from multiraft.ranges.transactions.coordinator import Coordinator
+from multiraft.ranges.upkeep.housekeeping import Housekeeping
+from multiraft.ranges.upkeep.idle_clients import forget_idle_clients
+from multiraft.ranges.upkeep.switch import Switch
 from multiraft.threads import require_trio, run_in_thread
 
 KIND: Final = "a database of multiraft.ranges"

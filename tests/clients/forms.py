@@ -11,7 +11,7 @@ from multiraft import sync
 from multiraft.admin.serve import open_door, serving
 from multiraft.admin.web import HttpApp
 from multiraft.ranges import function, open_database
-from multiraft.ranges.remote.server import serve_clients
+from multiraft.ranges.remote.server.server import serve_clients
 from tests.ranges import hosts
 
 

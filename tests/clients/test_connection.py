@@ -266,7 +266,7 @@ async def test_locks_end_with_their_client(tmp_path, monkeypatch, has_websocket)
         freed.append(True)
 
     freed = []
-    monkeypatch.setattr("multiraft.ranges.remote.sessions.IDLE_S", 3600)
+    monkeypatch.setattr("multiraft.ranges.remote.server.sessions.IDLE_S", 3600)
     async with (
         server(tmp_path, websocket=has_websocket) as (address, local, service),
         connect([address]) as db,

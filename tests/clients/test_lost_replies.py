@@ -21,7 +21,8 @@ from multiraft import OutcomeUnknown, errors, stamps
 from multiraft.client import Client, ConditionFailed
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import Abort, connect
-from multiraft.ranges.remote import link, wire
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.client import link
 from tests.kv.hosts import RANGES, config
 from tests.ranges.hosts import add, until
 from tests.ranges.simulated_cluster import DEFINITE, UNKNOWN, outcome_of

@@ -27,7 +27,7 @@ from multiraft.host.open import open_host
 from multiraft.kv.config import RedisPort
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.types import hashes, strings
-from multiraft.ranges.requests import listing
+from multiraft.ranges.reads import listing
 from multiraft.ranges.state.rows import DELETED, after
 from multiraft.types import KeyRange, Member
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready

@@ -10,7 +10,7 @@ from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.functions import by_name
 from multiraft.ranges.model.values import dumps
-from multiraft.ranges.requests import listing, scans
+from multiraft.ranges.reads import listing, scans
 from multiraft.ranges.requests.replica import read_now
 from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.rows import KEY_AT, NUMBER

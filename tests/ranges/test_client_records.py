@@ -9,7 +9,7 @@ from multiraft.ranges import IdempotencyError
 from multiraft.ranges.model import commands as c
 from multiraft.ranges.model.outcomes import REPLAYED, REUSED, code_of
 from multiraft.ranges.model.tokens import stamp_token
-from multiraft.ranges.requests import idle_clients
+from multiraft.ranges.upkeep import idle_clients
 from multiraft.types import Entry
 from tests.ranges.hosts import one_host, pending, until
 from tests.ranges.replay import KEYS

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from multiraft.ranges import Abort
-from multiraft.ranges.requests import listing
+from multiraft.ranges.reads import listing
 from multiraft.ranges.state import rocks
 from multiraft.ranges.state.rows import applied_row
 from tests.ranges.hosts import add, one_host, push, reshape, until

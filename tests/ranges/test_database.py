@@ -17,7 +17,7 @@ from multiraft.ranges import (
     function,
     open_database,
 )
-from multiraft.ranges.requests import housekeeping
+from multiraft.ranges.upkeep import housekeeping
 from tests.ranges.hosts import (
     FUNCTIONS,
     add,

@@ -27,12 +27,13 @@ from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import Prepare, Retain, Sweep, Write
 from multiraft.ranges.model.outcomes import BLOCKED
-from multiraft.ranges.requests import eager, housekeeping
+from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.attempt import Attempt
 from multiraft.ranges.transactions.steps import Steps
+from multiraft.ranges.upkeep import housekeeping
 from tests.ranges.hosts import one_host
 from tests.ranges.simulated_cluster import DEFINITE, outcome_of
 from tests.sim import fleet

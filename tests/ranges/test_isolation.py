@@ -11,8 +11,8 @@ from multiraft import MultiraftError, OutcomeUnknown
 from multiraft.host.calls import Later
 from multiraft.ranges import FunctionFailed, Seen, function, open_database
 from multiraft.ranges.machine import evaluator
+from multiraft.ranges.reads.long_polls import LongPolls
 from multiraft.ranges.requests import replica, sender
-from multiraft.ranges.requests.long_polls import LongPolls
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.attempt import Attempt

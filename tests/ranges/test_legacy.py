@@ -12,10 +12,10 @@ from multiraft.ranges import open as wiring
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model import legacy as commands
 from multiraft.ranges.model.functions import by_name
+from multiraft.ranges.reads.scans import SCAN
 from multiraft.ranges.requests import peers
 from multiraft.ranges.requests.proposer import PROPOSE, QUEUE
 from multiraft.ranges.requests.replica import READ, READ_ONE
-from multiraft.ranges.requests.scans import SCAN
 from multiraft.ranges.state.rows import FORMAT, FORMAT_RECEIPTS, FORMAT_ROW, FORMAT_SHARED
 from multiraft.ranges.state.shared import open_directory
 from multiraft.types import KeyRange

@@ -14,10 +14,11 @@ from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.ranges import Seen, UnknownFunction, WatchConflict, function
 from multiraft.ranges.feeds import pages
-from multiraft.ranges.requests import expiry, housekeeping, replica
+from multiraft.ranges.reads.long_polls import CHECK_S
+from multiraft.ranges.requests import replica
 from multiraft.ranges.requests.eager import in_task
-from multiraft.ranges.requests.long_polls import CHECK_S
 from multiraft.ranges.requests.proposer import Proposer
+from multiraft.ranges.upkeep import expiry, housekeeping
 from tests.ranges.hosts import FUNCTIONS, add, lease, listed, push, until
 from tests.ranges.simulated_cluster import intercept, outcome_of, simulated
 

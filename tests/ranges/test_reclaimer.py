@@ -8,11 +8,11 @@ import pytest
 import trio
 
 from multiraft.errors import StorageFull
-from multiraft.ranges.requests import expiry
 from multiraft.ranges.state import reclaimer, rocks
 from multiraft.ranges.state.levels import File, deep_bytes, steps, top_bytes
 from multiraft.ranges.state.reclaimer import FREED_BYTES_MIN, Reclaimer, worthwhile
 from multiraft.ranges.state.rows import Space
+from multiraft.ranges.upkeep import expiry
 from multiraft.types import KeyRange
 from tests.ranges.machines import encode_clear, encode_delete, encode_operations, open_machines
 from tests.ranges.test_reads import lease, simulated, start

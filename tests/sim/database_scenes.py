@@ -7,10 +7,10 @@ from multiraft.errors import OutcomeUnknown
 from multiraft.host.calls import Later
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.model.commands import PREPARE, RESOLVE, WRITE
-from multiraft.ranges.requests.housekeeping import ABANDONED_S, INTERVAL_S
 from multiraft.ranges.requests.queue import ABORT_S
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.work import Work
+from multiraft.ranges.upkeep.housekeeping import ABANDONED_S, INTERVAL_S
 from tests.sim.database_backups import backups
 from tests.sim.database_clients import add
 from tests.sim.database_stage import expect

@@ -7,10 +7,11 @@ import pytest
 import trio
 
 from multiraft.errors import OutcomeUnknown
-from multiraft.ranges.requests import entry_waves, housekeeping, proposer
+from multiraft.ranges.requests import entry_waves, proposer
 from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.state.rows import KEY_AT
 from multiraft.ranges.transactions import coordinator, transaction
+from multiraft.ranges.upkeep import housekeeping
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.world import Violation
 from tests.sim.database_backups import make_deterministic

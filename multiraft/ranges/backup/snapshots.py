@@ -39,8 +39,8 @@ from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.model.outcomes import Rejected, error_of
 from multiraft.ranges.model.spans import Span, lower
 from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.reads.scans import PAGE_BYTES, PAGE_ITEMS, check_span, page_of
 from multiraft.ranges.requests.replica import NotHere, Replicas, machine_of
-from multiraft.ranges.requests.scans import PAGE_BYTES, PAGE_ITEMS, check_span, page_of
 from multiraft.ranges.requests.tasks import Tasks, gather
 from multiraft.types import GroupId, KeyRange
 

@@ -22,7 +22,7 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.errors import Compacted
 from multiraft.ranges.model.outcomes import error_of
 from multiraft.ranges.model.spans import Span, lower
-from multiraft.ranges.requests.long_polls import LongPolls
+from multiraft.ranges.reads.long_polls import LongPolls
 from multiraft.ranges.requests.replica import reachable
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.sender import Sender

@@ -17,10 +17,10 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.legacy import MANY_KEYS, Moved, calls_of, dumps
 from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.model.outcomes import MOVED, Rejected, error_of
+from multiraft.ranges.reads import listing
+from multiraft.ranges.reads.scans import serve_page
 from multiraft.ranges.requests import legacy as client
-from multiraft.ranges.requests import listing
 from multiraft.ranges.requests.replica import YOUNGEST, NotHere, reachable
-from multiraft.ranges.requests.scans import serve_page
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.state.rows import STRING
 

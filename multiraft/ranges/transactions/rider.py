@@ -15,10 +15,10 @@ from multiraft.ranges.model.effects import Layer
 from multiraft.ranges.model.functions import EFFECT, GET, PUT, VERSION
 from multiraft.ranges.model.outcomes import AGAIN, Rejected, error_of
 from multiraft.ranges.model.tokens import Token
+from multiraft.ranges.reads.scans import Page
 from multiraft.ranges.requests.previews import Preview, Previewed, grown, preview_items
 from multiraft.ranges.requests.replica import INLINE_FIELDS
 from multiraft.ranges.requests.request import Request
-from multiraft.ranges.requests.scans import Page
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.convoy import Convoys, Round, Seat

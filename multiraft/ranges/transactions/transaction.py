@@ -24,6 +24,7 @@ from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.timing import Window
 from multiraft.ranges.model.values import dumps, unshared
+from multiraft.ranges.reads.scans import Page, checked_span, read_page, rest_of
 from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE
 from multiraft.ranges.requests.previews import Preview, Previewed, preview_ranges
 from multiraft.ranges.requests.request import (
@@ -36,7 +37,6 @@ from multiraft.ranges.requests.request import (
     check_size,
     checked_seen,
 )
-from multiraft.ranges.requests.scans import Page, checked_span, read_page, rest_of
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Attempt
 from multiraft.ranges.transactions.reads import read_ranges

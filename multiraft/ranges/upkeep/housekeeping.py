@@ -15,12 +15,12 @@ from multiraft.ranges.model.commands import (
     Expire,
     Trim,
 )
-from multiraft.ranges.requests.expiry import SWEEP_KEYS, Expiry
-from multiraft.ranges.requests.hot import HotKeys
 from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import gather
+from multiraft.ranges.upkeep.expiry import SWEEP_KEYS, Expiry
+from multiraft.ranges.upkeep.hot import HotKeys
 
 INTERVAL_S: Final = 1.0
 ABANDONED_S: Final = 10.0

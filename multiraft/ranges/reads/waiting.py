@@ -13,7 +13,7 @@ from multiraft.errors import MultiraftError, fresh
 from multiraft.groups.group import Group
 from multiraft.host.unexpected import failure
 from multiraft.ranges.model.functions import VERSION
-from multiraft.ranges.requests.long_polls import LongPolls
+from multiraft.ranges.reads.long_polls import LongPolls
 from multiraft.ranges.requests.request import Seen
 from multiraft.ranges.requests.sender import Sender
 

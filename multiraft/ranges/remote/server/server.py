@@ -17,9 +17,9 @@ from multiraft.ranges.database import Database
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.connection import Connection
 from multiraft.ranges.remote.frames import SUBPROTOCOL
-from multiraft.ranges.remote.service import Service, is_poll, is_read
+from multiraft.ranges.remote.server.connection import Connection
+from multiraft.ranges.remote.server.service import Service, is_poll, is_read
 
 
 def serve_clients(

@@ -23,15 +23,15 @@ from multiraft.ranges.model.errors import UpgradeInProgress
 from multiraft.ranges.model.functions import Function, by_name
 from multiraft.ranges.model.limits import FIRST_KEY, KEY_BYTES_MAX, check_bytes
 from multiraft.ranges.model.tokens import IdempotencyKey
-from multiraft.ranges.remote.driver import DriverFlag, TrioDriver
-from multiraft.ranges.remote.failures import TRANSIENT, Failed, uncertain
-from multiraft.ranges.remote.hosts import Hosts, Retry
-from multiraft.ranges.remote.keys import encode_key
-from multiraft.ranges.remote.link import POLLS, Remote, Request
-from multiraft.ranges.remote.transaction import transact
+from multiraft.ranges.reads.scans import Page
+from multiraft.ranges.remote.client.driver import DriverFlag, TrioDriver
+from multiraft.ranges.remote.client.failures import TRANSIENT, Failed, uncertain
+from multiraft.ranges.remote.client.hosts import Hosts, Retry
+from multiraft.ranges.remote.client.keys import encode_key
+from multiraft.ranges.remote.client.link import POLLS, Remote, Request
+from multiraft.ranges.remote.client.transaction import transact
 from multiraft.ranges.remote.wire import POLL_S
 from multiraft.ranges.requests.request import Invocation, Seen, make_call
-from multiraft.ranges.requests.scans import Page
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.threads import require_trio, run_in_thread
 from multiraft.transport.tls import load_tls

@@ -18,9 +18,9 @@ from multiraft.errors import (
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.driver import Driver, Semaphore, sleep
-from multiraft.ranges.remote.failures import Failed, broken, uncertain
-from multiraft.ranges.remote.link import CALLS, POLLS, Link, Remote, Request
+from multiraft.ranges.remote.client.driver import Driver, Semaphore, sleep
+from multiraft.ranges.remote.client.failures import Failed, broken, uncertain
+from multiraft.ranges.remote.client.link import CALLS, POLLS, Link, Remote, Request
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.stamps import Stamps
 

@@ -22,13 +22,13 @@ from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.limits import KEYS_MAX
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
 from multiraft.ranges.model.values import dumps
+from multiraft.ranges.reads.scans import PAGE_BYTES, Page, check_span
 from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.arguments import Arguments, checked_tag, watches
-from multiraft.ranges.remote.coordination import Coordination
-from multiraft.ranges.remote.once import REPEATED, Once, barred
-from multiraft.ranges.remote.sessions import Session, Sessions
+from multiraft.ranges.remote.server.arguments import Arguments, checked_tag, watches
+from multiraft.ranges.remote.server.coordination import Coordination
+from multiraft.ranges.remote.server.once import REPEATED, Once, barred
+from multiraft.ranges.remote.server.sessions import Session, Sessions
 from multiraft.ranges.remote.wire import POLL_S
-from multiraft.ranges.requests.scans import PAGE_BYTES, Page, check_span
 from multiraft.ranges.requests.tasks import Tasks
 
 STEP: Final = "ranges-client-step"

@@ -16,7 +16,7 @@ from weakref import WeakSet
 import h11
 
 from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.driver import Driver
+from multiraft.ranges.remote.client.driver import Driver
 
 READ_BYTES: Final = 1 << 16
 NEXT_ADDRESS_S: Final = 1.0

@@ -22,13 +22,13 @@ from multiraft.ranges.model.errors import Abort, IdempotencyError
 from multiraft.ranges.model.limits import KEYS_MAX
 from multiraft.ranges.model.tokens import Token
 from multiraft.ranges.model.values import dumps
+from multiraft.ranges.reads.scans import check_span
 from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.arguments import Arguments
-from multiraft.ranges.remote.once import Once, barred
-from multiraft.ranges.remote.sessions import Session, Sessions
+from multiraft.ranges.remote.server.arguments import Arguments
+from multiraft.ranges.remote.server.once import Once, barred
+from multiraft.ranges.remote.server.sessions import Session, Sessions
 from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.previews import Preview
-from multiraft.ranges.requests.scans import check_span
 from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import ReadOnly
 from multiraft.ranges.transactions.rider import Rider

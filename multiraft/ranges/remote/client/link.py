@@ -24,10 +24,10 @@ from multiraft.failover import CLUSTER_HEADER, Failover
 from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.driver import Driver, Signal, wake
-from multiraft.ranges.remote.failures import Failed, broken, foreign, refused, reported
+from multiraft.ranges.remote.client.driver import Driver, Signal, wake
+from multiraft.ranges.remote.client.failures import Failed, broken, foreign, refused, reported
+from multiraft.ranges.remote.client.sockets import HttpConnection, Outcome, Response
 from multiraft.ranges.remote.frames import SUBPROTOCOL, Frames
-from multiraft.ranges.remote.sockets import HttpConnection, Outcome, Response
 
 CALLS, READS, ENDS, POLLS = range(4)
 """Lanes, with separate limits: neither polls nor requests that wait for a lock may hold up its release."""

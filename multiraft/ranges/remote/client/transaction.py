@@ -11,15 +11,15 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import TransactionTooLarge, UpgradeInProgress
 from multiraft.ranges.model.limits import KEY_BYTES_MAX
 from multiraft.ranges.model.tokens import IdempotencyKey
+from multiraft.ranges.reads.scans import Page
 from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.driver import Semaphore
-from multiraft.ranges.remote.failures import Failed, reported, uncertain
-from multiraft.ranges.remote.hosts import Hosts, Retry
-from multiraft.ranges.remote.keys import encode_key
-from multiraft.ranges.remote.link import CALLS, ENDS, POLLS, READS, Link, Request
-from multiraft.ranges.remote.sockets import HttpConnection
+from multiraft.ranges.remote.client.driver import Semaphore
+from multiraft.ranges.remote.client.failures import Failed, reported, uncertain
+from multiraft.ranges.remote.client.hosts import Hosts, Retry
+from multiraft.ranges.remote.client.keys import encode_key
+from multiraft.ranges.remote.client.link import CALLS, ENDS, POLLS, READS, Link, Request
+from multiraft.ranges.remote.client.sockets import HttpConnection
 from multiraft.ranges.requests.previews import Preview
-from multiraft.ranges.requests.scans import Page
 from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.transaction import Catalog, Transaction

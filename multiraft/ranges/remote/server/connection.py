@@ -20,8 +20,8 @@ from multiraft.poller import Standby
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.frames import BATCH_BYTES, Frames
-from multiraft.ranges.remote.service import Service, is_read
-from multiraft.ranges.remote.sessions import Session
+from multiraft.ranges.remote.server.service import Service, is_read
+from multiraft.ranges.remote.server.sessions import Session
 
 READ_BYTES: Final = 1 << 16
 REQUESTS_MAX: Final = 4096

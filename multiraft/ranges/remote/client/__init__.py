@@ -1,0 +1,1 @@
+"""`connect`: the choice of a host, connections, retries and remote transactions."""
