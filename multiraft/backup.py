@@ -14,9 +14,9 @@ from typing import Final
 
 import attrs
 
-from multiraft import system
 from multiraft.errors import ConfigError
-from multiraft.text_files import read_text
+from multiraft.runtime import system
+from multiraft.runtime.text_files import read_text
 from multiraft.types import KeyRange
 
 SUFFIX: Final = ".snap"

@@ -16,7 +16,7 @@ from typing import Any
 import attrs
 
 from multiraft.errors import ConfigError
-from multiraft.text_files import read_text
+from multiraft.runtime.text_files import read_text
 from multiraft.types import ReadMode, RecoveryMode
 
 MIB = 1 << 20

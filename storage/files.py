@@ -10,8 +10,8 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 
-from multiraft import system
 from multiraft.errors import NO_ROOM, DataDirInUse, StorageFailed, StorageFull
+from multiraft.runtime import system
 
 __all__ = ["OsFile", "OsFiles", "storage_error"]
 

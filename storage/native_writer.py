@@ -17,9 +17,9 @@ from typing import Protocol
 
 from multiraft.errors import StorageFailed
 from multiraft.native import SyncChannel
+from multiraft.runtime.system import Wakeup
 from multiraft.storage.files import storage_error
 from multiraft.storage.writer import REST_S, Job, Work, attempt
-from multiraft.system import Wakeup
 
 
 class Loop(Protocol):

@@ -19,7 +19,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from multiraft.poller import PollingClock, Standby, current_poller
+from multiraft.runtime.poller import PollingClock, Standby, current_poller
 
 WHO = ContextVar("who", default="nobody")
 
@@ -230,7 +230,7 @@ def test_the_clock_makes_the_turns_of_a_host_that_never_sleeps(readable: socket.
 
 RAISES = """
 import trio
-from multiraft.poller import PollingClock, current_poller
+from multiraft.runtime.poller import PollingClock, current_poller
 
 async def main():
     current_poller().deliver(lambda: 1 / 0)

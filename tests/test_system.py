@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing, nullcontext
 import httpx
 import pytest
 
-from multiraft import system
+from multiraft.runtime import system
 from tests.kv.hosts import free_addresses
 from tests.kv.redis.servers import Client, wait_for
 
@@ -24,7 +24,7 @@ del socket.TCP_KEEPIDLE, socket.TCP_USER_TIMEOUT, socket.TCP_CORK
 del os.eventfd, os.fdatasync, os.posix_fallocate, os.posix_fadvise, os.sched_getaffinity
 del time.CLOCK_BOOTTIME, time.pthread_getcpuclockid
 sys.platform = "darwin"
-import multiraft.system
+import multiraft.runtime.system
 sys.platform = "linux"
 from multiraft.__main__ import main
 main()

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.poller import Standby
+from multiraft.runtime.poller import Standby
 from multiraft.transport.entrance import Stream
 from multiraft.transport.http2 import Receiving
 

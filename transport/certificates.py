@@ -13,7 +13,7 @@ import attrs
 from multiraft.config import TlsConfig
 from multiraft.errors import ConfigError
 from multiraft.logs import get_logger
-from multiraft.text_files import read_text
+from multiraft.runtime.text_files import read_text
 
 WARN_S: Final = 30 * 24 * 3600
 WARN_FRACTION: Final = 0.25

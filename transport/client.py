@@ -25,10 +25,10 @@ import httpx
 import hyperframe.exceptions
 import trio
 
-from multiraft import system
 from multiraft.libraries import require_internals
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
+from multiraft.runtime import system
 from multiraft.transport import handshake
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.frames import FrameSplitter, WireError

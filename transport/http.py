@@ -12,7 +12,7 @@ from multiraft.config import normalize_address
 from multiraft.interfaces import Random, Receiver, SnapshotOffer
 from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.client import Dialer

@@ -8,9 +8,9 @@ from typing import Final
 
 import trio
 
-from multiraft import system
 from multiraft.errors import AddressInUse
 from multiraft.logs import get_logger
+from multiraft.runtime import system
 from multiraft.transport.client import SOCKET_OPTIONS
 
 logger = get_logger(__name__)

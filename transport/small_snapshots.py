@@ -18,7 +18,7 @@ from multiraft.errors import MultiraftError
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
 from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane, Question
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 from multiraft.transport.frames import WireError, loads
 from multiraft.transport.handshake import offer_row, read_offer
 from multiraft.transport.server import Server

@@ -16,7 +16,7 @@ from multiraft.errors import HostClosed, MultiraftError
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 from multiraft.transport import handshake
 from multiraft.transport.app import Answer, Body, Disconnected
 from multiraft.transport.asgi import LaneBody

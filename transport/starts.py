@@ -22,7 +22,7 @@ import trio
 from multiraft.errors import StorageFailed
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 
 logger = get_logger(__name__)
 

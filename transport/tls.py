@@ -19,7 +19,7 @@ import trio
 from multiraft.config import TlsConfig
 from multiraft.errors import ConfigError
 from multiraft.logs import get_logger
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 from multiraft.transport.certificates import read_expiries
 
 POLL_S: Final = 1.0

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import trio
 
-from multiraft import system
+from multiraft.runtime import system
 
 FILES_KEPT: Final = 1024
 """Descriptors kept back from connections of others; where fewer than twice as many exist, half of all."""

@@ -11,7 +11,7 @@ from multiraft.errors import ConfigError
 from multiraft.host import open as engine
 from multiraft.host.host import Host
 from multiraft.interfaces import Files, MachineFactory
-from multiraft.threads import require_trio
+from multiraft.runtime.threads import require_trio
 
 if TYPE_CHECKING:
     from multiraft.admin.guard import Guard

@@ -19,7 +19,7 @@ from multiraft.config import HostConfig, normalize_address, read_token
 from multiraft.host.host import Host
 from multiraft.host.open import bare
 from multiraft.logs import get_logger
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.listening import listen_on
 from multiraft.transport.tls import CertificateWatch, load_tls

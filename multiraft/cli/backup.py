@@ -15,7 +15,6 @@ from typing import Any, BinaryIO
 
 import click
 
-from multiraft import system
 from multiraft.backup import (
     INCREMENT_SUFFIX,
     INDEX,
@@ -43,6 +42,7 @@ from multiraft.host.saved import (
     saved_heads,
     why_incomplete,
 )
+from multiraft.runtime import system
 from multiraft.types import DIRECTORY
 
 MADE_FIRST_INDEX = 2

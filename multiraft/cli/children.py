@@ -17,7 +17,7 @@ from typing import Any
 import trio
 
 from multiraft.errors import MultiraftError
-from multiraft.spawn import python_command, python_environment
+from multiraft.runtime.spawn import python_command, python_environment
 
 STDERR_TAIL_BYTES = 4000
 

@@ -7,7 +7,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from multiraft import system
+from multiraft.runtime import system
 
 
 def usable_cores() -> int:

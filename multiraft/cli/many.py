@@ -26,7 +26,7 @@ from multiraft.errors import ConfigError, MultiraftError
 from multiraft.kv.config import HOSTS_MAX, ServeConfig
 from multiraft.kv.stopping import stop_signals
 from multiraft.logs import get_logger
-from multiraft.spawn import python_command, python_environment
+from multiraft.runtime.spawn import python_command, python_environment
 
 PORT_MAX: Final = 65_535
 COUNTED: Final = ("listen", "advertise", "http", "data_dir")

@@ -7,7 +7,7 @@ import random
 import socket
 from collections import deque
 
-from multiraft import system
+from multiraft.runtime import system
 
 LOWEST = 10_000
 EPHEMERAL_DEFAULT = 32_768

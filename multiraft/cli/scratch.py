@@ -8,8 +8,8 @@ import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
-from multiraft import system
 from multiraft.errors import ConfigError
+from multiraft.runtime import system
 
 MEMORY_FILE_SYSTEMS = frozenset({"tmpfs", "ramfs", "devtmpfs", "hugetlbfs"})
 """fdatasync returns at once on these and makes nothing durable."""

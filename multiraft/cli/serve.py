@@ -29,7 +29,7 @@ from multiraft.kv.config import (
     serve_config,
 )
 from multiraft.logs import LEVELS, get_logger, log_to_stderr
-from multiraft.poller import PollingClock
+from multiraft.runtime.poller import PollingClock
 from multiraft.transport.visits import raise_file_limit
 
 HOST_OPTIONS: Final = ("listen", "advertise", "http", "data_dir", "cluster_id")
@@ -183,7 +183,7 @@ def _functions(wanted: ServeConfig) -> list[Any]:
 def _traces(config: HostConfig) -> AbstractContextManager[None]:
     if config.traces_per_s is not None:
         with suppress(ImportError):  # the host says what is missing
-            from multiraft.telemetry import exporting
+            from multiraft.host.telemetry import exporting
 
             return exporting(config.advertise or config.listen)
     return nullcontext()

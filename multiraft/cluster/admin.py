@@ -30,7 +30,7 @@ from multiraft.cluster.model.table import HostState
 from multiraft.cluster.planning.status import OUTDATED, UNLED
 from multiraft.cluster.range_list import HOT, PAGE_MAX
 from multiraft.errors import HostUnreachable, MultiraftError
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
     from multiraft.cluster.cluster import Cluster

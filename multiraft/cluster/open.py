@@ -20,7 +20,7 @@ from multiraft.errors import (
 from multiraft.host.host import Host
 from multiraft.host.open import open_host
 from multiraft.interfaces import MachineFactory
-from multiraft.threads import require_trio
+from multiraft.runtime.threads import require_trio
 
 if TYPE_CHECKING:
     from multiraft.admin.guard import Guard

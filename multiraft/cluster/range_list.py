@@ -14,7 +14,7 @@ from multiraft.cluster.machine.standing import present
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.errors import MultiraftError
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 from multiraft.types import GroupId, KeyRange
 
 SIZES: Final = "cluster.range_sizes"

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from multiraft.peers.questions import Questions
-from multiraft.poller import Standby
+from multiraft.runtime.poller import Standby
 
 WORDS_MAX: Final = 256
 BYTES_MAX: Final = 64 << 10

@@ -17,7 +17,7 @@ from typing import Final
 
 import trio
 
-from multiraft.poller import PollingClock
+from multiraft.runtime.poller import PollingClock
 
 BOOTTIME: Final[int] = getattr(time, "CLOCK_BOOTTIME", CLOCK_MONOTONIC)
 """macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC includes sleep."""

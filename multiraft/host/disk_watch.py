@@ -25,8 +25,8 @@ import trio
 from multiraft.errors import StorageFailed
 from multiraft.host.handover import give_way
 from multiraft.logs import get_logger
+from multiraft.runtime.threads import run_in_thread
 from multiraft.scheduler.scheduler import Scheduler
-from multiraft.threads import run_in_thread
 
 RETRY_S: Final = 5.0
 """Pause between two attempts to make the reserve. With a quota there seems to be room, and is none."""

@@ -40,8 +40,8 @@ from multiraft.host.tombstones import Tombstones
 from multiraft.logs import get_logger
 from multiraft.membership.joining import Opening
 from multiraft.messages import JoinRequest
+from multiraft.runtime.threads import run_in_thread
 from multiraft.scheduler.scheduler import Scheduler
-from multiraft.threads import run_in_thread
 from multiraft.transport.http import HttpTransport
 from multiraft.types import GroupId, KeyRange, Member, MemberId, Role
 

@@ -60,7 +60,8 @@ from multiraft.interfaces import Executor, Files, MachineFactory, Tracer
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.peers.peer import FRAME_BYTES_MAX
-from multiraft.poller import current_poller
+from multiraft.runtime.poller import current_poller
+from multiraft.runtime.threads import look_up_in_own_threads, run_in_thread
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.files import OsFiles
 from multiraft.storage.native_writer import NativeWriter
@@ -68,7 +69,6 @@ from multiraft.storage.reached import NAME as LOG_END
 from multiraft.storage.repair import Repair
 from multiraft.storage.snapshots import SnapshotFiles
 from multiraft.storage.store import Store, open_store
-from multiraft.threads import look_up_in_own_threads, run_in_thread
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.http import HttpTransport, open_transport
 from multiraft.transport.starts import KnownStarts
@@ -334,7 +334,7 @@ class _Opening:
 
 def _tracer(clock: HostClock, per_s: float) -> Tracer:
     try:
-        from multiraft.telemetry import Telemetry
+        from multiraft.host.telemetry import Telemetry
     except ImportError as error:
         raise ConfigError(
             "traces_per_s", f"needs OpenTelemetry, which multiraft's extra `traces` installs: {error}"

@@ -18,7 +18,7 @@ from multiraft.host.sync_watch import SyncWatch
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
 from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane
-from multiraft.poller import Standby
+from multiraft.runtime.poller import Standby
 from multiraft.scheduler.scheduler import Scheduler
 
 STILL_S: Final = 1.0

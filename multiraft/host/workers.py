@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from multiraft import system
 from multiraft.environment import Pacer
+from multiraft.runtime import system
 
 T = TypeVar("T")
 

@@ -36,7 +36,7 @@ from multiraft.config import (
 )
 from multiraft.errors import ConfigError
 from multiraft.kv.ranges import Ranges, decode_key
-from multiraft.text_files import read_text
+from multiraft.runtime.text_files import read_text
 from multiraft.types import Member
 
 DEFAULT_GROUPS = 1

@@ -30,7 +30,7 @@ from multiraft.kv.stopping import Stopping
 from multiraft.kv.trimming import trim_after_growth
 from multiraft.logs import get_logger
 from multiraft.ranges import Database, Function, StoreState, open_database
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 from multiraft.types import Member
 
 REMOVAL_S = 1.0

@@ -6,8 +6,8 @@ from typing import Final
 
 import trio
 
-from multiraft.heap import fix_thresholds, trim_heap
-from multiraft.system import resident_bytes
+from multiraft.runtime.heap import fix_thresholds, trim_heap
+from multiraft.runtime.system import resident_bytes
 
 GROWTH_BYTES: Final = 24 << 20
 BUSY_S: Final = 0.1

@@ -36,7 +36,7 @@ from multiraft.ranges.transactions.coordinator import Coordinator
 from multiraft.ranges.upkeep.housekeeping import Housekeeping
 from multiraft.ranges.upkeep.idle_clients import forget_idle_clients
 from multiraft.ranges.upkeep.switch import Switch
-from multiraft.threads import require_trio, run_in_thread
+from multiraft.runtime.threads import require_trio, run_in_thread
 
 KIND: Final = "a database of multiraft.ranges"
 FOLDER: Final = "ranges"

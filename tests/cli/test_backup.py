@@ -12,12 +12,13 @@ import httpx
 import pytest
 import trio
 
-from multiraft import ConfigError, Host, HostConfig, Member, Role, StorageFull, system
+from multiraft import ConfigError, Host, HostConfig, Member, Role, StorageFull
 from multiraft.backup import read_index
 from multiraft.cli import backup, main
 from multiraft.cluster import ClusterConfig
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import open_database
+from multiraft.runtime import system
 from tests.api.programs import Accounts, change, create_on, open_hosts
 
 pytestmark = pytest.mark.slow

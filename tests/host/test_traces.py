@@ -179,7 +179,7 @@ async def test_without_opentelemetry_a_host_says_what_to_install(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry", None)
-    monkeypatch.delitem(sys.modules, "multiraft.telemetry", raising=False)
+    monkeypatch.delitem(sys.modules, "multiraft.host.telemetry", raising=False)
     with pytest.raises(ConfigError, match=r"traces_per_s.*extra `traces`"):
         async with open_host(config(tmp_path, traces_per_s=1), journals):
             pass

@@ -14,11 +14,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from multiraft import system
 from multiraft.errors import StorageFailed
 from multiraft.ranges.state import rocks
 from multiraft.ranges.state.levels import overlapping
 from multiraft.ranges.state.rocks import Database
+from multiraft.runtime import system
 
 MISSES = 100
 

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 
 import trio
 
-from multiraft import system
 from multiraft.backup import read_manifest
 from multiraft.host.saved import saved_chunks
 from multiraft.ranges.backup import copy
@@ -16,6 +15,7 @@ from multiraft.ranges.backup.chain import Chain
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.state.cleaner import Cleaner
 from multiraft.ranges.state.shared import SharedState
+from multiraft.runtime import system
 from multiraft.testing.simulator.rows import MemoryRows
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from multiraft.errors import StorageFailed
 from multiraft.messages import HardState
-from multiraft.poller import Poller
+from multiraft.runtime.poller import Poller
 from multiraft.storage import native_writer
 from multiraft.storage.files import OsFiles
 from multiraft.storage.reached import read_reached

@@ -15,7 +15,7 @@ from typing import Final
 
 import trio
 
-from multiraft import system
+from multiraft.runtime import system
 
 CLOCK_MONOTONIC: Final = 1
 NONBLOCK_CLOEXEC: Final = os.O_NONBLOCK | os.O_CLOEXEC

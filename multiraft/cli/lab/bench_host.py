@@ -29,7 +29,7 @@ from multiraft.host.host import Host
 from multiraft.host.open import open_host
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.logs import get_logger, log_to_stderr
-from multiraft.system import resident_bytes
+from multiraft.runtime.system import resident_bytes
 from multiraft.types import Entry, Member
 
 SAMPLE_EVERY = 16

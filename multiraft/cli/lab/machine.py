@@ -8,9 +8,9 @@ import time
 from functools import cache
 from typing import Any
 
-from multiraft import system
 from multiraft.cli.scratch import scratch_folder
 from multiraft.compiled import BUILD
+from multiraft.runtime import system
 
 SYNCS = 200
 SYNC_BYTES = 4096

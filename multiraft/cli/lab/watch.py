@@ -14,9 +14,9 @@ from typing import Any
 import attrs
 import trio
 
-from multiraft import system
 from multiraft.cli.children import Child
 from multiraft.cli.lab.machine import jiffies
+from multiraft.runtime import system
 
 POINTS = 80
 """Of a curve over the window, about; none is nearer to the next than STEP_S_MIN."""

@@ -17,7 +17,7 @@ from multiraft.errors import ConfigError, MultiraftError
 from multiraft.host.host import Host
 from multiraft.host.saved import overlapping, why_incomplete
 from multiraft.logs import get_logger
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
 
 AT_ONCE: Final = 16

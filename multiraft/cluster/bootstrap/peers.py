@@ -29,7 +29,7 @@ from multiraft.config import HostConfig
 from multiraft.counts import count
 from multiraft.errors import ConfigError, HostClosed, MemberForgotten, MultiraftError
 from multiraft.logs import get_logger
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
 
 CLAIM_RETRY_S: Final = 1.0

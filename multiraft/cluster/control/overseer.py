@@ -55,8 +55,8 @@ from multiraft.cluster.sizing.uniter import Uniter
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
+from multiraft.runtime.threads import run_in_thread
 from multiraft.statistics import Durations, Timings
-from multiraft.threads import run_in_thread
 from multiraft.types import GroupId, MemberId, Role
 
 REPORT: Final = "cluster-report"

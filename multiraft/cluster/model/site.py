@@ -7,8 +7,8 @@ from typing import Final
 
 import attrs
 
-from multiraft import system
 from multiraft.errors import ConfigError
+from multiraft.runtime import system
 
 CAPACITY_MAX: Final = 1000
 NAME_MAX: Final = 255

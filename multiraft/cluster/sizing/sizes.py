@@ -24,7 +24,7 @@ from multiraft.cluster.model.settings import Settings
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 from multiraft.types import GroupId, KeyRange
 
 QUARTER: Final = 4

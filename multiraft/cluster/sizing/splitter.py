@@ -28,7 +28,7 @@ from multiraft.cluster.sizing.sizes import Sizes, share_limit
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 from multiraft.types import GroupId
 
 LOOK_S: Final = 1.0

@@ -6,13 +6,13 @@ import os
 from time import monotonic, time_ns
 from typing import TYPE_CHECKING, Final
 
-from multiraft import system
 from multiraft.kv.redis import listing
 from multiraft.kv.redis.arity import ARITIES, WRITES, check_command
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.glob import matcher
 from multiraft.kv.redis.wire import Text
 from multiraft.kv.redis.words import Words, Wrong
+from multiraft.runtime import system
 
 if TYPE_CHECKING:
     from multiraft.kv.redis.server import Server

@@ -19,7 +19,6 @@ from typing import Final
 
 import trio
 
-from multiraft import system
 from multiraft.admin.guard import is_loopback
 from multiraft.admin.memory import MemoryBudget
 from multiraft.admin.web import clients_max
@@ -33,8 +32,9 @@ from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session
 from multiraft.kv.redis.wire import error
 from multiraft.logs import get_logger
-from multiraft.poller import Standby
 from multiraft.ranges import Database
+from multiraft.runtime import system
+from multiraft.runtime.poller import Standby
 
 CLIENTS_MAX: Final = 10_000
 COMMANDS_AT_ONCE: Final = 256

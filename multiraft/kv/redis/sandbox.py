@@ -19,7 +19,7 @@ from multiraft.kv.redis.limits import REPLY_BYTES_MAX
 from multiraft.kv.redis.lua.process import CPU_S_MAX, ELAPSED_S_MAX, HEADER_BYTES, MEMORY_BYTES_MAX
 from multiraft.kv.redis.words import Words
 from multiraft.ranges import TransactionTooLarge
-from multiraft.spawn import python_command, python_environment
+from multiraft.runtime.spawn import python_command, python_environment
 
 PROCESSES_MAX: Final = 4
 """A script keeps its process while it waits for a read."""

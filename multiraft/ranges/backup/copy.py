@@ -23,7 +23,7 @@ from multiraft.ranges.backup.chain import Chain, RangeWriter
 from multiraft.ranges.backup.pages import Segment
 from multiraft.ranges.backup.protocol import CUT, LEASE_S, READ, RELEASE, RENEW, check_pause, decode
 from multiraft.ranges.model.errors import BackupFailed
-from multiraft.threads import run_in_thread
+from multiraft.runtime.threads import run_in_thread
 
 RANGES_PER_HOST: Final = 2
 RANGES_MAX: Final = 16

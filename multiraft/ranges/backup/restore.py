@@ -10,7 +10,7 @@ from multiraft.backup import STAGING, read_manifest
 from multiraft.errors import ConfigError
 from multiraft.host.saved import why_incomplete
 from multiraft.ranges.backup.chain import Chain
-from multiraft.system import sync_directory
+from multiraft.runtime.system import sync_directory
 
 
 def stage(backup: str | None, data_dir: str) -> str | None:

@@ -30,7 +30,6 @@ from multiraft.errors import (
 from multiraft.groups.group import Group
 from multiraft.host.calls import Later
 from multiraft.host.unexpected import failure
-from multiraft.poller import Standby
 from multiraft.ranges.model.commands import (
     Body,
     Call,
@@ -52,6 +51,7 @@ from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.samples import Samples
 from multiraft.ranges.requests.waves import Waves
+from multiraft.runtime.poller import Standby
 
 PUT_RESULTS: Final = (None,)
 

@@ -60,12 +60,12 @@ from rocksdict import (
     WriteOptions,
 )
 
-from multiraft import system
 from multiraft.errors import StorageFailed, StorageFull
 from multiraft.logs import get_logger
 from multiraft.ranges.state.bulk import read_block
 from multiraft.ranges.state.levels import File, deep_bytes, overlapping, top_bytes
 from multiraft.ranges.state.rows import NUMBER, Block, Row
+from multiraft.runtime import system
 
 log = get_logger("multiraft.kv")
 

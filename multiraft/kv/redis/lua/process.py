@@ -21,7 +21,7 @@ from io import BufferedRWPair
 from pathlib import Path
 from typing import Any, Final
 
-from multiraft.heap import trim_heap
+from multiraft.runtime.heap import trim_heap
 
 CPU_S_MAX: Final = 2
 TRIM_AFTER_S: Final = 0.01

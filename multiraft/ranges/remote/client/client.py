@@ -33,7 +33,7 @@ from multiraft.ranges.remote.client.transaction import transact
 from multiraft.ranges.remote.wire import POLL_S
 from multiraft.ranges.requests.request import Invocation, Seen, make_call
 from multiraft.ranges.transactions.coordinator import Body
-from multiraft.threads import require_trio, run_in_thread
+from multiraft.runtime.threads import require_trio, run_in_thread
 from multiraft.transport.tls import load_tls
 
 TIMEOUT_S: Final = 30.0

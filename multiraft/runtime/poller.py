@@ -21,7 +21,7 @@ from typing import Final
 import outcome
 import trio
 
-from multiraft import system
+from multiraft.runtime import system
 
 SLEEP_S_MAX: Final = 3600.0
 """In one piece: the system takes no endless time."""

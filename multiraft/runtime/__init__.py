@@ -1,0 +1,1 @@
+"""The process and its operating system: polling, threads, child processes, the heap and text files."""
