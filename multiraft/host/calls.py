@@ -11,7 +11,7 @@ once; where several are under way they share frames (call_frames.py).
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, cast
 
@@ -28,6 +28,7 @@ from multiraft.errors import (
     OutcomeUnknown,
     outcome_unknown,
 )
+from multiraft.groups.later import Later
 from multiraft.groups.proposals import Waiter
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.call_frames import CallFrames
@@ -65,67 +66,6 @@ FULL_PAUSE_S: Final = 0.01
 Handler = Callable[[bytes], Awaitable[bytes]]
 
 log = get_logger("multiraft")
-
-
-class Later:
-    """An outcome that is to come. It is told to one `Waiter`, or to a task that awaits it."""
-
-    __slots__ = ("_error", "_known", "_value", "_waiter")
-
-    def __init__(self) -> None:
-        self._known = False
-        self._value: Any = None
-        self._error: Exception | None = None
-        self._waiter: Waiter | None = None
-
-    @classmethod
-    def of(cls, value: Any) -> Later:
-        """One that is known already."""
-        later = cls()
-        later.resolve(value)
-        return later
-
-    @property
-    def listening(self) -> bool:
-        """False once the task that waited for it was cancelled."""
-        return bool(getattr(self._waiter, "listening", True))
-
-    @property
-    def is_known(self) -> bool:
-        return self._known
-
-    def resolve(self, value: Any) -> None:
-        """The outcome is `value`."""
-        self._known, self._value = True, value
-        if self._waiter is not None:
-            self._waiter.resolve(value)
-
-    def fail(self, error: Exception) -> None:
-        """There is none, but an error."""
-        self._known, self._error = True, error
-        if self._waiter is not None:
-            self._waiter.fail(error)
-
-    def tell(self, waiter: Waiter) -> None:
-        """Have `waiter` told: at once, if the outcome is known."""
-        self._waiter = waiter
-        if self._error is not None:
-            waiter.fail(self._error)
-        elif self._known:
-            waiter.resolve(self._value)
-
-    def __await__(self) -> Generator[Any, Any, Any]:
-        return self._wait().__await__()
-
-    async def _wait(self) -> Any:
-        if not self._known:
-            waiter = TaskWaiter()
-            self.tell(waiter)
-            return await waiter.wait()
-        await trio.lowlevel.checkpoint()
-        if self._error is not None:
-            raise self._error
-        return self._value
 
 
 class _Call:

@@ -19,8 +19,9 @@ from multiraft.counts import count
 from multiraft.errors import ConfigError, HostClosed
 from multiraft.events import EventReader
 from multiraft.groups.group import Group
+from multiraft.groups.later import Later
 from multiraft.groups.tally import TallyReader
-from multiraft.host.calls import Calls, Handler, Later
+from multiraft.host.calls import Calls, Handler
 from multiraft.host.check.coordinator import Checks
 from multiraft.host.folder import Leftovers
 from multiraft.host.handover import leave

@@ -1,4 +1,4 @@
-"""What `Database` needs once it has checked its arguments. `local.py` and `remote/client/client.py` provide it."""
+"""What `Database` needs once it has checked its arguments. `local.py` and `remote/client/` provide it."""
 
 from __future__ import annotations
 

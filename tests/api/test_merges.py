@@ -19,8 +19,8 @@ from multiraft import (
     open_host,
 )
 from multiraft.cli.ports import free_ports
+from multiraft.groups.later import Later
 from multiraft.groups.unions import NOT_TAKEN_IN
-from multiraft.host.calls import Later
 from multiraft.types import KeyRange
 from tests.api.programs import (
     PATIENCE_S,

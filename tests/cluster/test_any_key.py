@@ -34,7 +34,7 @@ from multiraft.cluster.model.site import Site
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.planning.status import UNLED
 from multiraft.cluster.routing import verbs
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.interfaces import StateMachine
 from multiraft.raft.confchange import restore as configuration_of
 from multiraft.types import Entry, GroupId, Role

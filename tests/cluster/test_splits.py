@@ -20,8 +20,8 @@ from multiraft.cluster.machine.machines import Guarded
 from multiraft.cluster.machine.standing import leads, present
 from multiraft.cluster.model.table import GroupRow
 from multiraft.cluster.sizing import splitter
+from multiraft.groups.later import Later
 from multiraft.groups.unions import NOT_TAKEN_IN
-from multiraft.host.calls import Later
 from tests.cluster.gate import Gated
 from tests.cluster.serving import ELECTION_S, KEYS, Clients, Cluster, ServeHost, described, serving
 from tests.cluster.test_any_key import Words, clusters, until

@@ -21,8 +21,8 @@ from multiraft import (
     open_host,
 )
 from multiraft.cli.ports import free_ports
+from multiraft.groups.later import Later
 from multiraft.host.call_frames import WORDS_MAX
-from multiraft.host.calls import Later
 from multiraft.host.farewell import CLOSES
 from multiraft.messages import Lane
 from tests.cluster.proxy import proxied

@@ -19,7 +19,7 @@ from multiraft.cluster.model.news import News
 from multiraft.cluster.routing import router
 from multiraft.errors import MembershipRejected, OutcomeUnknown
 from multiraft.groups.group import Group
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.host.halves import _Birth
 from multiraft.host.host import Host
 from multiraft.kv.config import RedisPort

@@ -14,7 +14,7 @@ from pathlib import Path
 import trio
 
 from multiraft.cli.ports import free_ports
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.testing.simulator.world import Violation
 from tests.cluster.proxy import open_proxy
 from tests.field.mishaps.hardware import HANGING_SYNC

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from multiraft import HostConfig, MultiraftError, errors
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.backup.restore import stage
 from multiraft.ranges.model import errors as database_errors
 from multiraft.testing.simulator.database import DatabaseProcess

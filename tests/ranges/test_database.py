@@ -7,7 +7,7 @@ import trio
 
 from multiraft import ConfigError, HostClosed, StateMachine
 from multiraft.cluster import open_cluster
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges import (
     Abort,
     FunctionFailed,

@@ -21,7 +21,7 @@ from multiraft.errors import (
     outcome_unknown,
 )
 from multiraft.groups.group import Group
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.legacy import server as legacy
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model import commands

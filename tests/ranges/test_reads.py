@@ -11,7 +11,7 @@ from multiraft import MultiraftError, NoLeader, OutcomeUnknown
 from multiraft.cluster.machine.standing import leads
 from multiraft.cluster.routing.range_map import Range
 from multiraft.groups.group import Group
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges import Seen, UnknownFunction, WatchConflict, function
 from multiraft.ranges.feeds import pages
 from multiraft.ranges.reads.long_polls import CHECK_S

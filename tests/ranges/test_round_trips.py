@@ -5,7 +5,7 @@ from itertools import permutations
 import pytest
 import trio
 
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.kv.redis import session as sessions
 from multiraft.kv.redis.server import Server
 from multiraft.kv.types import FUNCTIONS, strings

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from multiraft.groups.host_state import as_keeper
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges import Abort, Compacted, Seen, WatchConflict, function, open_database
 from tests.ranges import hosts
 from tests.ranges.hosts import add, config, listed, push, reshape

@@ -4,7 +4,7 @@ import cbor2
 import trio
 
 from multiraft.errors import OutcomeUnknown
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.model.commands import PREPARE, RESOLVE, WRITE
 from multiraft.ranges.requests.queue import ABORT_S

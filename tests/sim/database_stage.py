@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from multiraft.errors import MultiraftError, OutcomeUnknown
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import (
     Expire,

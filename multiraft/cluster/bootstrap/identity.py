@@ -16,7 +16,7 @@ from multiraft import cbor
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import is_blank, own_groups
 from multiraft.errors import ClusterMismatch, HostClosed, HostUnreachable, MultiraftError
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.host.host import Host
 from multiraft.logs import get_logger
 from multiraft.types import GroupId

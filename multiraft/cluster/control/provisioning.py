@@ -36,7 +36,7 @@ from multiraft.errors import (
     StateMachineFailed,
 )
 from multiraft.groups.group import Group
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.types import GroupId, KeyRange, Role
 
 PROTOCOL: Final = 9

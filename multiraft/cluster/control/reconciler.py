@@ -53,7 +53,7 @@ from multiraft.events import Event, GroupUnited
 from multiraft.groups.checks import mismatch_reason
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.logs import get_logger
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 

@@ -26,7 +26,7 @@ from multiraft.errors import (
     OutcomeUnknown,
 )
 from multiraft.groups.group import Group
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.host.host import Host
 from multiraft.host.unexpected import failure
 from multiraft.types import GroupId, KeyRange, Member, Role

@@ -31,7 +31,7 @@ from multiraft.admin import app as admin
 from multiraft.admin.guard import Guard, check_origin
 from multiraft.admin.web import TOO_MANY_STREAMS, HttpApp
 from multiraft.errors import MultiraftError
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.kv.http.access import OPEN, KeyGuard
 from multiraft.kv.http.answers import NO_SUCH_KEY, Failure, failure_of, starting, timed_out, wrong_type
 from multiraft.kv.http.batch import Batch, read_batch

@@ -11,7 +11,7 @@ from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.cluster.routing.wire import is_elsewhere
 from multiraft.errors import GroupMerged, MultiraftError, OutcomeUnknown, ProposalTooLarge, StorageFull
 from multiraft.groups.group import Group
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.model import values
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.legacy import MANY_KEYS, Moved, calls_of, dumps

@@ -14,7 +14,7 @@ from typing import Any, Final
 import trio
 
 from multiraft.errors import fresh
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.host.unexpected import contained, log_unexpected
 
 _TO_TASK: Final = object()

@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from multiraft.groups.group import Group
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.host.unexpected import failure
 
 IN_FLIGHT_MIN: Final = 16

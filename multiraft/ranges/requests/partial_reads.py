@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from multiraft.cluster.routing.batching import Waiter
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.machine.execution import RESULT_BYTES_MAX, result_bytes
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import TransactionTooLarge

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.model.spans import EVERYTHING, Span, overlap, within
 from multiraft.ranges.requests import eager
 

@@ -18,7 +18,7 @@ from multiraft.cluster.machine.standing import present
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import MultiraftError, NoLeader
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import Call

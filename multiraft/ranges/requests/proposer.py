@@ -17,7 +17,7 @@ from multiraft.cluster.routing.range_map import Range
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.wire import Elsewhere, is_elsewhere
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model.commands import (
     Body,

@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from multiraft.errors import MultiraftError
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.model.commands import (
     Close,
 )

@@ -14,7 +14,7 @@ from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import is_stranded
 from multiraft.errors import GroupMerged, MultiraftError, NoLeader, OutcomeUnknown, SnapshotUnavailable
 from multiraft.groups.group import Group
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.host.unexpected import failure, log_unexpected
 from multiraft.ranges.machine import idempotency
 from multiraft.ranges.machine.execution import run_calls, validate

@@ -28,7 +28,7 @@ from multiraft.errors import (
     outcome_unknown,
 )
 from multiraft.groups.group import Group
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.host.unexpected import failure
 from multiraft.ranges.model.commands import (
     Body,

@@ -9,7 +9,7 @@ from typing import Final, TypeVar, TypeVarTuple
 import trio
 
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.host.unexpected import contained, log_unexpected
 from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.partial_reads import PartialReads

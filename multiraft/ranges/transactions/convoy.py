@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, outcome_unknown
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.host.unexpected import failure
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.model.commands import Call

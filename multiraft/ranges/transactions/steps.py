@@ -8,7 +8,7 @@ from typing import Any
 import trio
 
 from multiraft.errors import HostClosed, outcome_unknown
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.requests import eager
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.transaction import Transaction

@@ -13,7 +13,7 @@ import trio
 from multiraft.cluster.machine.standing import leads
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.commands import FORMAT_EFFECTS, Expire, encode
 from multiraft.ranges.requests.peers import ANSWER_S, Peers

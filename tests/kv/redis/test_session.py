@@ -9,7 +9,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown, ProposalDropped
 from multiraft.groups.budget import GROUP_LIMIT_REASON
-from multiraft.host.calls import Later
+from multiraft.groups.later import Later
 from multiraft.kv.redis.limits import CLIENT_REPLY_BYTES_HIGH, WINDOW_BYTES, Buffered
 from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session

@@ -13,8 +13,8 @@ import trio
 from multiraft.admin.memory import DECODED_FACTOR, MemoryBudget, Reservation
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import ClusterMismatch, HostUnreachable, MultiraftError, OutcomeUnknown
+from multiraft.groups.later import Later
 from multiraft.groups.proposals import listens
-from multiraft.host.calls import Later
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.reader import Feed
 from multiraft.ranges.model.commands import Call
