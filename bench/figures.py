@@ -25,7 +25,6 @@ QUESTIONS = (
     "restart",
     "fairness",
     "planner",
-    "routes",
     "postgres",
     "writers",
     "ycsb",
@@ -53,7 +52,6 @@ QUICK = {
     "scaling": ("--runs", "1", "--seconds", "3"),
     "peers": ("--runs", "1", "--seconds", "3"),
     "planner": ("--runs", "1"),
-    "routes": ("--writes", "100"),
     "postgres": ("--runs", "1"),
     "ycsb": ("--runs", "1", "--seconds", "3"),
 }

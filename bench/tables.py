@@ -236,13 +236,6 @@ def rate(lines: Sequence[Line]) -> str:
     return table(head, rows)
 
 
-def routes(lines: Sequence[Line]) -> str:
-    names = ("p5_ms", "p5_more_ms", "p50_ms", "p50_more_ms", "staying_p50_ms", "staying_p50_more_ms")
-    rows = [[line["row"]["host"], *(spread(line, name) for name in names)] for line in lines]
-    heads = ["p5, ms", "added", "p50, ms", "added", "p50, same host, ms", "added"]
-    return table(["through", *heads], rows)
-
-
 def ycsb(lines: Sequence[Line]) -> str:
     rows = []
     for line in lines:
@@ -404,7 +397,6 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "restart": restart,
     "fairness": fairness,
     "planner": planner,
-    "routes": routes,
     "postgres": postgres,
     "writers": writers,
     "ycsb": ycsb,

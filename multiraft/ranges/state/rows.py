@@ -200,15 +200,6 @@ KEY_AT: Final = len(Space.of(1).keys)
 """Where a row goes on behind its space and its table."""
 
 
-def field_row(fields: bytes, field: bytes) -> bytes:
-    """`fields`: as `Space.fields_of` made it."""
-    return fields + crc32(field).to_bytes(4, "big") + field
-
-
-def field_of(fields: bytes, row: bytes) -> bytes:
-    return row[len(fields) + 4 :]
-
-
 def ended(key: bytes) -> bytes:
     """`key` so that no other begins with it, in the same order: FoundationDB's tuples do that too."""
     return key.replace(b"\0", b"\0\xff") + b"\0\1"
