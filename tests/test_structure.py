@@ -11,6 +11,9 @@ import ast
 from collections.abc import Iterator
 from pathlib import Path
 
+from multiraft import Host
+from multiraft.host.recovery_calls import RecoveryCalls
+
 PACKAGE = Path(__file__).resolve().parents[1] / "multiraft"
 ROOMS = ("groups", "queues", "peers", "liveness", "membership", "snapshots", "scheduler")
 
@@ -55,6 +58,21 @@ def callbacks(made: ast.ClassDef) -> Iterator[str]:
 def test_parts_are_handed_objects_and_not_callbacks() -> None:
     found = {f"{made.name}.{name}" for made in classes() for name in callbacks(made)}
     assert found == set(ALLOWED)
+
+
+def test_upper_layers_assign_no_attribute_of_a_host() -> None:
+    """They attach themselves to `Host.upper`."""
+    known = {*vars(Host), *vars(RecoveryCalls), "upper"}
+    assigned = [
+        f"{file.name}: {ast.unparse(node)}"
+        for layer in ("admin", "cluster", "ranges", "bridge", "kv", "cli")
+        for file in (PACKAGE / layer).rglob("*.py")
+        for node in ast.walk(ast.parse(file.read_bytes()))
+        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)
+        if (owner := ast.unparse(node.value)).endswith(".upper")
+        or (owner.endswith("host") and (node.attr in known or node.attr.startswith("_")))
+    ]
+    assert assigned == []
 
 
 FUNCTION_LINES_MAX = 70

@@ -158,9 +158,8 @@ async def serving(
     def notes() -> tuple[str, ...]:
         return () if host.disk_full is None else (host.disk_full,)
 
-    host.http_address, host.why_closed = door.address, not_ready
+    host.upper.attach_http(door.address, door.certificates, warnings, not_ready)
     log.info("http open", address=door.address, tls=door.server.secure, admin=not door.guard.closed)
-    host.config_warnings, host.http_certificates = warnings, door.certificates
     for warning in warnings:
         log.warning("insecure configuration", reason=warning)
     door.front.open(app, host.not_ready, partial(metrics.answer, host), notes)

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Any
 
 import attrs
 import trio
@@ -32,6 +31,7 @@ from multiraft.host.recovery import Recovery
 from multiraft.host.recovery_calls import RecoveryCalls
 from multiraft.host.registry import Registry
 from multiraft.host.tombstones import Tombstones
+from multiraft.host.upper import UpperField, WhyClosed
 from multiraft.interfaces import Tracer
 from multiraft.liveness.stalls import StateStore
 from multiraft.logs import get_logger
@@ -75,15 +75,15 @@ class HostStatistics:
 class Host(RecoveryCalls):
     """An open host. Made by `open_host`. Call its methods only from the trio thread that opened it."""
 
-    http_address: str | None = None
+    http_address = UpperField[str | None]()
     """The bound address of `HostConfig.http`, or None if HTTP is not served."""
-    dismissed: str | None = None
+    dismissed = UpperField[str | None]()
     """Why this host serves no more although it runs: its cluster has removed it. None: it has not."""
-    why_closed: Callable[[], str | None] | None = None
+    why_closed = UpperField[WhyClosed | None]()
     """Returns why the application is not serving requests, or None if it is."""
-    config_warnings: tuple[str, ...] = ()
+    config_warnings = UpperField[tuple[str, ...]]()
     """The application's warnings about its configuration, which `health` reports."""
-    http_certificates: CertificateWatch | None = None
+    http_certificates = UpperField[CertificateWatch | None]()
     """The certificates of `http_tls`, while `http` is served."""
 
     def __init__(
@@ -104,8 +104,6 @@ class Host(RecoveryCalls):
         self._store = store
         self._young = young
         self._transactions: Callable[[], Mapping[str, float]] = dict
-        self._database: Callable[[], Mapping[str, Any]] = dict
-        """Further fields of the statistics, set by a database."""
         self._calls = calls
         self.checks = Checks(scheduler, calls, importer)
         self._health = HealthCheck(scheduler, scheduler.questions, transport.address)
@@ -242,7 +240,7 @@ class Host(RecoveryCalls):
         A host is not ready while a local group is leaderless, catching up or stopped, or after its cluster
         has removed it. Wait for readiness between the steps of a rolling restart.
         """
-        reason = self._serves_nothing
+        reason = self.upper.serves_nothing()
         health = await self._health.look(KEPT_S)
         found = (
             (health.without_leader, "without a leader"),
@@ -253,11 +251,6 @@ class Host(RecoveryCalls):
             *filter(None, (reason, self._scheduler.stalled)),
             *(f"{count(number, 'group')} {what}" for number, what in found if number),
         )
-
-    @property
-    def _serves_nothing(self) -> str | None:
-        """As in `HostHealth`."""
-        return self.dismissed if self.dismissed or self.why_closed is None else self.why_closed()
 
     @property
     def disk_full(self) -> str | None:
@@ -289,7 +282,7 @@ class Host(RecoveryCalls):
                 *(text for each in watches for text in each.warnings()),
             ),
             hosts=tuple(hosts),
-            serves_nothing=self._serves_nothing,
+            serves_nothing=self.upper.serves_nothing(),
             clock_outliers=self._scheduler.clocks.outliers,
             stalled=self._scheduler.stalled,
             stalled_peers=tuple(sorted(self._scheduler.stalled_peers)),
@@ -387,7 +380,7 @@ class Host(RecoveryCalls):
             self.timings(),
             {} if (store := self._scheduler.stalls.store) is None else store.metrics(),
             self._transactions(),
-            **self._database(),
+            **self.upper.database_statistics(),
         )
 
     def __repr__(self) -> str:

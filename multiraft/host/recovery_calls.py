@@ -4,7 +4,7 @@ loss."""
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 from typing import Final, cast
@@ -26,6 +26,7 @@ from multiraft.host.group_calls import GroupCalls
 from multiraft.host.recovery import Recovery
 from multiraft.host.registry import Registry
 from multiraft.host.tombstones import Tombstones
+from multiraft.host.upper import KeysTaken, Replaced, UpperField, UpperLayers
 from multiraft.logs import get_logger
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.importer import Importer
@@ -43,10 +44,10 @@ NO_NOTES: Final[Mapping[str, str]] = MappingProxyType({})
 class RecoveryCalls(GroupCalls):
     """Groups begin together, are found again, or are recovered; see `Host`."""
 
-    keys_taken: Callable[[GroupId], Awaitable[Mapping[GroupId, KeyRange]]] | None = None
+    keys_taken = UpperField[KeysTaken | None]()
     """In a cluster: the keys of all groups but that one, unless that is at work elsewhere. What is restored
     must not have any of them."""
-    replaced: Callable[[GroupId], int | None] | None = None
+    replaced = UpperField[Replaced | None]()
     """In a cluster: a name for the generation whose place a restored group takes. None: there was none."""
 
     def __init__(
@@ -61,6 +62,8 @@ class RecoveryCalls(GroupCalls):
         importer: Importer,
     ) -> None:
         super().__init__(config, scheduler, registry, transport, tombstones, leftovers)
+        self.upper = UpperLayers()
+        """Where the HTTP server, the cluster and the database attach themselves. Not for programs."""
         self._recovery = recovery
         self._importer = importer
         self._founder = Founder(

@@ -153,10 +153,12 @@ async def running(
         nursery.start_soon(housekeeping.watch_disk)
         nursery.start_soon(sender.counts.run, machines)
         nursery.start_soon((switch := Switch(replicas, peers, machines)).run)
-        host._database = lambda: {
-            "functions": {name: attrs.asdict(each) for name, each in [*machines.runner.usage.items()]},
-            "unswitched": tuple(switch.waiting_for()),
-        }
+        host.upper.attach_database(
+            lambda: {
+                "functions": {name: attrs.asdict(each) for name, each in [*machines.runner.usage.items()]},
+                "unswitched": tuple(switch.waiting_for()),
+            }
+        )
         nursery.start_soon(forget_idle_clients, proposer, machines)
         await peers.refresh()
         yield database

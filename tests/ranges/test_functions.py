@@ -149,10 +149,10 @@ async def test_functions_may_change_only_once_every_replica_has_switched_durably
     await hosts[0].server.put(b"k", b"100")
     await hosts[0].server.call(old, b"k", 10)
     await trio.sleep(5)
-    assert len(hosts[0].node.host._database()["unswitched"]) == 3
+    assert len(hosts[0].node.host.upper.database_statistics()["unswitched"]) == 3
     assert not hosts[0].node.host.group(1).machine.keys.switched
     monkeypatch.undo()
-    await until(lambda: not any(each.node.host._database()["unswitched"] for each in hosts))
+    await until(lambda: not any(each.node.host.upper.database_statistics()["unswitched"] for each in hosts))
     for host in hosts:
         await deploy(host, [new])
         assert await host.server.get(b"k", stale=True) == b"90"
@@ -235,7 +235,7 @@ async def test_previews_run_once_in_order_and_commit_what_they_returned(fleet, k
     assert await db.transact(body) == await db.get(b"token")
     assert (ids, await db.get(b"id")) == ([1, 2, 3, 4, 5], b"15")
     assert await db.batch([(listed, b"ready"), (listed, b"due")]) == [jobs[:50], jobs[50:]]
-    assert replica.node.host._database()["functions"]["pop"]["calls"] == 50
+    assert replica.node.host.upper.database_statistics()["functions"]["pop"]["calls"] == 50
 
 
 def test_an_interrupt_waits_for_storage_and_counts_even_if_it_is_caught():

@@ -36,8 +36,6 @@ class ClusterHost:
     arguments: Sequence[str]
     """What it is told of the cluster."""
     child: Child | None = None
-    program: str = "multiraft"
-    """The module that it runs."""
 
 
 class Cluster:
@@ -55,7 +53,7 @@ class Cluster:
         assert host.child is None
         host.child = await start_child(
             host.name,
-            host.program,
+            "multiraft",
             [
                 *("serve", "--watch-stdin", "--listen", host.listen, "--http", host.http),
                 *("--redis", host.door.address, "--data-dir", host.data_dir, *host.arguments),

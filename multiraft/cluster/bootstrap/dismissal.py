@@ -46,5 +46,6 @@ async def tell_of_removal(host: Host) -> None:
 
 def dismiss(host: Host) -> None:
     """It serves nothing from now on, and says why."""
-    host.dismissed = _removed(host)
-    log.error(host.dismissed)
+    reason = _removed(host)
+    host.upper.dismiss(reason)
+    log.error(reason)

@@ -95,7 +95,7 @@ class Node:
         """Create, join or rejoin the cluster, and run its background tasks until the block ends."""
         host, cluster, config, peers = self._host, self.cluster, self._config, self._peers
         check_kept(host)
-        host.why_closed = self.unhealthy
+        host.upper.attach_node(self.unhealthy)
         restarted = cluster.router.has_table
         join = () if isinstance(config.join, bool) else config.join
         needs_table = not isinstance(config.join, bool)

@@ -74,7 +74,7 @@ class Router(Routes):
         self._expected: Mapping[GroupId, KeyRange] = {}
         self.register(RELAY, self._relay)
         self._patience_s = WHERE_S
-        host.keys_taken, host.replaced = self._keys_taken, self._replaced
+        host.upper.attach_router(self._keys_taken, self._replaced)
         host.answer(WHERE, self._where)
 
     async def _keys_taken(self, group: GroupId) -> Mapping[GroupId, KeyRange]:

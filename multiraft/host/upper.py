@@ -1,0 +1,75 @@
+"""What the layers above a host contribute to it: the HTTP server, the cluster and the database.
+
+A host opens before them and imports none of them. Each attaches itself here when it starts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+import attrs
+
+from multiraft.types import GroupId, KeyRange
+
+if TYPE_CHECKING:
+    from multiraft.transport.tls import CertificateWatch
+
+T = TypeVar("T")
+WhyClosed = Callable[[], str | None]
+KeysTaken = Callable[[GroupId], Awaitable[Mapping[GroupId, KeyRange]]]
+Replaced = Callable[[GroupId], int | None]
+
+
+@attrs.define
+class UpperLayers:
+    """The defaults describe a host without such layers. `Host` documents the fields that it shows."""
+
+    http_address: str | None = None
+    http_certificates: CertificateWatch | None = None
+    config_warnings: tuple[str, ...] = ()
+    why_closed: WhyClosed | None = None
+    dismissed: str | None = None
+    keys_taken: KeysTaken | None = None
+    replaced: Replaced | None = None
+    database_statistics: Callable[[], Mapping[str, Any]] = dict
+    """Further fields of `HostStatistics`."""
+
+    def attach_http(
+        self,
+        address: str,
+        certificates: CertificateWatch | None,
+        warnings: tuple[str, ...],
+        why_closed: WhyClosed,
+    ) -> None:
+        self.http_address, self.http_certificates = address, certificates
+        self.config_warnings, self.why_closed = warnings, why_closed
+
+    def attach_node(self, why_closed: WhyClosed) -> None:
+        self.why_closed = why_closed
+
+    def attach_router(self, keys_taken: KeysTaken, replaced: Replaced) -> None:
+        self.keys_taken, self.replaced = keys_taken, replaced
+
+    def attach_database(self, statistics: Callable[[], Mapping[str, Any]]) -> None:
+        self.database_statistics = statistics
+
+    def dismiss(self, reason: str) -> None:
+        self.dismissed = reason
+
+    def serves_nothing(self) -> str | None:
+        """As in `HostHealth`."""
+        return self.dismissed if self.dismissed or self.why_closed is None else self.why_closed()
+
+
+class UpperField(Generic[T]):
+    """An attribute of `Host` that reads and writes the field of the same name in `Host.upper`."""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, host: Any, owner: type) -> T:
+        return self if host is None else getattr(host.upper, self._name)  # type: ignore[return-value]
+
+    def __set__(self, host: Any, value: T) -> None:
+        setattr(host.upper, self._name, value)
