@@ -1,1 +1,1 @@
-"""The state machines of the meta group and of ranges, and what a local replica says about itself."""
+"""The state machines of the directory and of ranges, and what a local replica says about itself."""

@@ -1,1 +1,1 @@
-"""The placement table, moves, settings and configuration. Data only, without I/O."""
+"""The placement table, moves, settings and configuration."""

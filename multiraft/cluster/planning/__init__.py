@@ -1,1 +1,1 @@
-"""Where replicas and leaders should be. Decisions only, without I/O."""
+"""Where replicas and leaders should be. `control` acts on the decisions."""
