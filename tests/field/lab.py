@@ -1,6 +1,6 @@
 """Hosts as operators run them: `multiraft serve` in its own process, asked over HTTP, ended by signals.
 
-    @mishap(short=True)
+    @mishap()
     def killed_leader(lab: Lab) -> str:
         \"\"\"What happens. Right: what a user should see.\"\"\"
         hosts = lab.hosts(3)

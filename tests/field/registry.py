@@ -22,32 +22,25 @@ class Mishap:
 
     Attributes:
         case: Plays it; returns what was right, or raises `Wrong`.
-        short: Belongs to the short form, which has the most telling of each kind.
         limit_s: It counts as wrong after this long.
     """
 
     name: str
     case: Case
-    short: bool
     limit_s: float
-
-    @property
-    def story(self) -> str:
-        """The first line of what the function says about itself."""
-        return (self.case.__doc__ or "").strip().partition("\n")[0]
 
 
 _found: dict[str, Mishap] = {}
 
 
-def mishap(*, short: bool = False, limit_s: float = LIMIT_S) -> Callable[[Case], Case]:
+def mishap(*, limit_s: float = LIMIT_S) -> Callable[[Case], Case]:
     """Put a function on the list, under its own name."""
 
     def add(case: Case) -> Case:
         name = case.__name__
         assert name not in _found, f"there are two mishaps called {name}"
         assert case.__doc__, f"{name} does not say what happens, and what is right"
-        _found[name] = Mishap(name, case, short, limit_s)
+        _found[name] = Mishap(name, case, limit_s)
         return case
 
     return add

@@ -1,28 +1,20 @@
-"""The short form of `python -m tests.field` is part of the tests."""
+"""Each failure scenario is a test. Select one with `-k NAME`."""
 
-from __future__ import annotations
-
-import subprocess
-import sys
-from pathlib import Path
+from contextlib import closing
 
 import pytest
 
+from tests.field.lab import Lab
 from tests.field.registry import find_mishaps
 
-ROOT = Path(__file__).parents[2]
+SCENARIOS = [
+    pytest.param(each.case, id=name, marks=pytest.mark.timeout(each.limit_s))
+    for name, each in find_mishaps().items()
+]
 
 
 @pytest.mark.waits
-@pytest.mark.slow
-@pytest.mark.timeout(900)
-def test_the_short_list_of_mishaps_ends_as_it_should() -> None:
-    assert any(each.short for each in find_mishaps().values())
-    ran = subprocess.run(
-        [sys.executable, "-m", "tests.field", "--short"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert ran.returncode == 0, ran.stdout + ran.stderr
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_it_ends_as_it_should(scenario, record_property):
+    with closing(Lab()) as lab:
+        record_property("outcome", scenario(lab))

@@ -11,6 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from tests.field.lab import Host, Lab, Wrong, until
 from tests.field.registry import mishap
 
@@ -25,13 +27,13 @@ def full_disk(lab: Lab) -> str:
     return _filled(lab, 500 * MIB, {})
 
 
-@mishap(short=True)
+@mishap()
 def full_disk_beside_a_small_log(lab: Lab) -> str:
     """As above, where the log needs less room than the store's tables."""
     return _filled(lab, 200 * MIB, {"segment_bytes": 4 * MIB, "max_log_bytes": 64 * MIB})
 
 
-@mishap(short=True)
+@mishap()
 def burst_fills_a_small_disk(lab: Lab) -> str:
     """Concurrent writes fill a disk smaller than a default segment. Right: they are refused, reads work."""
     return _burst(lab, 1, 48)
@@ -48,7 +50,7 @@ def _burst(lab: Lab, count: int, disk_mib: int) -> str:
     small, value = hosts[-1], os.urandom(VALUE)
     with small_disk(small.data_dir, disk_mib) as mounted:
         if not mounted:
-            return "skipped: a file system cannot be mounted here"
+            pytest.skip("a file system cannot be mounted here")
         for host in hosts:
             host.start("--groups", 1, peers=hosts)
         small.put("first", b"value")
@@ -74,7 +76,7 @@ def _filled(lab: Lab, leave: int, settings: Mapping[str, object]) -> str:
     (host,) = lab.hosts(1)
     with small_disk(host.data_dir) as mounted:
         if not mounted:
-            return "skipped: a file system cannot be mounted here"
+            pytest.skip("a file system cannot be mounted here")
         try:
             return _fill_and_empty(host, leave, settings)
         finally:

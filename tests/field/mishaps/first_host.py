@@ -42,7 +42,7 @@ def _waits(first: Host) -> None:
         raise Wrong(f"probes send it clients: {status} {why!r}")
 
 
-@mishap(short=True)
+@mishap()
 def first_host_loses_its_folder(lab: Lab) -> str:
     """Its old command has no --join. Right: it begins no second store, and says how to get its place back."""
     hosts = joined(lab)

@@ -66,7 +66,7 @@ def emptied_while_it_runs(lab: Lab) -> str:
     return hosts[0].child.said()
 
 
-@mishap(short=True)
+@mishap()
 def volume_that_is_not_mounted(lab: Lab) -> str:
     """The folder is empty, as its volume is not mounted. Right: the host says that it is new, and which."""
     host = _filled(lab)
@@ -103,7 +103,7 @@ def another_working_directory(lab: Lab) -> str:
     return "the data were found from everywhere"
 
 
-@mishap(short=True)
+@mishap()
 def files_of_other_people(lab: Lab) -> str:
     """`lost+found`, notes and backups lie in every folder. Right: all works, and they are still there."""
     host = _filled(lab)
@@ -124,7 +124,7 @@ def files_of_other_people(lab: Lab) -> str:
     return f"{len(stray)} files were left alone"
 
 
-@mishap(short=True)
+@mishap()
 def log_lost_and_state_kept(lab: Lab) -> str:
     """Only one of two folders was on a lasting volume. Right: old values are not served as the newest."""
     host = _filled(lab)

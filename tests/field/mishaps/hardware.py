@@ -5,6 +5,8 @@ import shutil
 import subprocess
 import sys
 
+import pytest
+
 from tests.field.lab import Wrong, until
 from tests.field.registry import mishap
 
@@ -44,7 +46,7 @@ def _expect_status(lab, host, code, text):
         raise Wrong(f"status of {host.name} exits with {status.status}: {status.said()}")
 
 
-@mishap(short=True)
+@mishap()
 def hung_log(lab):
     """The leader's log stops syncing. Right: leadership leaves, writes continue, and the stall is visible."""
     return _hang(lab, "/wal/", "Raft log")
@@ -58,7 +60,7 @@ def hung_state_store(lab):
 
 def _hang(lab, files, named):
     if shutil.which("cc") is None:
-        return "skipped: no C compiler"
+        pytest.skip("no C compiler")
     library = lab.folder / "hang.so"
     subprocess.run(
         ["cc", "-shared", "-fPIC", "-o", library, "-xc", "-"], input=HANGING_SYNC.encode(), check=True
@@ -86,7 +88,7 @@ def _hang(lab, files, named):
     return "leadership left, every host served writes, and the host recovered"
 
 
-@mishap(short=True)
+@mishap()
 def damaged_sst_file(lab):
     """A bit flips in an SST file. Right: the host names it and stops; the documented repair loses nothing."""
     return _damage_and_repair(lab, listed=True)
@@ -143,7 +145,7 @@ def _damage_and_repair(lab, listed):
     return f"{file.name} was named, and all keys came back from the other replicas"
 
 
-@mishap(short=True)
+@mishap()
 def wrong_clock(lab):
     """One clock is a day ahead. Right: log, status and metrics name that host until its clock is fixed."""
     first, second, ahead = hosts = lab.hosts(3)

@@ -46,12 +46,12 @@ def forgot(host: Host) -> None:
     """Until its group says that it is stopped, and why."""
 
     def named() -> bool:
-        return "forgot" in (host.look("groups/1")["failed"] or "")
+        return "has lost its Raft state" in (host.look("groups/1")["failed"] or "")
 
     until(named, 20, f"{host.name} does not say that it lost its folder")
 
 
-@mishap(short=True)
+@mishap()
 def one_host_is_to_become_three(lab: Lab) -> str:
     """The new hosts come while the old one is down. Right: none denies its keys, all name what is wrong."""
     hosts = lab.hosts(3)

@@ -9,6 +9,8 @@ import signal
 import time
 from typing import Final
 
+import pytest
+
 from tests.field.lab import Host, Lab, Wrong, until
 from tests.field.mishaps.first_host import joined
 from tests.field.mishaps.identity import KEY, VALUE, not_denied, reason, serves
@@ -88,6 +90,8 @@ def ports_mixed_up(lab: Lab) -> str:
 @mishap()
 def files_of_another_user(lab: Lab) -> str:
     """Somebody started it as root once, and its user may not write all of it. Right: it names the file."""
+    if os.geteuid():
+        pytest.skip("only root can give files to another user")
     (host,) = lab.hosts(1)
     host.start()
     host.put(KEY, VALUE)

@@ -27,7 +27,7 @@ OTHER = {
 """None of them is the default."""
 
 
-@mishap(short=True)
+@mishap()
 def limit_raised_on_one_host(lab: Lab) -> str:
     """The leader alone takes larger values, and gets one. Right: it says no, and all groups go on."""
     hosts = lab.hosts(3)
@@ -64,7 +64,7 @@ def settings_changed_host_by_host(lab: Lab) -> str:
     return f"{3 * (turn - 2)} writes were seen by all"
 
 
-@mishap(short=True)
+@mishap()
 def leases_with_other_timers(lab: Lab) -> str:
     """The leader's election timeout is ten times the others'; it stands still, and they elect another.
 

@@ -18,7 +18,7 @@ AT_ONCE_S = 5.0
 """For what ends within three seconds on a machine that has something else to do."""
 
 
-@mishap(short=True)
+@mishap()
 def killed_while_written_to(lab: Lab) -> str:
     """A single host is killed right after a write. Right: what was acknowledged is there again."""
     (host,) = lab.hosts(1)
@@ -30,7 +30,7 @@ def killed_while_written_to(lab: Lab) -> str:
     return "the write survived"
 
 
-@mishap(short=True)
+@mishap()
 def signals_while_starting(lab: Lab) -> str:
     """A host that makes very many groups is told to stop. Right: it ends at once, and starts again."""
     (host,) = lab.hosts(1)
@@ -60,7 +60,7 @@ def signals_while_waiting_for_others(lab: Lab) -> str:
     return f"it ended after {max(took):.1f} s at most"
 
 
-@mishap(short=True)
+@mishap()
 def client_that_does_not_read(lab: Lab) -> str:
     """A client asks for much and reads nothing; the host is told to stop. Right: it ends all the same."""
     (host,) = lab.hosts(1)
@@ -104,7 +104,7 @@ def started_without_standard_files(lab: Lab) -> str:
     return "they are /dev/null"
 
 
-@mishap(short=True)
+@mishap()
 def log_cannot_be_written(lab: Lab) -> str:
     """The log's reader is gone or stands still, or its disk is full. Right: lines are lost, no more."""
     for what in ("gone", "still", "full"):

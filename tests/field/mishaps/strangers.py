@@ -17,7 +17,7 @@ FILES = 256
 """What a host may open: a thousandth of what servers usually may."""
 
 
-@mishap(short=True)
+@mishap()
 def more_connections_than_files(lab: Lab) -> str:
     """Far more idle connections than a host may open files, to both addresses. Right: it serves others."""
     (host,) = lab.hosts(1)
