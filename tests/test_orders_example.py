@@ -13,7 +13,7 @@ import pytest
 
 from multiraft import aio, sync
 from multiraft.cli.main import run
-from multiraft.cli.ports import free_ports
+from tests.cluster.launcher import serve_hosts
 
 ROOT = Path(__file__).parent.parent
 orders = SimpleNamespace(**runpy.run_path(str(ROOT / "docs/examples/orders.py")))
@@ -31,18 +31,8 @@ with sync.connect(sys.argv[1:]) as db, db.lock(b"job", ttl=1) as lock:
 
 @pytest.fixture
 def hosts(tmp_path):
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(6)]
-    serve = [sys.executable, "-m", "multiraft", "serve", "--groups", "4", "--peers", ",".join(addresses[:3])]
-    started = {
-        http: subprocess.Popen(
-            [*serve, "--listen", listen, "--http", http, "--data-dir", tmp_path / http], cwd=ROOT
-        )
-        for listen, http in zip(addresses[:3], addresses[3:], strict=True)
-    }
-    yield started
-    for each in started.values():
-        each.kill()
-        each.wait()
+    with serve_hosts(tmp_path, 3) as hosts:
+        yield {host.http: host.start("--groups", 4, peers=hosts) for host in hosts}
 
 
 def test_orders_and_locks_survive_a_killed_host(hosts, capsys):

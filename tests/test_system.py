@@ -6,14 +6,14 @@ import os
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, closing, nullcontext
+from contextlib import closing, nullcontext
 
 import httpx
 import pytest
 
 from multiraft.runtime import system
-from tests.kv.hosts import free_addresses
-from tests.kv.redis.servers import Client, wait_for
+from tests.cluster.launcher import serve_hosts
+from tests.kv.redis.servers import Client, wait_serving
 
 PORTABLE_MAIN = """
 import os, select, socket, sys, time, trio, types
@@ -42,37 +42,24 @@ def retried(port, *words):
 
 @pytest.mark.slow
 def test_a_cluster_on_the_fallbacks_survives_a_kill_and_a_restart(tmp_path):
-    addresses = free_addresses(9)
-    peers, http, redis = addresses[:3], addresses[3:6], addresses[6:]
-    ports = [int(address.rpartition(":")[2]) for address in redis]
     value = b"v" * 500_000
-    with ExitStack() as stack:
-
-        def start(n):
-            options = [f"--listen={peers[n]}", f"--http={http[n]}", f"--redis={redis[n]}"]
-            options += [f"--peers={','.join(peers)}", f"--data-dir={tmp_path}/{n}"]
-            host = stack.enter_context(
-                subprocess.Popen([sys.executable, "-c", PORTABLE_MAIN, "serve", *options])
-            )
-            stack.callback(host.kill)
-            return host
-
-        hosts = [start(n) for n in range(3)]
-        for host, port in zip(hosts, ports, strict=True):
-            wait_for(port, host.poll)
-        assert retried(ports[0], "SET", "before", value) == b"OK"
-        hosts[0].kill()
-        hosts[0].wait()
-        assert retried(ports[1], "SET", "after", "x") == b"OK"
-        hosts[0] = start(0)
-        wait_for(ports[0], hosts[0].poll)
+    program = [sys.executable, "-c", PORTABLE_MAIN]
+    with serve_hosts(tmp_path, 3, redis=True) as hosts:
+        first, second, _ = hosts
+        for host in hosts:
+            host.start(peers=hosts, program=program)
+        wait_serving(*hosts)
+        assert retried(first.redis_port, "SET", "before", value) == b"OK"
+        first.kill()
+        assert retried(second.redis_port, "SET", "after", "x") == b"OK"
+        first.start(peers=hosts, program=program)
+        wait_serving(first)
         # Larger than the socket's buffer, so the host has to wait until it can write.
-        assert retried(ports[0], "MGET", "after", *["before"] * 20) == [b"x", *[value] * 20]
-        assert httpx.get(f"http://{http[0]}/metrics", timeout=60, trust_env=False).status_code == 200
-        client = stack.enter_context(closing(Client(ports[0])))
-        assert b"used_memory:" in client("INFO")
-        hosts[0].terminate()
-        assert hosts[0].wait(60) == 0
+        assert retried(first.redis_port, "MGET", "after", *["before"] * 20) == [b"x", *[value] * 20]
+        assert httpx.get(f"{first.url}/metrics", timeout=60, trust_env=False).status_code == 200
+        with closing(Client(first.redis_port)) as client:
+            assert b"used_memory:" in client("INFO")
+            assert first.stop() == 0
 
 
 def test_the_pipe_never_blocks_and_is_quiet_once_drained(monkeypatch):

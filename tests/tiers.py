@@ -14,7 +14,7 @@ HEAVY_SUITES = {"api", "bench", "cli", "cluster", "field", "formats", "fuzz", "r
 """Directories whose async tests with processes are left to the full tier, marked `slow` or not."""
 STARTS_PROCESSES = re.compile(
     r"\b(subprocess|multiprocessing|run_process|open_process|playwright"
-    r"|tests\.(cli\.helpers|field|cluster\.(fleet|forked|joined|processes|serving)))\b"
+    r"|tests\.(cli\.helpers|field|cluster\.(fleet|forked|joined|launcher|processes|serving)))\b"
 )
 
 

@@ -14,7 +14,6 @@ Hosts keep their addresses and folders whether or not they run. Nothing here wai
 from __future__ import annotations
 
 import signal
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -24,17 +23,14 @@ import httpx
 import trio
 
 from multiraft.cli import main
-from multiraft.cli.ports import free_ports
 from tests.admin.listener import Listener, listen_at
-from tests.cluster.forked import Command
+from tests.cluster.children import PATIENCE_S
+from tests.cluster.launcher import ServeHost, serve_hosts
 
 TICK_S = 0.05
-PATIENCE_S = 60.0
-"""For what takes a second or two on an idle machine."""
 GROUP = 1
 """Has all keys: hosts of a fleet do not divide them."""
 SETTINGS = (f"tick_interval_s={TICK_S}", "segment_bytes=1048576", "leader_wait_s=30", "balance_leaders=false")
-LOG_LINES = 60
 
 T = TypeVar("T")
 
@@ -68,40 +64,15 @@ class Body(httpx.AsyncByteStream):
         return self._left.pop()
 
 
-class FleetHost:
-    """One host at fixed addresses with a folder of its own, whether or not it runs.
-
-    Attributes:
-        address: Where other hosts reach it: `listens_at`, or a proxy before that.
-        listens_at: Where it listens for them.
-        http: Where its admin API and its keys are served: the `--host` of commands.
-        data_dir: Its folder.
-        settings: `FIELD=VALUE` of its configuration, from its next start on.
-    """
+class FleetHost(ServeHost):
+    """A host with one group or none, and an HTTP client for it."""
 
     def __init__(
-        self,
-        name: str,
-        folder: Path,
-        ports: tuple[int, int],
-        settings: Sequence[str],
-        client: httpx.AsyncClient,
-        scheme: str = "http",
+        self, folder: Path, name: str, settings: Sequence[str], client: httpx.AsyncClient, scheme: str
     ) -> None:
-        self.name = name
-        self.address = self.listens_at = f"127.0.0.1:{ports[0]}"
-        self.http = f"127.0.0.1:{ports[1]}"
-        self.data_dir = folder / name
-        self.settings = list(settings)
-        self._log = folder / f"{name}.log"
+        super().__init__(folder, name, settings)
         self._url = f"{scheme}://{self.http}"
         self._client = client
-        self._process: Command | None = None
-
-    def __repr__(self) -> str:
-        return f"<{self.name} at {self.address}>"
-
-    # --- the process -------------------------------------------------------------------------
 
     def start(self, *more: str, peers: Sequence[str] | None = None) -> None:
         """Start it; `wait_up` waits for its answers.
@@ -110,48 +81,7 @@ class FleetHost:
             more: Settings for this life of it.
             peers: All hosts of the store. Default: none, groups are made and joined over the API.
         """
-        assert self._process is None, f"{self.name} runs"
-        given = ["--join"] if peers is None else ["--peers", ",".join(peers)]
-        given += [part for setting in (*self.settings, *more) for part in ("--set", setting)]
-        fixed = ["--listen", self.listens_at, "--http", self.http, "--data-dir", self.data_dir]
-        fixed += [] if self.address == self.listens_at else ["--advertise", self.address]
-        command = ["serve", *fixed, "--groups", 1, "--watch-stdin", *given]
-        self._process = Command(command, str(self._log))
-
-    @property
-    def runs(self) -> bool:
-        """Paused or not."""
-        return self._process is not None and self._process.status is None
-
-    @property
-    def log(self) -> str:
-        """What it wrote to standard error, over all its lives."""
-        return self._log.read_text(errors="replace") if self._log.exists() else ""
-
-    @property
-    def pid(self) -> int:
-        return self._running.pid
-
-    @property
-    def _running(self) -> Command:
-        assert self._process is not None, f"{self.name} does not run"
-        return self._process
-
-    def signal(self, number: int) -> None:
-        self._running.signal(number)
-
-    def pause(self) -> None:
-        """SIGSTOP: its connections stay open, and nobody answers."""
-        self.signal(signal.SIGSTOP)
-
-    def go_on(self) -> None:
-        self.signal(signal.SIGCONT)
-
-    def kill(self) -> None:
-        """SIGKILL, which works on a paused process too."""
-        if self._process is not None:
-            self._process.kill()
-            self._process = None
+        super().start("--groups", 1, *(["--join"] if peers is None else []), peers=peers, settings=more)
 
     async def stop(self) -> int:
         """SIGTERM; its exit status."""
@@ -161,9 +91,7 @@ class FleetHost:
     async def ended(self) -> int:
         """Wait until it has ended by itself; its exit status."""
         with trio.fail_after(PATIENCE_S):
-            status = await self._running.ended()
-        self._process = None
-        return status
+            return await self.child.ended()
 
     async def wait_up(self) -> None:
         """Until its admin API answers."""
@@ -273,32 +201,15 @@ async def fleet(
     """
     given = {"trust_env": False, "verify": False, "timeout": 10.0, **(client or {})}
     scheme = "https" if given["verify"] else "http"
-    ports = free_ports(2 * count)
+    settings = (*SETTINGS, *settings)
     async with httpx.AsyncClient(**given) as http:
-        hosts = [
-            FleetHost(f"host{n}", folder, (ports[n], ports[n + count]), (*SETTINGS, *settings), http, scheme)
-            for n in range(count)
-        ]
-        try:
+        with serve_hosts(folder, count, FleetHost, settings=settings, client=http, scheme=scheme) as hosts:
             if start:
                 for host in hosts:
                     host.start()
                 for host in hosts:
                     await host.wait_up()
             yield hosts
-        except BaseException:
-            for host in hosts:
-                print_log(host)
-            raise
-        finally:
-            for host in hosts:
-                host.kill()
-
-
-def print_log(host: FleetHost) -> None:
-    """The end of a host's log, for whoever looks into a failure."""
-    lines = host.log.splitlines()[-LOG_LINES:]
-    sys.stderr.write("\n".join((f"--- the end of the log of {host}", *lines, "")))
 
 
 def members_of(hosts: Sequence[FleetHost]) -> list[dict[str, object]]:

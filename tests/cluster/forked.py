@@ -6,7 +6,6 @@ killed, paused and ended by itself. Nothing of the tests is in it, and no event 
 
 from __future__ import annotations
 
-import ctypes
 import multiprocessing
 import os
 import runpy
@@ -17,13 +16,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
+from pathlib import Path
 from typing import Any
 
 import trio
 
 from multiraft.cli import main
+from tests.cluster.children import Child, prepare_child
 
-PR_SET_PDEATHSIG = 1
 _CONTEXT = multiprocessing.get_context("forkserver")
 _CONTEXT.set_forkserver_preload(
     [
@@ -38,45 +38,18 @@ _CONTEXT.set_forkserver_preload(
 )
 
 
-class Forked:
-    """A process of which this one can tell whether it runs; it ends with this one, whatever ends that."""
-
-    def __init__(self, process: BaseProcess) -> None:
+class Forked(Child):
+    def __init__(self, process: BaseProcess, log: str | Path) -> None:
         self._process = process
         process.start()
-
-    @property
-    def pid(self) -> int:
-        assert self._process.pid is not None
-        return self._process.pid
+        super().__init__(process.pid, log)
 
     @property
     def status(self) -> int | None:
-        """Its exit status, negative for a signal; None: it runs."""
         return self._process.exitcode
 
-    def signal(self, number: int) -> None:
-        if self.status is None:
-            os.kill(self.pid, number)
-
-    def kill(self) -> None:
-        """SIGKILL, and wait until it is gone."""
-        self.signal(signal.SIGKILL)
-        self._process.join()
-
-    def wait(self, timeout_s: float) -> int:
-        """Wait in this thread until it has ended by itself; its exit status."""
+    def _join(self, timeout_s: float | None) -> None:
         self._process.join(timeout_s)
-        if (status := self.status) is None:
-            self.kill()
-            raise TimeoutError(f"it has not ended within {timeout_s:g} s")
-        return status
-
-    async def ended(self) -> int:
-        """Wait until it has ended by itself; its exit status."""
-        while (status := self.status) is None:  # noqa: ASYNC110 - another process
-            await trio.sleep(0.02)
-        return status
 
 
 class Command(Forked):
@@ -85,7 +58,7 @@ class Command(Forked):
     def __init__(
         self,
         arguments: Sequence[object],
-        log: str,
+        log: str | Path,
         first: Callable[[], None] | None = None,
         out: str | None = None,
     ) -> None:
@@ -99,22 +72,13 @@ class Command(Forked):
         """
         theirs, self._ours = _CONTEXT.Pipe(duplex=False)
         given = ([str(each) for each in arguments], theirs, log, first, out)
-        super().__init__(_CONTEXT.Process(target=_run_command, args=given, daemon=True))
+        super().__init__(_CONTEXT.Process(target=_run_command, args=given, daemon=True), log)
         theirs.close()
 
-    def kill(self) -> None:
-        super().kill()
-        self._ours.close()
-
-    def wait(self, timeout_s: float) -> int:
-        status = super().wait(timeout_s)
-        self._ours.close()
-        return status
-
-    async def ended(self) -> int:
-        status = await super().ended()
-        self._ours.close()
-        return status
+    def _join(self, timeout_s: float | None) -> None:
+        super()._join(timeout_s)
+        if self.status is not None:
+            self._ours.close()
 
 
 class Program(Forked):
@@ -130,7 +94,7 @@ class Program(Forked):
         their_stdin, stdin = _CONTEXT.Pipe(duplex=False)
         stdout, their_stdout = _CONTEXT.Pipe(duplex=False)
         given = (module, their_stdin, their_stdout, log)
-        super().__init__(_CONTEXT.Process(target=_run_program, args=given, daemon=True))
+        super().__init__(_CONTEXT.Process(target=_run_program, args=given, daemon=True), log)
         self.stdin, self.stdout = _stream(stdin), _stream(stdout)
         for each in (their_stdin, stdin, their_stdout, stdout):
             each.close()
@@ -208,9 +172,7 @@ def _take_over(stdin: Connection, log: str) -> None:
     stdin.close()
     _write_to(log, 2)
     os.setpgid(0, 0)  # Ctrl-C is for the test run
-    if sys.platform == "linux":
-        # The server ends with the test run, and a paused host sees no end of its standard input.
-        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    prepare_child()
 
 
 def _write_to(path: str, descriptor: int) -> None:

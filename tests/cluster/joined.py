@@ -13,48 +13,16 @@ import httpx
 import trio
 
 from multiraft.cli import main
-from multiraft.cli.ports import free_ports
-from tests.cluster.forked import Command
+from tests.cluster.launcher import ServeHost, serve_hosts
 
 COMMAND_S = 90.0
 
 
-class Process:
-    """A host of the store, whether or not it runs."""
-
-    def __init__(self, folder: Path, name: str, ports: tuple[int, int]) -> None:
-        self.address, self.http = (f"127.0.0.1:{port}" for port in ports)
-        self._folder, self._name = folder, name
-        self.log = folder / f"{name}.log"
-        self._process: Command | None = None
-        self.first: Callable[[], None] | None = None
-        """Called in the process before anything else."""
-
-    def start(self, *arguments: str) -> None:
-        command = ["serve", "--listen", self.address, "--http", self.http, "--set", "tick_interval_s=0.05"]
-        command += ["--data-dir", str(self._folder / self._name), "--watch-stdin", *arguments]
-        self._process = Command(command, str(self.log), self.first)
-
-    def signal(self, number: int) -> None:
-        if self._process is not None:
-            self._process.signal(number)
-
-    def kill(self) -> None:
-        if self._process is not None:
-            self._process.kill()
-            self._process = None
-
-
 @asynccontextmanager
-async def processes(folder: Path, count: int) -> AsyncIterator[tuple[list[Process], httpx.AsyncClient]]:
-    ports = free_ports(2 * count)
-    hosts = [Process(folder, f"host{n}", (ports[2 * n], ports[2 * n + 1])) for n in range(count)]
+async def processes(folder: Path, count: int) -> AsyncIterator[tuple[list[ServeHost], httpx.AsyncClient]]:
     async with httpx.AsyncClient(trust_env=False, verify=False, timeout=30) as client:
-        try:
+        with serve_hosts(folder, count, settings=["tick_interval_s=0.05"]) as hosts:
             yield hosts, client
-        finally:
-            for host in hosts:
-                host.kill()
 
 
 async def until(condition: Callable[[], Any], patience_s: float = 60) -> None:
@@ -68,7 +36,7 @@ async def until(condition: Callable[[], Any], patience_s: float = 60) -> None:
             await trio.sleep(0.1)
 
 
-async def write(client: httpx.AsyncClient, host: Process, key: str, value: str) -> None:
+async def write(client: httpx.AsyncClient, host: ServeHost, key: str, value: str) -> None:
     async def written() -> bool:
         return (await client.put(f"http://{host.http}/kv/{key}", content=value)).status_code == 204
 

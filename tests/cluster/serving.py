@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import random
-import signal
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -13,9 +12,8 @@ from typing import Any
 import httpx
 import trio
 
-from multiraft.cli.ports import free_ports
 from tests.cluster.fleet import Body
-from tests.cluster.forked import Command
+from tests.cluster.launcher import ServeHost, serve_hosts
 from tests.sim.linearizability import Kind, Operation, Outcome
 
 TICK_S = 0.05
@@ -28,50 +26,14 @@ KEYS = ("a", "b", "%F0", "%F1")
 ABSENT_STATUS, ANSWERED_STATUS, DONE_STATUS = 404, 200, 204
 
 
-class ServeHost:
-    """One host at fixed addresses with a fixed folder, whether or not it runs."""
-
-    def __init__(self, number: int, folder: Path, listen: int, http: int) -> None:
-        self.address = f"127.0.0.1:{listen}"
-        self.url = f"http://127.0.0.1:{http}"
-        self._log = folder / f"host{number}.log"
-        self._arguments = ["--listen", self.address, "--http", self.url]
-        self._arguments += ["--data-dir", str(folder / f"host{number}")]
-        self._process: Command | None = None
-
-    def start(self, peers: str | None, settings: Sequence[str]) -> None:
-        """`peers`: all hosts of the cluster. None: it is to join them."""
-        given = [each for setting in settings for each in ("--set", setting)]
-        place = ["--join"] if peers is None else ["--peers", peers, "--groups", "2"]
-        command = ["serve", *self._arguments, "--watch-stdin", *place, *given]
-        self._process = Command(command, str(self._log))
-
-    def kill(self) -> None:
-        """SIGKILL, which works on a stopped process too."""
-        if self._process is not None:
-            self._process.kill()
-            self._process = None
-
-    def pause(self) -> None:
-        assert self._process is not None
-        self._process.signal(signal.SIGSTOP)
-
-    def go_on(self) -> None:
-        assert self._process is not None
-        self._process.signal(signal.SIGCONT)
-
-
 class Cluster:
     """Three hosts that serve two groups."""
 
-    def __init__(self, folder: Path, settings: Sequence[str]) -> None:
-        ports = free_ports(6)
-        self.hosts = [ServeHost(n, folder, ports[n], ports[n + 3]) for n in range(3)]
-        self._peers = ",".join(host.address for host in self.hosts)
-        self.settings = [f"tick_interval_s={TICK_S}", "balance_leaders=false", *settings]
+    def __init__(self, hosts: list[ServeHost]) -> None:
+        self.hosts = hosts
 
     def start(self, host: ServeHost) -> None:
-        host.start(self._peers, self.settings)
+        host.start("--groups", 2, peers=self.hosts)
 
     async def leader(self, *, besides: ServeHost | None = None) -> ServeHost:
         """The host that leads the first group, as another one says; `besides` no longer does."""
@@ -107,16 +69,14 @@ async def _answers(client: httpx.AsyncClient, url: str) -> bool:
 @asynccontextmanager
 async def serving(folder: Path, *settings: str) -> AsyncIterator[Cluster]:
     """A cluster that is ready; killed at the end."""
-    cluster = Cluster(folder, settings)
-    try:
-        for host in cluster.hosts:
+    settings = (f"tick_interval_s={TICK_S}", "balance_leaders=false", *settings)
+    with serve_hosts(folder, 3, settings=settings) as hosts:
+        cluster = Cluster(hosts)
+        for host in hosts:
             cluster.start(host)
         with trio.fail_after(40):
             await cluster.wait_ready()
         yield cluster
-    finally:
-        for host in cluster.hosts:
-            host.kill()
 
 
 class Clients:

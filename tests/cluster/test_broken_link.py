@@ -12,7 +12,8 @@ import httpx
 import pytest
 import trio
 
-from tests.cluster.joined import Process, command, processes, until, write
+from tests.cluster.joined import command, processes, until, write
+from tests.cluster.launcher import ServeHost
 from tests.cluster.proxy import Proxy, open_proxy
 
 pytestmark = pytest.mark.slow
@@ -60,7 +61,7 @@ def part(proxy: Proxy, other: Proxy) -> None:
     proxy.cut()
 
 
-async def needs_link(client: httpx.AsyncClient, host: Process, other: Proxy) -> bool:
+async def needs_link(client: httpx.AsyncClient, host: ServeHost, other: Proxy) -> bool:
     """Whether a group here is led behind `other`."""
     found = (await client.get(f"http://{host.http}/admin/status")).json()["groups"]
     return any((each["leader"] or {}).get("address") == other.address for each in found)

@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from multiraft.cli import main
-from multiraft.cli.ports import free_ports
-from tests.cluster.serving import Cluster, ServeHost, serving
+from tests.cluster.launcher import ServeHost
+from tests.cluster.serving import Cluster, serving
 
 
 async def command(capsys: pytest.CaptureFixture[str], *arguments: object) -> tuple[int, str]:
@@ -113,9 +113,8 @@ async def test_a_host_that_hangs_is_noticed_by_those_that_have_nothing_to_do_wit
 
 def joining(cluster: Cluster, folder: Path) -> ServeHost:
     """A host without groups, started."""
-    listen, http = free_ports(2)
-    host = ServeHost(4, folder, listen, http)
-    host.start(None, cluster.settings)
+    host = ServeHost(folder, "host4", cluster.hosts[0].settings)
+    host.start("--join")
     return host
 
 

@@ -22,7 +22,8 @@ from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.serve import Served, open_kv
 from multiraft.ranges.model.legacy import encode_put
-from tests.cluster.joined import Process, command, processes, until, write
+from tests.cluster.joined import command, processes, until, write
+from tests.cluster.launcher import ServeHost
 from tests.kv.hosts import config, free_addresses
 from tests.ranges.machines import open_machines
 
@@ -156,7 +157,7 @@ async def test_a_host_that_began_the_cluster_and_lacks_its_volume_is_told_what_h
         assert await has(client, last, "a", "before")
 
 
-async def joined(client: httpx.AsyncClient, hosts: list[Process], *settings: str) -> None:
+async def joined(client: httpx.AsyncClient, hosts: list[ServeHost], *settings: str) -> None:
     """The first begins a cluster, the others join it in their order, and three of them vote."""
     first, *others = hosts
     first.start()
@@ -177,7 +178,7 @@ def has_hosts(count: int, found: Any) -> bool:
     return len(found["hosts"]) == count
 
 
-async def shows(client: httpx.AsyncClient, host: Process, condition: Callable[[Any], bool]) -> bool:
+async def shows(client: httpx.AsyncClient, host: ServeHost, condition: Callable[[Any], bool]) -> bool:
     answer = await client.get(f"http://{host.http}/admin/cluster")
     return answer.status_code == 200 and condition(answer.json())
 
@@ -316,7 +317,7 @@ async def test_a_dead_host_keeps_no_new_one_out_and_its_copies_are_made_anew(tmp
         for key in KEYS:
             await until(partial(has, client, new, key, "before"))
 
-        async def stands(*on: Process) -> bool:
+        async def stands(*on: ServeHost) -> bool:
             """Whether each group has its copies, and the table knows these hosts alone."""
             found = (await client.get(f"http://{began[0].http}/admin/cluster")).json()
             return (
@@ -390,17 +391,17 @@ def speak_redis(port: int, keys: int) -> None:
         assert client.delete(b"\x80count") == 1
 
 
-async def has(client: httpx.AsyncClient, host: Process, key: str, value: str) -> bool:
+async def has(client: httpx.AsyncClient, host: ServeHost, key: str, value: str) -> bool:
     return (await client.get(f"http://{host.http}/kv/{key}")).text == value
 
 
-async def is_deleted(host: Process, group: int) -> bool:
+async def is_deleted(host: ServeHost, group: int) -> bool:
     """For good. A host that is killed in the middle of that has the copy again, and deletes it once more."""
-    said = await trio.Path(host.log).read_text(encoding="utf-8")
+    said = host.log
     return said.rfind(f"group removed group={group}\n") >= said.rfind(f"from the group group={group} ")
 
 
-async def gone(client: httpx.AsyncClient, host: Process, group: int) -> bool:
+async def gone(client: httpx.AsyncClient, host: ServeHost, group: int) -> bool:
     return (await client.get(f"http://{host.http}/admin/groups/{group}")).status_code == 404
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import subprocess
 import sys
 from collections.abc import Sequence
 from functools import partial
@@ -17,8 +16,8 @@ import trio
 from multiraft.cli.ports import free_ports
 from multiraft.cluster.control import reconciler
 from multiraft.cluster.machine.machines import DIRECTORY
-from tests.cli.helpers import ROOT
-from tests.cluster.joined import Process, command, processes, until, write
+from tests.cluster.joined import command, processes, until, write
+from tests.cluster.launcher import ServeHost
 
 pytestmark = pytest.mark.slow
 
@@ -26,7 +25,7 @@ EARLY, MIDDLE, LATE = "%10", "%90", "%F0"
 """Keys of the first group, of the second, and of what that one gives away."""
 
 
-async def begin(hosts: Sequence[Process], client: httpx.AsyncClient) -> None:
+async def begin(hosts: Sequence[ServeHost], client: httpx.AsyncClient) -> None:
     """Three hosts with two groups, and one that is to join them."""
     peers = ",".join(host.address for host in hosts[:3])
     for host in hosts[:3]:
@@ -35,7 +34,7 @@ async def begin(hosts: Sequence[Process], client: httpx.AsyncClient) -> None:
     hosts[3].start("--join", hosts[0].address)
 
 
-async def is_there(client: httpx.AsyncClient, host: Process, key: str, value: str) -> None:
+async def is_there(client: httpx.AsyncClient, host: ServeHost, key: str, value: str) -> None:
     answer = await client.get(f"http://{host.http}/kv/{key}")
     assert (answer.status_code, answer.text) == (200, value), key
 
@@ -71,7 +70,7 @@ async def test_a_restarted_host_with_an_old_table_finds_every_key(
             found = (await client.get(f"http://{old.http}/admin/cluster")).json()
             return all(len(each["hosts"]) == 1 for each in found["groups"])
 
-        async def is_saved(host: Process) -> bool:
+        async def is_saved(host: ServeHost) -> bool:
             """Without a quorum a host has no more of the table than what it saved."""
             table = (await client.get(f"http://{host.http}/admin/groups/{DIRECTORY}")).json()
             return bool(table["snapshot_index"] == table["applied"])
@@ -155,17 +154,12 @@ async def test_a_table_that_is_wrong_costs_no_error_and_nothing_is_done_twice(tm
         await command("cluster", "pause", "--host", hosts[0].http)
         (port,) = free_ports(1)
         astray = hosts[4]
-        given = ["--listen", astray.address, "--http", astray.http, "--redis", f"127.0.0.1:{port}"]
-        given += ["--data-dir", str(tmp_path / "astray"), "--join", hosts[0].address, "--watch-stdin"]
-        program = [sys.executable, "-m", "tests.cluster.astray_host", "serve", *given]
-        with subprocess.Popen(program, cwd=ROOT, stdin=subprocess.PIPE) as process:  # noqa: ASYNC220 - at once
-            try:
-                await until(partial(answers, client, astray, EARLY))
-                found = (await client.get(f"http://{astray.http}/admin/cluster")).json()["groups"]
-                assert [group["id"] for group in found] == [2, 1], "its table is wrong"
-                await trio.to_thread.run_sync(count, port)
-            finally:
-                process.kill()
+        astray.redis, astray.settings = f"127.0.0.1:{port}", []
+        astray.start("--join", hosts[0].address, program=[sys.executable, "-m", "tests.cluster.astray_host"])
+        await until(partial(answers, client, astray, EARLY))
+        found = (await client.get(f"http://{astray.http}/admin/cluster")).json()["groups"]
+        assert [group["id"] for group in found] == [2, 1], "its table is wrong"
+        await trio.to_thread.run_sync(count, port)
 
 
 def count(port: int) -> None:
@@ -176,5 +170,5 @@ def count(port: int) -> None:
                 assert client.incr(key) == number
 
 
-async def answers(client: httpx.AsyncClient, host: Process, key: str) -> bool:
+async def answers(client: httpx.AsyncClient, host: ServeHost, key: str) -> bool:
     return (await client.get(f"http://{host.http}/kv/{key}")).status_code == 200

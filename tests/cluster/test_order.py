@@ -11,7 +11,8 @@ import pytest
 import trio
 
 from multiraft.cli.ports import free_ports
-from tests.cluster.joined import Process, command, processes, until, write
+from tests.cluster.joined import command, processes, until, write
+from tests.cluster.launcher import ServeHost
 from tests.cluster.test_planned import status
 
 pytestmark = pytest.mark.slow
@@ -36,7 +37,7 @@ async def count_up(port: int, key: bytes, done: trio.Event) -> int:
     return count
 
 
-async def is_at(client: httpx.AsyncClient, host: Process, target: list[int]) -> bool:
+async def is_at(client: httpx.AsyncClient, host: ServeHost, target: list[int]) -> bool:
     found: dict[str, Any] = await status(client, host)
     return found["waiting"] == 0 and [each["hosts"] for each in found["groups"]] == [target]
 
@@ -71,5 +72,5 @@ async def test_a_group_moves_to_and_fro_under_pipelined_writes(tmp_path: Path) -
             assert int(answer.text) == count > ROUNDS * PIPELINED
 
 
-async def has_hosts(client: httpx.AsyncClient, host: Process, count: int) -> bool:
+async def has_hosts(client: httpx.AsyncClient, host: ServeHost, count: int) -> bool:
     return len((await status(client, host)).get("hosts", ())) == count

@@ -169,10 +169,10 @@ async def test_a_leader_that_stood_still_and_hears_nobody_tells_nothing_stale(
     deposed = "check_quorum=false" not in settings
     async with (
         fleet(tmp_path, 3, *settings, "leader_wait_s=1", start=False) as hosts,
-        open_proxy(hosts[0].listens_at) as proxy,
+        open_proxy(hosts[0].listen) as proxy,
     ):
         victim, *others = hosts
-        victim.address = proxy.address
+        victim.advertise = proxy.address
         for host in hosts:
             host.start()
         for host in hosts:

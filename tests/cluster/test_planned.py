@@ -12,7 +12,8 @@ import httpx
 import pytest
 import trio
 
-from tests.cluster.joined import Process, command, processes, until, write
+from tests.cluster.joined import command, processes, until, write
+from tests.cluster.launcher import ServeHost
 from tests.cluster.serving import put
 
 pytestmark = pytest.mark.slow
@@ -23,7 +24,7 @@ GROUPS = 8
 class Clients:
     """They write a number after another to each of some keys, through each host in turn."""
 
-    def __init__(self, client: httpx.AsyncClient, hosts: Sequence[Process], pause_s: float = 0.1) -> None:
+    def __init__(self, client: httpx.AsyncClient, hosts: Sequence[ServeHost], pause_s: float = 0.1) -> None:
         """`pause_s`: of each key's client, between two writes."""
         self.hosts = list(hosts)
         self.acknowledged: dict[str, int] = {}
@@ -49,16 +50,16 @@ class Clients:
             await trio.sleep(self._pause_s)
 
 
-async def status(client: httpx.AsyncClient, host: Process) -> dict[str, Any]:
+async def status(client: httpx.AsyncClient, host: ServeHost) -> dict[str, Any]:
     found: dict[str, Any] = (await client.get(f"http://{host.http}/admin/cluster")).json()
     return found
 
 
-async def said(host: Process, words: str) -> bool:
-    return words in await trio.Path(host.log).read_text(encoding="utf-8")
+async def said(host: ServeHost, words: str) -> bool:
+    return words in host.log
 
 
-async def is_even(client: httpx.AsyncClient, host: Process, hosts: Sequence[Process]) -> bool:
+async def is_even(client: httpx.AsyncClient, host: ServeHost, hosts: Sequence[ServeHost]) -> bool:
     """Whether these hosts, and no others, carry three copies of each group, none much more than another."""
     found = await status(client, host)
     if "groups" not in found:
@@ -73,7 +74,7 @@ async def is_even(client: httpx.AsyncClient, host: Process, hosts: Sequence[Proc
     )
 
 
-async def begin(client: httpx.AsyncClient, hosts: Sequence[Process]) -> None:
+async def begin(client: httpx.AsyncClient, hosts: Sequence[ServeHost]) -> None:
     """Have three hosts begin a store, and the others join the first."""
     first, *_ = founders = hosts[:3]
     for host in founders:
@@ -84,12 +85,12 @@ async def begin(client: httpx.AsyncClient, hosts: Sequence[Process]) -> None:
         host.start("--join", first.address)
 
 
-async def is_complete(client: httpx.AsyncClient, host: Process, hosts: int) -> bool:
+async def is_complete(client: httpx.AsyncClient, host: ServeHost, hosts: int) -> bool:
     """Whether so many hosts have joined each other."""
     return len((await status(client, host)).get("hosts", ())) == hosts
 
 
-async def is_dismissed(client: httpx.AsyncClient, host: Process) -> bool:
+async def is_dismissed(client: httpx.AsyncClient, host: ServeHost) -> bool:
     """Whether nobody is to ask this host any more, as it runs on after it was removed."""
     answer = await client.get(f"http://{host.http}/ready")
     return answer.status_code == 503 and "belongs to a host that was removed" in answer.text

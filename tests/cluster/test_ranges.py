@@ -9,7 +9,8 @@ import httpx
 import pytest
 import trio
 
-from tests.cluster.joined import Process, command, processes, until, write
+from tests.cluster.joined import command, processes, until, write
+from tests.cluster.launcher import ServeHost
 from tests.cluster.test_planned import Clients, status
 
 pytestmark = pytest.mark.slow
@@ -18,7 +19,7 @@ KEYS = [f"%{first:X}{second:X}" for first in range(0, 16, 3) for second in range
 MANY = 6
 
 
-async def has(client: httpx.AsyncClient, host: Process, least: int, most: int = 1000) -> bool:
+async def has(client: httpx.AsyncClient, host: ServeHost, least: int, most: int = 1000) -> bool:
     """Whether the cluster has that many ranges, each with three copies, and nothing waits."""
     found = await status(client, host)
     groups = found.get("groups", ())

@@ -18,7 +18,8 @@ from multiraft.cluster import Cluster, ClusterConfig, open_cluster
 from multiraft.cluster.routing.routes import BARRIER
 from multiraft.groups.host_state import as_keeper
 from multiraft.kv.serve import open_kv
-from tests.cluster.joined import Process, command, processes, until, write
+from tests.cluster.joined import command, processes, until, write
+from tests.cluster.launcher import ServeHost
 from tests.cluster.test_splits import Shelves, united
 
 pytestmark = pytest.mark.slow
@@ -202,7 +203,7 @@ async def test_a_store_is_restored_as_the_page_says(tmp_path: Path) -> None:
         assert saved["changed"] == [1, 2, 3, 4]
         old.kill()
 
-        async def has_both(host: Process) -> None:
+        async def has_both(host: ServeHost) -> None:
             for name in ("ann", "zoe"):
                 await until(partial(reads, client, host, name))
 
@@ -216,9 +217,9 @@ async def test_a_store_is_restored_as_the_page_says(tmp_path: Path) -> None:
         await has_both(further)
 
 
-async def answers(client: httpx.AsyncClient, host: Process) -> bool:
+async def answers(client: httpx.AsyncClient, host: ServeHost) -> bool:
     return (await client.get(f"http://{host.http}/admin/status")).status_code == 200
 
 
-async def reads(client: httpx.AsyncClient, host: Process, name: str) -> bool:
+async def reads(client: httpx.AsyncClient, host: ServeHost, name: str) -> bool:
     return (await client.get(f"http://{host.http}/kv/{name}")).text == name

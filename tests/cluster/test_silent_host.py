@@ -9,7 +9,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.cluster.joined import Process, command, processes, until, write
+from tests.cluster.joined import command, processes, until, write
+from tests.cluster.launcher import ServeHost
 
 pytestmark = pytest.mark.slow
 
@@ -53,11 +54,11 @@ async def test_hosts_without_a_copy_find_new_leaders_while_an_old_one_is_silent(
             await until(partial(has, client, still, key))
 
 
-async def has(client: httpx.AsyncClient, host: Process, key: str) -> bool:
+async def has(client: httpx.AsyncClient, host: ServeHost, key: str) -> bool:
     return (await client.get(f"http://{host.http}/kv/{key}")).text == "after"
 
 
-async def led_by(client: httpx.AsyncClient, asked: Process, host: Process) -> list[int]:
+async def led_by(client: httpx.AsyncClient, asked: ServeHost, host: ServeHost) -> list[int]:
     """The groups that a host leads, or that have no leader, as another one knows."""
     found = (await client.get(f"http://{asked.http}/admin/status")).json()["groups"]
     return [each["id"] for each in found if (each["leader"] or {}).get("address") in (None, host.address)]

@@ -23,7 +23,8 @@ from multiraft.cluster.sizing import splitter
 from multiraft.groups.later import Later
 from multiraft.groups.unions import NOT_TAKEN_IN
 from tests.cluster.gate import Gated
-from tests.cluster.serving import ELECTION_S, KEYS, Clients, Cluster, ServeHost, described, serving
+from tests.cluster.launcher import ServeHost
+from tests.cluster.serving import ELECTION_S, KEYS, Clients, Cluster, described, serving
 from tests.cluster.test_any_key import Words, clusters, until
 from tests.host.helpers import config
 from tests.sim.linearizability import Answer, Operation, Outcome, check

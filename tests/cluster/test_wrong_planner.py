@@ -10,7 +10,8 @@ import pytest
 import trio
 
 from tests.cluster import wrong_planner
-from tests.cluster.joined import Process, command, processes, until
+from tests.cluster.joined import command, processes, until
+from tests.cluster.launcher import ServeHost
 from tests.cluster.serving import put
 from tests.cluster.test_planned import GROUPS, begin, is_complete, is_even, status
 
@@ -23,7 +24,7 @@ KEYS = ("%10", "a", "k", "%A0", "%F0")
 class Counters:
     """Each counts a key up through one host, and reads it through the next."""
 
-    def __init__(self, client: httpx.AsyncClient, hosts: list[Process]) -> None:
+    def __init__(self, client: httpx.AsyncClient, hosts: list[ServeHost]) -> None:
         self.hosts = hosts
         self.wrong: list[str] = []
         self.done: dict[str, int] = {}

@@ -17,38 +17,28 @@ Whatever a lab started ends with it, and its folder goes. Nothing here waits for
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import http.client
 import json
-import multiprocessing
 import os
 import shutil
 import signal
-import subprocess
-import sys
 import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import IO, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
-import multiraft.cli.serve
-import multiraft.kv.serve  # noqa: F401 - both before processes are forked, which then import nothing
-from multiraft.cli.main import run
-from multiraft.cli.ports import free_ports
+from tests.cluster.children import PATIENCE_S, Child
+from tests.cluster.forked import Command
+from tests.cluster.launcher import ServeHost
 
 T = TypeVar("T")
 
 POLL_S: Final = 0.1
-PATIENCE_S: Final = 60.0
-"""For what takes a second or two on an idle machine."""
-LOG_LINES: Final = 40
 SLOWED_S: Final = 0.02
 """A slowed host is held once in this time: far shorter than any timeout."""
-PR_SET_PDEATHSIG: Final = 1
-MULTIRAFT: Final = [sys.executable, "-m", "multiraft"]
-_FORK: Final = multiprocessing.get_context("fork")
 
 
 class Wrong(Exception):
@@ -65,173 +55,11 @@ def until(check: Callable[[], T], seconds: float, otherwise: str | Callable[[], 
     return found
 
 
-class Fork:
-    """The `multiraft` command in a fork of this process, which has imported it: a second less for each.
+class Host(ServeHost):
+    """A host, and what its clients see."""
 
-    Offers what is used here of `subprocess.Popen`.
-    """
-
-    stdin = stdout = stderr = None
-
-    def __init__(self, arguments: Sequence[str], log: IO[bytes], folder: Path) -> None:
-        self._process = _FORK.Process(target=_run_command, args=(arguments, log, folder))
-        self._process.start()
-        assert self._process.pid is not None
-        self.pid: int = self._process.pid
-
-    def poll(self) -> int | None:
-        return self._process.exitcode
-
-    def wait(self, timeout: float | None = None) -> int:
-        self._process.join(timeout)
-        if (status := self._process.exitcode) is None:
-            assert timeout is not None
-            raise subprocess.TimeoutExpired("multiraft", timeout)
-        return status
-
-    def send_signal(self, number: int) -> None:
-        os.kill(self.pid, number)
-
-
-def _run_command(arguments: Sequence[str], log: IO[bytes], folder: Path) -> None:
-    _end_with_parent()
-    signal.signal(signal.SIGALRM, signal.SIG_DFL)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    os.dup2(log.fileno(), 1)
-    os.dup2(log.fileno(), 2)
-    os.chdir(folder)
-    sys.exit(run(arguments))
-
-
-class Child:
-    """A process of a lab; what it prints goes to a file.
-
-    Attributes:
-        log: That file, which all processes of the same name share.
-    """
-
-    process: subprocess.Popen[bytes] | Fork
-
-    def __init__(self, command: Sequence[object], log: Path, **how: Any) -> None:
-        self.log = log
-        words = [str(each) for each in command]
-        if words[: len(MULTIRAFT)] == MULTIRAFT and how.keys() == {"cwd"}:
-            with open(log, "ab") as file:
-                self.process = Fork(words[len(MULTIRAFT) :], file, how["cwd"])
-            return
-        env = {**os.environ, "PYTHONUNBUFFERED": "1", **how.pop("env", {})}
-        with open(log, "ab") as file:
-            given: dict[str, Any] = {
-                "stdin": subprocess.DEVNULL,
-                "stdout": file,
-                "stderr": file,
-                "preexec_fn": _end_with_parent,
-                **how,
-            }
-            self.process = subprocess.Popen(words, env=env, **given)
-
-    @property
-    def pid(self) -> int:
-        return self.process.pid
-
-    @property
-    def status(self) -> int | None:
-        """Its exit status, negative for a signal; None: it runs."""
-        return self.process.poll()
-
-    @property
-    def stdout(self) -> IO[bytes]:
-        """What it prints, if it was started with `stdout=subprocess.PIPE`."""
-        assert self.process.stdout is not None
-        return self.process.stdout
-
-    def said(self, lines: int = 1) -> str:
-        """The last lines that it printed."""
-        every = [
-            line.strip()[:400] for line in self.log.read_text(errors="replace").splitlines() if line.strip()
-        ]
-        return " / ".join(every[-lines:]) or "nothing was printed"
-
-    def signal(self, number: int) -> None:
-        if self.status is None:
-            self.process.send_signal(number)
-
-    def wait(self, seconds: float = PATIENCE_S) -> int:
-        """Its exit status, once it has ended. Raises: Wrong when it does not."""
-        try:
-            return self.process.wait(seconds)
-        except subprocess.TimeoutExpired:
-            raise Wrong(f"{self.log.stem} does not end within {seconds:g} s: {self.said()}") from None
-
-    def end(self) -> None:
-        """SIGKILL, and wait until it is gone."""
-        self.signal(signal.SIGKILL)
-        self.process.wait()
-
-
-class Host:
-    """A host of the store with addresses and a folder of its own, whether or not it runs.
-
-    Attributes:
-        listen: Where other hosts reach it. May be changed between two starts, as may `http` and `data_dir`.
-        http: Where its keys and its admin API are served: the `--host` of commands.
-        data_dir: Its folder.
-        child: Its process, the last one if it does not run.
-    """
-
-    def __init__(self, lab: Lab, name: str, listen: str, http: str) -> None:
-        self.name = name
-        self.listen = listen
-        self.http = http
-        self.data_dir = lab.folder / name
-        self._lab = lab
-        self._child: Child | None = None
-
-    # --- the process ---------------------------------------------------------------------------------
-
-    def start(
-        self,
-        *flags: object,
-        peers: Sequence[Host | str] | None = None,
-        settings: Mapping[str, object] | None = None,
-        **how: Any,
-    ) -> Child:
-        """Start `multiraft serve`.
-
-        Args:
-            flags: More of the command line.
-            peers: `--peers`: hosts, or addresses as an operator would type them.
-            settings: `--set FIELD=VALUE`.
-            how: For `subprocess.Popen`; `env` is added to the environment.
-        """
-        assert self._child is None or self._child.status is not None, f"{self.name} runs"
-        given: list[object] = ["--listen", self.listen, "--http", self.http, "--data-dir", self.data_dir]
-        if peers is not None:
-            listed = [each.listen if isinstance(each, Host) else each for each in peers]
-            given += ["--peers", ",".join(listed)]
-        for field, value in (settings or {}).items():
-            given += ["--set", f"{field}={value}"]
-        self._child = self._lab.command("serve", *given, *flags, name=self.name, **how)
-        return self._child
-
-    @property
-    def child(self) -> Child:
-        assert self._child is not None, f"{self.name} was never started"
-        return self._child
-
-    @property
-    def runs(self) -> bool:
-        return self._child is not None and self._child.status is None
-
-    def stop(self, number: int = signal.SIGTERM, seconds: float = PATIENCE_S) -> int:
-        """Send a signal and wait; the exit status. Raises: Wrong when it does not end."""
-        self.child.signal(number)
-        return self.child.wait(seconds)
-
-    def kill(self) -> None:
-        self.child.end()
-
-    # --- what clients see ----------------------------------------------------------------------------
+    def start(self, *flags: object, settings: Mapping[str, object] | None = None, **how: Any) -> Child:
+        return super().start(*flags, settings=[f"{k}={v}" for k, v in (settings or {}).items()], **how)
 
     def ask(
         self,
@@ -292,7 +120,7 @@ class Host:
             last[0] = self.ask("GET", f"/admin/{path}", timeout=5)
             return last[0][0] == 200
 
-        until(once, seconds, lambda: f"{self.name} does not show {path}: {last[0]}; {self._said()}")
+        until(once, seconds, lambda: f"{self.name} does not show {path}: {last[0]}; {self.child.said()}")
         return json.loads(last[0][1])
 
     def call(self, path: str, timeout: float = 15, **arguments: object) -> tuple[bool, str]:
@@ -302,33 +130,24 @@ class Host:
         status, said = self.ask("POST", f"/admin/{path}", body, headers, timeout + 5)
         return 200 <= status < 300, said.decode(errors="replace")[:500]
 
-    def _said(self) -> str:
-        return "it was never started" if self._child is None else self._child.said()
-
 
 class Lab:
     """A folder, and the processes of one mishap."""
 
     def __init__(self) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="multiraft-field-")).resolve()
-        self._children: list[Child] = []
+        self._ending = contextlib.ExitStack()
+        self._ending.callback(shutil.rmtree, self.folder, ignore_errors=True)
 
     def hosts(self, count: int, name: str = "host") -> list[Host]:
-        """Hosts with addresses that stay free while they do not run. None is started."""
-        ports = free_ports(2 * count)
-        return [
-            Host(self, f"{name}{n}", f"127.0.0.1:{ports[n]}", f"127.0.0.1:{ports[n + count]}")
-            for n in range(count)
-        ]
+        """None is started."""
+        hosts = [Host(self.folder, f"{name}{number}") for number in range(count)]
+        return [self._ending.enter_context(contextlib.closing(host)) for host in hosts]
 
-    def command(self, *arguments: object, name: str = "command", **how: Any) -> Child:
+    def command(self, *arguments: object, cwd: Path | None = None) -> Child:
         """`multiraft ARGUMENTS`, in a process of its own."""
-        return self.run(*MULTIRAFT, *arguments, name=name, **how)
-
-    def run(self, *command: object, name: str = "command", **how: Any) -> Child:
-        """Any program, in the lab's folder unless `cwd` says otherwise."""
-        child = Child(command, self.folder / f"{name}.log", **{"cwd": self.folder, **how})
-        self._children.append(child)
+        child = Command(arguments, self.folder / "command.log", partial(os.chdir, cwd or self.folder))
+        self._ending.callback(child.kill)
         return child
 
     @contextlib.contextmanager
@@ -340,7 +159,7 @@ class Lab:
             while not over.is_set():
                 for number, part in ((signal.SIGSTOP, 1 - share), (signal.SIGCONT, share)):
                     for host in hosts:
-                        host.child.signal(number)
+                        host.signal(number)
                     time.sleep(SLOWED_S * part)
 
         thread = threading.Thread(target=hold, daemon=True)
@@ -351,25 +170,5 @@ class Lab:
             over.set()
             thread.join()
 
-    def logs(self) -> str:
-        """The end of what each process printed."""
-        files = sorted({child.log for child in self._children})
-        ends = (file.read_text(errors="replace").splitlines()[-LOG_LINES:] for file in files)
-        return "\n".join("\n".join((f"--- {file.name}", *end)) for file, end in zip(files, ends, strict=True))
-
     def close(self) -> None:
-        for child in self._children:
-            child.signal(signal.SIGCONT)
-            child.signal(signal.SIGKILL)
-        for child in self._children:
-            child.process.wait()
-            for pipe in (child.process.stdin, child.process.stdout, child.process.stderr):
-                if pipe is not None:
-                    with contextlib.suppress(OSError):
-                        pipe.close()
-        shutil.rmtree(self.folder, ignore_errors=True)
-
-
-def _end_with_parent() -> None:
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+        self._ending.close()

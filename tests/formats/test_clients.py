@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from multiraft.cli.ports import free_ports
+from tests.cluster.launcher import serve_hosts
 from tests.formats.test_releases import WITH_DATABASE
 from tests.formats.test_rolling import source as source
 
@@ -46,14 +46,8 @@ if __name__ == "__main__":
 @pytest.mark.parametrize("older", ["client", "host"])
 def test_either_side_can_be_older(tmp_path, source, older):
     (tmp_path / "program.py").write_text(PROGRAM)
-    listen, http = (f"127.0.0.1:{port}" for port in free_ports(2))
     environments = {older: os.environ | {"MULTIRAFT_BUILD": "python", "PYTHONPATH": str(source)}}
-    serve = f"-m multiraft serve --functions program --data-dir data --listen {listen} --http {http}"
-    with subprocess.Popen(
-        [sys.executable, *serve.split()], cwd=tmp_path, env=environments.get("host")
-    ) as host:
-        try:
-            command = [sys.executable, "program.py", http]
-            subprocess.run(command, cwd=tmp_path, env=environments.get("client"), check=True, timeout=120)
-        finally:
-            host.kill()
+    with serve_hosts(tmp_path, 1) as (host,):
+        host.start("--functions", "program", cwd=tmp_path, env=environments.get("host"))
+        command = [sys.executable, "program.py", host.http]
+        subprocess.run(command, cwd=tmp_path, env=environments.get("client"), check=True, timeout=120)

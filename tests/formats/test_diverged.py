@@ -1,9 +1,6 @@
 """Replicas that diverged under release 0ee34067, where each host ran its own version of a function."""
 
 import json
-import os
-import subprocess
-import sys
 
 import httpx
 import pytest
@@ -27,11 +24,7 @@ def deposit(item, fees):
 
 class Shops(Hosts):
     def start(self, n, old=""):
-        command = [sys.executable, "-m", "multiraft", "serve", "--data-dir", f"data{n}", "--groups", "3"]
-        command += ["--listen", self.raft[n], "--http", self.http[n], "--redis", self.resp[n]]
-        command += ["--peers", ",".join(self.raft[:3]), "--functions", "shop"]
-        env = {"VERSION": str(n)} | ({"MULTIRAFT_BUILD": "python", "PYTHONPATH": str(old)} if old else {})
-        self.processes[n] = subprocess.Popen(command, cwd=self.folder, env=os.environ | env)
+        self.start_release(n, old, "--groups", 3, "--functions", "shop", VERSION=str(n))
 
     def values(self, key):
         return [httpx.get(f"http://{each}/kv/{key}", timeout=60).text for each in self.http[:3]]
@@ -42,9 +35,7 @@ def hosts(tmp_path):
     (tmp_path / "shop.py").write_text(SHOP)
     hosts = Shops(tmp_path)
     yield hosts
-    for process in hosts.processes.values():
-        process.kill()
-        process.wait()
+    hosts.close()
 
 
 @pytest.mark.parametrize("release", ["0ee34067"])
@@ -74,8 +65,7 @@ def test_the_check_finds_and_repairs_them_after_the_upgrade(hosts, source, capsy
         "97",
     ]
     for n in range(3):
-        hosts.processes[n].terminate()
-        hosts.processes[n].wait(60)
+        hosts.all[n].stop()
         hosts.start(n)
         hosts.wait_ready()
         if n == 0:
@@ -93,7 +83,9 @@ def test_the_check_finds_and_repairs_them_after_the_upgrade(hosts, source, capsy
     assert text.endswith("3 groups: 1 consistent, 2 differed, 1 repaired\n")
     assert hosts.values("0-one-differs") + hosts.values("z-all-differ") == ["100"] * 3 + ["99", "98", "97"]
     assert cli("check", "--keep", hosts.http[1])[0] == 2
-    assert cli("check", "--keep", hosts.raft[1], "--timeout", "90")[1].endswith("1 differed, 1 repaired\n")
+    assert cli("check", "--keep", hosts.all[1].address, "--timeout", "90")[1].endswith(
+        "1 differed, 1 repaired\n"
+    )
     assert hosts.values("z-all-differ") == ["98"] * 3
     assert len([*hosts.folder.glob("data*/diverged/**/*.snap")]) == 3
     eventually(lambda: cli("check")[0] == cli("status")[0] == 0)

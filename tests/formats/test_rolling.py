@@ -1,7 +1,6 @@
 """A rolling upgrade of real hosts from each release that allows one, taken from the git history."""
 
 import io
-import os
 import subprocess
 import sys
 import tarfile
@@ -17,7 +16,7 @@ import pytest
 import redis
 
 from multiraft import sync
-from multiraft.cli.ports import free_ports
+from tests.cluster.launcher import ServeHost
 from tests.formats.test_releases import WITH_CLUSTERS, WITH_DATABASE
 
 pytestmark = pytest.mark.slow
@@ -60,31 +59,34 @@ class Hosts:
     """Each range has fewer replicas than there are hosts, so requests are forwarded in both directions."""
 
     def __init__(self, folder):
-        ports = [f"127.0.0.1:{port}" for port in free_ports(12)]
-        self.folder, self.raft, self.http, self.resp = folder, ports[:4], ports[4:8], ports[8:]
-        self.processes, self.counts = {}, Counter()
+        self.folder, self.counts = folder, Counter()
+        self.all = [ServeHost(folder, f"data{n}", redis=True) for n in range(4)]
+        self.http = [host.http for host in self.all]
 
     def start(self, n, source=""):
-        command = [sys.executable, "-m", "multiraft", "serve", "--data-dir", f"data{n}"]
-        command += ["--listen", self.raft[n], "--http", self.http[n], "--redis", self.resp[n]]
-        command += (
-            ["--peers", ",".join(self.raft[:3]), "--groups", "4"] if n < 3 else ["--join", self.raft[0]]
-        )
-        old = {"MULTIRAFT_BUILD": "python"} if source else {}  # the history has no binaries
-        self.processes[n] = subprocess.Popen(
-            command, cwd=self.folder, env=os.environ | old | {"PYTHONPATH": str(source)}
-        )
+        place = ["--groups", 4] if n < 3 else ["--join", self.all[0].address]
+        self.start_release(n, source, *place)
+
+    def start_release(self, n, source, *flags, **env):
+        if source:  # the history has no binaries
+            env |= {"MULTIRAFT_BUILD": "python", "PYTHONPATH": str(source)}
+        self.all[n].start(*flags, peers=self.all[:3] if n < 3 else None, cwd=self.folder, env=env)
+
+    def close(self):
+        for host in self.all:
+            host.close()
 
     def wait_ready(self):
-        for n in self.processes:
-            eventually(lambda n=n: httpx.get(f"http://{self.http[n]}/ready").is_success)
+        for host in self.all:
+            if host.child is not None:
+                eventually(lambda host=host: httpx.get(f"{host.url}/ready").is_success)
 
     def manage(self, *words):
         command = [sys.executable, "-m", "multiraft", *words, "--host", self.http[0]]
         eventually(lambda: subprocess.run(command, check=False).returncode == 0)
 
     def client(self, n):
-        return redis.Redis.from_url(f"redis://{self.resp[n]}", socket_timeout=60)
+        return redis.Redis.from_url(f"redis://{self.all[n].redis}", socket_timeout=60)
 
     def use(self, n):
         with self.client(n) as client:
@@ -150,8 +152,7 @@ def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tm
             if not has_database:
                 with hosts.client(order[0]) as client, pytest.raises(redis.ResponseError):
                     client.lpush("list", 1)
-            hosts.processes[n].terminate()
-            assert hosts.processes[n].wait(60) == 0
+            assert hosts.all[n].stop() == 0
             hosts.start(n)
             hosts.wait_ready()
             if n == order[1]:
@@ -176,6 +177,4 @@ def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tm
     finally:
         stop.set()
         pool.shutdown()
-        for process in hosts.processes.values():
-            process.kill()
-            process.wait()
+        hosts.close()

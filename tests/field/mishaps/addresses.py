@@ -78,7 +78,7 @@ def moved_with_the_old_list(lab: Lab) -> str:
     hosts[0].listen = lab.hosts(1, "elsewhere")[0].listen
     go_on(hosts, old)
     until(
-        lambda: "is not in --peers" in hosts[0].child.log.read_text(),
+        lambda: "is not in --peers" in hosts[0].log,
         5,
         "nobody says that the host is not in its own list",
     )

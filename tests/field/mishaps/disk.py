@@ -62,7 +62,7 @@ def _burst(lab: Lab, count: int, disk_mib: int) -> str:
                 answers = set(pool.map(lambda key: hosts[0].ask("PUT", key, value, timeout=60), keys))
             if any(status in (0, 500) for status, _ in answers):
                 raise Wrong(f"writes are answered {answers}: {small.child.said(3)}")
-            return "writes are refused" in small.child.log.read_text()
+            return "writes are refused" in small.log
 
         until(burst, 120, "the disk is never reported full")
         until(lambda: small.get("first") == b"value", 60, "reads are not served")

@@ -95,7 +95,7 @@ def another_store_at_the_address(lab: Lab) -> str:
     own.listen = first.listen
     own.start()
     until(
-        lambda: "knows this host by another data directory" in own.child.log.read_text(),
+        lambda: "knows this host by another data directory" in own.log,
         30,
         "it says nothing",
     )
@@ -103,7 +103,7 @@ def another_store_at_the_address(lab: Lab) -> str:
     own.put("own", b"2")
     for host in others:
         serves(host)
-    if not any("came back with a different data directory" in host.child.log.read_text() for host in others):
+    if not any("came back with a different data directory" in host.log for host in others):
         raise Wrong("the cluster does not say who is there")
     return "both serve their own keys, and their logs say what is wrong"
 

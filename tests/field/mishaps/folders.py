@@ -74,7 +74,7 @@ def volume_that_is_not_mounted(lab: Lab) -> str:
     host.data_dir.mkdir()
     host.start("--groups", 1)
     _answer(host)
-    warned = [line for line in host.child.log.read_text().splitlines() if "is new" in line]
+    warned = [line for line in host.log.splitlines() if "is new" in line]
     if len(warned) != 2 or not all(str(host.data_dir) in line for line in warned):
         raise Wrong(f"an empty folder looks like any other: {host.child.said(5)}")
     return "both first starts in an empty folder named it"

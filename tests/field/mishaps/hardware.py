@@ -67,7 +67,11 @@ def _hang(lab, files, named):
     )
     hung, other, _ = hosts = lab.hosts(3)
     for host in hosts:
-        how = {"env": {"LD_PRELOAD": str(library), "HANG_FILES": files}} if host is hung else {}
+        how = (
+            {"env": {"LD_PRELOAD": str(library), "HANG_FILES": files}, "cwd": lab.folder}
+            if host is hung
+            else {}
+        )
         host.start("--groups", 1, peers=hosts, settings={"segment_bytes": 2 << 20}, **how)
     for host in hosts:
         host.put("key", b"before")
@@ -132,7 +136,7 @@ def _damage_and_repair(lab, listed):
         return not damaged.runs
 
     until(has_stopped, 60, "the host keeps running")
-    log = damaged.child.log.read_text()
+    log = damaged.log
     if not damaged.child.status or file.name not in log or "other replicas" not in log or "Traceback" in log:
         raise Wrong(f"it exits with {damaged.child.status}: {damaged.child.said(3)}")
 
@@ -151,15 +155,13 @@ def wrong_clock(lab):
     first, second, ahead = hosts = lab.hosts(3)
     first.start(peers=hosts)
     second.start(peers=hosts)
-    flags = ("--listen", ahead.listen, "--http", ahead.http, "--data-dir", ahead.data_dir)
-    peers = ",".join(host.listen for host in hosts)
-    child = lab.run(sys.executable, "-c", A_DAY_AHEAD, "serve", *flags, "--peers", peers, name="ahead")
+    ahead.start(peers=hosts, program=[sys.executable, "-c", A_DAY_AHEAD])
     for host in hosts:
         host.wait_ready()
         _wait_for(host, "/metrics", f'multiraft_clock_outlier_seconds{{host="{ahead.listen}"}} 86')
     _expect_status(lab, first, 3, f"the clock of {ahead.listen} is 24 h ahead")
-    until(lambda: "clock disagrees" in child.log.read_text(), 60, "the log does not mention the clock")
-    child.end()
+    until(lambda: "clock disagrees" in ahead.log, 60, "the log does not mention the clock")
+    ahead.kill()
     ahead.start(peers=hosts)
     _wait_for(first, "/metrics", "multiraft_clock_outliers 0.0")
     return "every host named the outlier"

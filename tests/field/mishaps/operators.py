@@ -133,10 +133,10 @@ def machines_that_sleep(lab: Lab) -> str:
         host.put(KEY, VALUE)
     for _ in range(2):
         for host in hosts:
-            host.child.signal(signal.SIGSTOP)
+            host.signal(signal.SIGSTOP)
         time.sleep(15)
         for host in hosts:
-            host.child.signal(signal.SIGCONT)
+            host.signal(signal.SIGCONT)
         for host in hosts:
             until(lambda host=host: host.get(KEY) == VALUE, 20, f"{host.name} does not wake up")  # type: ignore[misc]
             host.put(KEY, VALUE, 20)

@@ -81,11 +81,11 @@ def leases_with_other_timers(lab: Lab) -> str:
     for host in hosts[1:]:
         host.stop()
         host.start("--groups", 1, peers=hosts, settings={"read_mode": "lease", "election_ticks": 10})
-    hosts[0].child.signal(signal.SIGSTOP)
+    hosts[0].signal(signal.SIGSTOP)
     try:
         hosts[1].put("key", b"new", 30)
     finally:
-        hosts[0].child.signal(signal.SIGCONT)
+        hosts[0].signal(signal.SIGCONT)
     for _ in range(50):
         status, value = hosts[0].ask("GET", "/kv/key")
         if status == 200 and value != b"new":

@@ -10,7 +10,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from tests.field.lab import MULTIRAFT, Host, Lab, Wrong, until
+from tests.cluster.launcher import MULTIRAFT
+from tests.field.lab import Host, Lab, Wrong, until
 from tests.field.registry import mishap
 
 MANY_GROUPS = 30_000
@@ -71,7 +72,7 @@ def client_that_does_not_read(lab: Lab) -> str:
     with socket.create_connection((name, int(port))) as client:
         client.sendall(b"GET /kv HTTP/1.1\r\nHost: localhost\r\n\r\n" * 8)
         time.sleep(1)
-        host.child.signal(signal.SIGTERM)
+        host.signal(signal.SIGTERM)
         time.sleep(0.5)
         took = _ends(host, signal.SIGTERM, AT_ONCE_S)
     return f"the second signal ended it after {took:.1f} s"
@@ -83,7 +84,7 @@ def hangup_under_nohup(lab: Lab) -> str:
     (host,) = lab.hosts(1)
     host.start("--groups", 1, preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_IGN))
     host.put("key", b"1")
-    host.child.signal(signal.SIGHUP)
+    host.signal(signal.SIGHUP)
     time.sleep(1)
     host.put("key", b"2")
     _ends(host, signal.SIGTERM, 10)
@@ -95,8 +96,7 @@ def started_without_standard_files(lab: Lab) -> str:
     """A service manager closes stdin, stdout and stderr. Right: nothing of the host gets their numbers."""
     (host,) = lab.hosts(1)
     shell = ("sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh")
-    flags = ("--listen", host.listen, "--http", host.http, "--data-dir", host.data_dir, "--groups", 1)
-    child = lab.run(*shell, *MULTIRAFT, "serve", *flags)
+    child = host.start("--groups", 1, program=[*shell, *MULTIRAFT])
     host.put("key", b"value")
     found = [os.readlink(f"/proc/{child.pid}/fd/{number}") for number in range(3)]
     if found != ["/dev/null"] * 3:

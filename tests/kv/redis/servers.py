@@ -8,14 +8,15 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import hiredis
 import pytest
 
 from tests.cluster.forked import Command
+from tests.cluster.launcher import ServeHost, serve_hosts
 from tests.kv.hosts import free_addresses
 
 needs_redis_server = pytest.mark.skipif(
@@ -89,7 +90,13 @@ def wait_for(port: int, ended: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
+def wait_serving(*hosts: ServeHost) -> None:
+    for host in hosts:
+        wait_for(host.redis_port, lambda: not all(each.runs for each in hosts))
+
+
 def wait_open(port: int, process: Command) -> None:
+    """Return when it takes connections, though it may not serve keys to them."""
     end = time.monotonic() + 60
     while True:
         assert process.status is None, "the server has ended"
@@ -102,20 +109,6 @@ def wait_open(port: int, process: Command) -> None:
             except TimeoutError:
                 return
         time.sleep(0.05)
-
-
-@contextmanager
-def running(arguments: Sequence[str], port: int, log: Path, open_port: int = 0) -> Iterator[Command]:
-    """`multiraft <arguments>`, once it serves keys on `port`, or only takes connections on `open_port`."""
-    process = Command(arguments, str(log))
-    try:
-        if open_port:
-            wait_open(open_port, process)
-        else:
-            wait_for(port, lambda: process.status is not None)
-        yield process
-    finally:
-        process.kill()
 
 
 @contextmanager
@@ -134,44 +127,30 @@ def real_redis(folder: Path) -> Iterator[int]:
             process.kill()
 
 
-def serve_arguments(listen: str, http: str, redis: str, data: Path, *more: str) -> list[str]:
-    where = ["--listen", listen, "--http", http, "--redis", redis, "--data-dir", str(data)]
-    return ["serve", *where, "--set", "tick_interval_s=0.03", *more]
+def redis_hosts(folder: Path, count: int = 1) -> AbstractContextManager[list[ServeHost]]:
+    """Hosts with a Redis listener and fast ticks, not yet started."""
+    return serve_hosts(folder, count, settings=["tick_interval_s=0.03"], redis=True)
 
 
 @contextmanager
 def one_host(folder: Path, *more: str) -> Iterator[int]:
     """A host of the store; the port for Redis' clients."""
-    listen, http, redis = free_addresses(3)
-    port = int(redis.rpartition(":")[2])
-    with running(serve_arguments(listen, http, redis, folder / "data", *more), port, folder / "host.log"):
-        yield port
+    with redis_hosts(folder) as (host,):
+        host.start(*more)
+        wait_serving(host)
+        yield host.redis_port
 
 
 def plain(text: object) -> str:
     return re.sub(r"\s+", " ", str(text)).strip()
 
 
-class Served(NamedTuple):
-    process: Command
-    http: str
-    port: int
-
-
 @contextmanager
 def three_hosts(folder, *more):
-    addresses = free_addresses(9)
-    with ExitStack() as stack:
-        hosts = []
-        for number in range(3):
-            listen, http, redis = addresses[number::3]
-            command = ["serve", "--listen", listen, "--http", http, "--redis", redis, *more]
-            command += ["--data-dir", str(folder / str(number)), "--peers", ",".join(addresses[:3])]
-            process = Command(command, str(folder / f"{number}.log"))
-            stack.callback(process.kill)
-            hosts.append(Served(process, http, int(redis.rpartition(":")[2])))
+    with serve_hosts(folder, 3, redis=True) as hosts:
         for host in hosts:
-            wait_for(host.port, lambda: any(each.process.status is not None for each in hosts))
+            host.start(*more, peers=hosts)
+        wait_serving(*hosts)
         yield hosts
 
 

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def ports(tmp_path_factory):
     with three_hosts(tmp_path_factory.mktemp("hosts"), "--groups", "8") as hosts:
-        yield [host.port for host in hosts]
+        yield [host.redis_port for host in hosts]
 
 
 def blocked(port, *commands):

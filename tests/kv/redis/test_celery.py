@@ -64,7 +64,7 @@ def test_every_job_finishes_while_the_leader_is_killed_and_ranges_split(tmp_path
     with three_hosts(tmp_path, "--groups", "4") as (first, second, victim), ExitStack() as stack:
 
         def start(host, *arguments):
-            environment = {"STORE": f"redis://127.0.0.1:{host.port}", "JOBS": str(JOBS)}
+            environment = {"STORE": f"redis://127.0.0.1:{host.redis_port}", "JOBS": str(JOBS)}
             process = stack.enter_context(
                 subprocess.Popen([sys.executable, *arguments], cwd=tmp_path, env=environment)
             )
@@ -72,13 +72,13 @@ def test_every_job_finishes_while_the_leader_is_killed_and_ranges_split(tmp_path
             return process
 
         start(first, "-m", "celery", "--app", "jobs", "worker", "--concurrency", "2")
-        producer, observer = start(second, "jobs.py"), Client(first.port)
+        producer, observer = start(second, "jobs.py"), Client(first.redis_port)
         until(lambda: observer("DBSIZE") > 100)
         until(lambda: split(first, "celery-task-meta-8"))
         until(lambda: split(first, "unacked_index"))
         until(lambda: leads_the_queue(victim))
         assert observer("DBSIZE") < JOBS, "the kill must come while jobs are running"
-        victim.process.signal(signal.SIGKILL)
+        victim.signal(signal.SIGKILL)
         until(lambda: split(first, "celery-task-meta-4"))
         for done in range(100, JOBS + 1, 100):
             until(lambda done=done: producer.poll() is not None or observer("DBSIZE") >= done, pause_s=0.5)

@@ -8,7 +8,6 @@ import signal
 import threading
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -19,9 +18,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import TryAgainError
 from redis.retry import Retry
 
-from tests.cluster.forked import Command
-from tests.kv.hosts import free_addresses
-from tests.kv.redis.servers import running, serve_arguments
+from tests.kv.redis.servers import redis_hosts, wait_open
 from tests.sim.linearizability import Answer, Counter, Kind, Operation, Outcome, check
 
 CLIENTS = 9
@@ -122,18 +119,10 @@ class Load:
 @pytest.mark.waits
 @pytest.mark.slow
 def test_nothing_acknowledged_is_lost_with_the_busiest_host(tmp_path: Path) -> None:
-    addresses = free_addresses(9)
-    peers = ",".join(addresses[:3])
-    with ExitStack() as stack:
-        hosts: list[Command] = []
-        ports = [int(address.rpartition(":")[2]) for address in addresses[6:]]
-        for number in range(3):
-            listen, http, where = addresses[number::3]
-            command = serve_arguments(
-                listen, http, where, tmp_path / str(number), "--peers", peers, "--groups", "6"
-            )
-            log = tmp_path / f"{number}.log"
-            hosts.append(stack.enter_context(running(command, 0, log, ports[number])))
+    with redis_hosts(tmp_path, 3) as hosts:
+        ports = [host.redis_port for host in hosts]
+        for host in hosts:
+            wait_open(host.redis_port, host.start("--groups", 6, peers=hosts))
         for port in ports:
             wait_ready(port)
         load = Load(ports)
@@ -141,7 +130,7 @@ def test_nothing_acknowledged_is_lost_with_the_busiest_host(tmp_path: Path) -> N
         for thread in threads:
             thread.start()
         time.sleep(KILL_AFTER_S)
-        busiest = max(range(3), key=lambda number: groups_led(addresses[3 + number]))
+        busiest = max(range(3), key=lambda number: groups_led(hosts[number].http))
         hosts[busiest].signal(signal.SIGKILL)
         for thread in threads:
             thread.join()

@@ -12,6 +12,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import hiredis
@@ -19,8 +20,18 @@ import httpx
 import pytest
 import trustme
 
+from tests.cluster.forked import Command
 from tests.kv.hosts import free_addresses
-from tests.kv.redis.servers import Client, Word, needs_redis_tools, one_host, packed, running, serve_arguments
+from tests.kv.redis.servers import (
+    Client,
+    Word,
+    needs_redis_tools,
+    one_host,
+    packed,
+    redis_hosts,
+    wait_open,
+    wait_serving,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -275,14 +286,13 @@ def test_a_client_that_reads_nothing_gets_nothing_more_to_do(port: int) -> None:
 
 
 def test_both_doors_show_the_same_keys(tmp_path: Path) -> None:
-    listen, http, redis = free_addresses(3)
-    port = int(redis.rpartition(":")[2])
-    command = serve_arguments(listen, http, redis, tmp_path / "data")
     with (
-        running(command, port, tmp_path / "log"),
-        httpx.Client(base_url=f"http://{http}", trust_env=False, verify=False) as web,
+        redis_hosts(tmp_path) as (host,),
+        httpx.Client(base_url=host.url, trust_env=False, verify=False) as web,
     ):
-        client = Client(port)
+        host.start()
+        wait_serving(host)
+        client = Client(host.redis_port)
         assert web.put("/kv/a%2Fb", content=b"1").status_code == 204
         assert client("INCR", "a/b") == 2
         assert web.get("/kv/a/b").content == b"2"
@@ -301,10 +311,9 @@ def test_both_doors_show_the_same_keys(tmp_path: Path) -> None:
 
 def test_a_password_is_asked_for(tmp_path: Path) -> None:
     (tmp_path / "password").write_text("open sesame\n")
-    listen, http, redis = free_addresses(3)
-    port = int(redis.rpartition(":")[2])
-    more = ("--redis-password-file", str(tmp_path / "password"))
-    with running(serve_arguments(listen, http, redis, tmp_path / "data", *more), 0, tmp_path / "log", port):
+    with redis_hosts(tmp_path) as (host,):
+        port = host.redis_port
+        wait_open(port, host.start("--redis-password-file", tmp_path / "password"))
         client = Client(port)
         assert str(client("GET", "a")) == "NOAUTH Authentication required."
         assert str(client("AUTH", "wrong")).startswith("WRONGPASS")
@@ -336,9 +345,11 @@ def test_without_a_password_the_port_is_for_this_machine_alone(tmp_path: Path) -
     address = own_address()
     if address is None:
         pytest.skip("this machine has no address but its loopback's")
-    listen, http, redis = free_addresses(3)
-    port = int(redis.rpartition(":")[2])
-    with running(serve_arguments(listen, http, f"0.0.0.0:{port}", tmp_path / "data"), port, tmp_path / "log"):
+    with redis_hosts(tmp_path) as (host,):
+        port = host.redis_port
+        host.redis = f"0.0.0.0:{port}"
+        host.start()
+        wait_serving(host)
         with socket.create_connection((address, port), 10) as sock:
             assert sock.recv(1000).startswith(b"-DENIED this port has neither a password nor TLS")
         assert Client(port)("PING") == b"PONG"
@@ -378,7 +389,10 @@ ca = "{tmp_path}/ca.pem"
     command = ["serve", "--config", str(tmp_path / "host.toml")]
     context = ssl.create_default_context()
     authority.configure_trust(context)
-    with running(command, 0, tmp_path / "log", port):
+    with ExitStack() as stack:
+        process = Command(command, tmp_path / "log")
+        stack.callback(process.kill)
+        wait_open(port, process)
         stranger = context.wrap_socket(
             socket.create_connection(("127.0.0.1", port), 10), server_hostname="127.0.0.1"
         )
@@ -395,36 +409,31 @@ ca = "{tmp_path}/ca.pem"
 
 def test_a_host_that_stops_says_what_became_of_commands(tmp_path: Path) -> None:
     """With one of two hosts alone there is no quorum: a reply and never a closed connection."""
-    listen, http, redis, away = free_addresses(4)
-    port = int(redis.rpartition(":")[2])
-    more = ("--peers", f"{listen},{away}", "--set", "leader_wait_s=60")
-    with running(
-        serve_arguments(listen, http, redis, tmp_path / "data", *more), 0, tmp_path / "log", port
-    ) as process:
-        client = Client(port)
+    with redis_hosts(tmp_path, 2) as (host, away):
+        wait_open(host.redis_port, host.start(peers=[host, away], settings=["leader_wait_s=60"]))
+        client = Client(host.redis_port)
         assert str(client("SET", "a", 1)).startswith("LOADING")
         assert client("PING") == b"PONG"
-        process.signal(signal.SIGTERM)
-        process.wait(30)
+        host.stop(timeout_s=30)
 
 
 def test_a_host_that_stops_breaks_no_command_off(tmp_path: Path) -> None:
     """Clients that send one command after the other find the end of their connection behind a reply."""
-    listen, http, redis = free_addresses(3)
-    port, answers = int(redis.rpartition(":")[2]), []
+    answers = []
 
     def work() -> None:
         while True:
             try:
-                client = Client(port)
+                client = Client(host.redis_port)
             except ConnectionRefusedError:
                 return  # it goes to another host
             while not select.select([client.socket], [], [], 0)[0]:
                 answers.append(client("SET", "a", 1))
             client.close()
 
-    arguments = serve_arguments(listen, http, redis, tmp_path / "data")
-    with running(arguments, port, tmp_path / "log") as process, ThreadPoolExecutor() as pool:
+    with redis_hosts(tmp_path) as (host,), ThreadPoolExecutor() as pool:
+        process = host.start()
+        wait_serving(host)
         clients = [pool.submit(work) for _ in range(4)]
         while len(answers) < 100:
             time.sleep(0.01)

@@ -36,7 +36,7 @@ if __name__ == "__main__":
 
 
 def master_port(host):
-    found = Client(host.port)("SENTINEL", "get-master-addr-by-name", "any")
+    found = Client(host.redis_port)("SENTINEL", "get-master-addr-by-name", "any")
     return found and int(found[1])
 
 
@@ -46,12 +46,14 @@ def test_redis_py_and_celery_leave_a_killed_host(tmp_path):
     (tmp_path / "jobs.py").write_text(WORKER)
     with three_hosts(tmp_path) as hosts:
         first, second, third = hosts
-        until(lambda: all(master_port(each) == each.port for each in hosts))
-        sentinel = Sentinel([("127.0.0.1", each.port) for each in hosts], 2, socket_timeout=30, retry=None)
+        until(lambda: all(master_port(each) == each.redis_port for each in hosts))
+        sentinel = Sentinel(
+            [("127.0.0.1", each.redis_port) for each in hosts], 2, socket_timeout=30, retry=None
+        )
         until(
             lambda: (
                 {each["port"] for each in sentinel.sentinels[0].sentinel_sentinels("mymaster")}
-                == {second.port, third.port}
+                == {second.redis_port, third.redis_port}
             )
         )
         master = sentinel.master_for("mymaster")
@@ -61,7 +63,7 @@ def test_redis_py_and_celery_leave_a_killed_host(tmp_path):
             with suppress(redis.RedisError):
                 return master.get("before")
 
-        store = ";".join(f"sentinel://127.0.0.1:{each.port}" for each in hosts)
+        store = ";".join(f"sentinel://127.0.0.1:{each.redis_port}" for each in hosts)
         command = [sys.executable, "-m", "celery", "--app", "jobs", "worker", "--concurrency", "1"]
         with subprocess.Popen(command, cwd=tmp_path, env={"STORE": store}) as worker:
             try:
@@ -75,7 +77,7 @@ def test_redis_py_and_celery_leave_a_killed_host(tmp_path):
                 ) as producer:
                     producer.stdin.write(b"1\n")
                     assert producer.stdout.readline() == b"2\n"
-                    first.process.signal(signal.SIGKILL)
+                    first.signal(signal.SIGKILL)
                     assert until(read) == b"1"
                     producer.stdin.write(b"21\n")
                     assert producer.stdout.readline() == b"42\n"
@@ -83,13 +85,13 @@ def test_redis_py_and_celery_leave_a_killed_host(tmp_path):
                 worker.terminate()
         assert sentinel.slave_for("multiraft").get("before") == b"1"
 
-        stranded = Client(second.port, timeout=60)
-        third.process.signal(signal.SIGKILL)
+        stranded = Client(second.redis_port, timeout=60)
+        third.signal(signal.SIGKILL)
         with pytest.raises(EOFError):
             stranded.receive()
         assert master_port(second) is None
         with pytest.raises(MasterNotFoundError):
-            Sentinel([("127.0.0.1", second.port)]).discover_master("mymaster")
+            Sentinel([("127.0.0.1", second.redis_port)]).discover_master("mymaster")
 
 
 async def test_a_host_that_is_not_ready_names_another(tmp_path):
