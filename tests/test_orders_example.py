@@ -13,7 +13,7 @@ import pytest
 
 from multiraft import aio, sync
 from multiraft.cli.main import run
-from tests.cluster.launcher import serve_hosts
+from tests.processes.launcher import serve_hosts
 
 ROOT = Path(__file__).parent.parent
 orders = SimpleNamespace(**runpy.run_path(str(ROOT / "docs/examples/orders.py")))

@@ -10,11 +10,24 @@ import pytest
 from multiraft.compiled import COMPILED
 
 TESTS = Path(__file__).parent
-HEAVY_SUITES = {"api", "bench", "cli", "cluster", "field", "formats", "fuzz", "raft", "sim", "storage"}
+HEAVY_SUITES = {
+    "api",
+    "bench",
+    "cli",
+    "cluster",
+    "field",
+    "formats",
+    "fuzz",
+    "processes",
+    "raft",
+    "sim",
+    "storage",
+}
 """Directories whose async tests with processes are left to the full tier, marked `slow` or not."""
 STARTS_PROCESSES = re.compile(
     r"\b(subprocess|multiprocessing|run_process|open_process|playwright"
-    r"|tests\.(cli\.helpers|field|cluster\.(fleet|forked|joined|launcher|processes|serving)))\b"
+    r"|tests\.(cli\.helpers|field|formats\.test_rolling"
+    r"|processes\.(fleet|forked|joined|launcher|library|serving)))\b"
 )
 
 

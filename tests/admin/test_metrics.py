@@ -21,7 +21,7 @@ from multiraft.admin.metrics import table
 from multiraft.cli.ports import free_ports
 from tests.admin.hosts import GROUP, config, make_group, served, three
 from tests.api.programs import change
-from tests.cluster.serving import serving
+from tests.processes.serving import serving
 
 DOCS = Path(__file__).parents[2] / "docs"
 MONITORING = DOCS / "monitoring"

@@ -26,8 +26,8 @@ from multiraft import (
     open_host,
 )
 from tests.api.programs import PATIENCE_S, create_on, host_config, leader_of, open_hosts, until
-from tests.cluster.memory import resident_mib
 from tests.host.machines import Journal
+from tests.processes.memory import resident_mib
 
 pytestmark = pytest.mark.slow
 

@@ -22,7 +22,7 @@ from tests.api.programs import (
     open_hosts,
     until,
 )
-from tests.cluster.gate import Gated
+from tests.host.gate import Gated
 
 pytestmark = pytest.mark.slow  # real sockets, files and elections
 

@@ -1,6 +1,6 @@
 """Proposals on their way are bounded, by group and by host; what is refused is never applied.
 
-tests/cluster/test_uncommitted.py has processes without a quorum reach the limits."""
+tests/processes/test_uncommitted.py has processes without a quorum reach the limits."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import attrs
 
-from tests.cluster.forked import Command
+from tests.processes.forked import Command
 
 ROOT = Path(__file__).parents[2]
 

@@ -29,8 +29,8 @@ from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import TAGS
 from multiraft.cluster.planning.status import UNLED
 from multiraft.types import Entry, Member, Role
-from tests.cluster.gate import Gated
 from tests.cluster.test_any_key import Words, until, words
+from tests.host.gate import Gated
 from tests.host.helpers import config
 from tests.kv.hosts import free_addresses
 

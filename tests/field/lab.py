@@ -30,9 +30,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from tests.cluster.children import PATIENCE_S, Child
-from tests.cluster.forked import Command
-from tests.cluster.launcher import ServeHost
+from tests.processes.children import PATIENCE_S, Child
+from tests.processes.forked import Command
+from tests.processes.launcher import ServeHost
 
 T = TypeVar("T")
 

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from tests.cluster.launcher import serve_hosts
 from tests.formats.test_releases import WITH_DATABASE
 from tests.formats.test_rolling import source as source
+from tests.processes.launcher import serve_hosts
 
 pytestmark = pytest.mark.slow
 

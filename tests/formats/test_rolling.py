@@ -16,8 +16,8 @@ import pytest
 import redis
 
 from multiraft import sync
-from tests.cluster.launcher import ServeHost
 from tests.formats.test_releases import WITH_CLUSTERS, WITH_DATABASE
+from tests.processes.launcher import ServeHost
 
 pytestmark = pytest.mark.slow
 

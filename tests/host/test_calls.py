@@ -25,8 +25,8 @@ from multiraft.groups.later import Later
 from multiraft.host.call_frames import WORDS_MAX
 from multiraft.host.farewell import CLOSES
 from multiraft.messages import Lane
-from tests.cluster.proxy import proxied
 from tests.host.helpers import cluster, config, journals
+from tests.transport.proxy import proxied
 
 pytestmark = pytest.mark.slow
 

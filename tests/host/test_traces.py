@@ -18,7 +18,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from multiraft import ConfigError, Group, Host, NoLeader, open_host
 from multiraft.groups.probes import AT_ONCE
-from tests.cluster.gate import Gate, Gated, GatedFiles
+from tests.host.gate import Gate, Gated, GatedFiles
 from tests.host.helpers import PATIENT, cluster, config, create, journals, leader_of, until
 from tests.host.machines import Journal
 

@@ -16,10 +16,10 @@ import trio
 from multiraft.cli.ports import free_ports
 from multiraft.groups.later import Later
 from multiraft.testing.simulator.world import Violation
-from tests.cluster.proxy import open_proxy
 from tests.field.mishaps.hardware import HANGING_SYNC
 from tests.nemesis.wire import Wire
 from tests.sim.linearizability import Outcome
+from tests.transport.proxy import open_proxy
 
 TIMEOUT_S = 150
 SMALL_LOG = {"snapshot_interval_entries": 200, "snapshot_keep_entries": 50, "segment_bytes": 4 << 20}

@@ -14,7 +14,7 @@ from multiraft.cluster.routing.batching import Order
 from multiraft.cluster.routing.wire import Elsewhere
 from multiraft.groups.later import Later
 from multiraft.testing.simulator.node import NodeProcess
-from tests.cluster.test_pipeline_order import LETTERS, World, Write
+from tests.cluster.routing.test_pipeline_order import LETTERS, World, Write
 from tests.ranges.hosts import reshape
 from tests.ranges.simulated_cluster import DEFINITE, UNKNOWN, intercept, outcome_of, simulated
 

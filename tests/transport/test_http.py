@@ -11,7 +11,6 @@ import trio.testing
 from multiraft.errors import AddressInUse, ConfigError
 from multiraft.messages import PROTOCOL_NEWEST, PROTOCOL_OLDEST, Lane
 from multiraft.transport import wire
-from tests.cluster.proxy import open_proxy
 from tests.transport.helpers import (
     BULK,
     LIVENESS,
@@ -24,6 +23,7 @@ from tests.transport.helpers import (
     open_lane,
     serve,
 )
+from tests.transport.proxy import open_proxy
 
 
 async def test_frames_arrive_in_order_with_who_sent_them() -> None:

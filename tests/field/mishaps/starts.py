@@ -10,9 +10,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from tests.cluster.launcher import MULTIRAFT
 from tests.field.lab import Host, Lab, Wrong, until
 from tests.field.registry import mishap
+from tests.processes.launcher import MULTIRAFT
 
 MANY_GROUPS = 30_000
 AT_ONCE_S = 5.0

@@ -15,9 +15,9 @@ from typing import Any
 import hiredis
 import pytest
 
-from tests.cluster.forked import Command
-from tests.cluster.launcher import ServeHost, serve_hosts
 from tests.kv.hosts import free_addresses
+from tests.processes.forked import Command
+from tests.processes.launcher import ServeHost, serve_hosts
 
 needs_redis_server = pytest.mark.skipif(
     shutil.which("redis-server") is None,

@@ -20,7 +20,6 @@ import httpx
 import pytest
 import trustme
 
-from tests.cluster.forked import Command
 from tests.kv.hosts import free_addresses
 from tests.kv.redis.servers import (
     Client,
@@ -32,6 +31,7 @@ from tests.kv.redis.servers import (
     wait_open,
     wait_serving,
 )
+from tests.processes.forked import Command
 
 pytestmark = pytest.mark.slow
 
