@@ -8,10 +8,17 @@ from typing import TYPE_CHECKING
 from multiraft.raft.core import RaftRole
 from multiraft.testing.simulator.disk import fails_at
 from multiraft.testing.simulator.world import between
+from tests.sim.clock_steps import ClockSteps
+from tests.sim.copies import Copies
+from tests.sim.crash_loops import CrashLoops
+from tests.sim.resends import Resends
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
     from tests.sim.host import SimHost
+
+SCHEDULED = {"clock_steps": ClockSteps, "crash_loops": CrashLoops, "copies": Copies, "resends": Resends}
+"""Faults that keep their own schedule."""
 
 
 class Faults:
@@ -49,6 +56,9 @@ class Faults:
 
     def start(self) -> None:
         self._world.after(self._pause_s(), self._strike)
+        for kind, fault in SCHEDULED.items():
+            if kind in self._cluster.plan.faults:
+                fault(self._cluster).start()
         if self._cluster.doomed is not None:
             self._world.after(self._cluster.plan.fault_s * between(self._random, 0.1, 0.7), self._lose_disk)
 
@@ -125,6 +135,8 @@ class Faults:
         """
         cluster = self._cluster
         hosts = self._random.sample(cluster.hosts, self._random.choice((1, 1, 2, 2, 3)))
+        if any(host.held for host in hosts):
+            return
         may_swap = not cluster.plan.change_every_s and all(
             self._knows(host, other) for host in cluster.hosts for other in cluster.hosts if other is not host
         )

@@ -6,7 +6,7 @@ import random
 
 import attrs
 
-from tests.sim.plan import Plan, draw_plan
+from tests.sim.plan import Plan, draw_host_faults, draw_plan
 
 FAULTS = (
     "crash",
@@ -55,7 +55,7 @@ def draw_fleet_plan(seed: int) -> FleetPlan:
         groups=pick((1, 2, 3, 4)),
         fault_s=source.uniform(20, 35),
         fault_every_s=source.uniform(0.8, 3.0),
-        faults=tuple(sorted(source.sample(FAULTS, source.randrange(2, 8)))),
+        faults=tuple(sorted(source.sample(FAULTS, source.randrange(2, 8)))) + draw_host_faults(seed),
         operation_every_s=source.uniform(0.02, 0.1),
         burst=pick((1, 1, 3)),
         payload_bytes=pick((8, 40, 300)),

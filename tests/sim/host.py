@@ -27,6 +27,7 @@ from multiraft.testing.simulator.disk import dies_after
 from multiraft.testing.simulator.process import DATA_DIR, Process
 from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import GroupId
+from tests.sim.clock_steps import WallClock
 from tests.sim.journal import Journal, LogModel, RecordingStore
 from tests.sim.machines import Chain, Drive, SharedDrive
 
@@ -65,7 +66,13 @@ class SimHost(Process):
         self.disk_stuck_until = 0.0
         self.work_stuck_until = 0.0
         self.disk_failing = False
+        self.deaths_in_recovery = 0
+        """So many of its next starts fail."""
+        self.held = False
+        """It stays down while a copy of it has its address."""
         self._in_pass = False
+        if "clock_steps" in self.plan.faults:
+            self.wall_clock = WallClock(self)
 
     # --- the machine's own doings ------------------------------------------------------------
 
@@ -88,6 +95,10 @@ class SimHost(Process):
 
     # --- up and down -----------------------------------------------------------------------------
 
+    def restart(self) -> None:
+        if not self.held:
+            super().restart()
+
     def start(self) -> None:
         """Recover from the disk and go to work; or die once more on the way."""
         assert not self.alive
@@ -96,6 +107,9 @@ class SimHost(Process):
         self.plan = attrs.evolve(self.cluster.plan.redrawn(source), **self.settings)
         self.config = self.plan.config(self.address)
         dying = self.cluster.draws_death_in_recovery()
+        if self.deaths_in_recovery:
+            self.deaths_in_recovery -= 1
+            dying = not self.cluster.calm
         if dying:
             self.files.fault = dies_after(self._random.randrange(60))
         try:

@@ -17,7 +17,8 @@ from multiraft.errors import LogCompacted, MemberForgotten, MemberRemoved
 from multiraft.events import MembersChanged
 from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Membership, Verb
-from multiraft.messages import ConfChange, Envelope, Message, MessageType, Run
+from multiraft.groups.proposals import LEADERSHIP_CHANGED
+from multiraft.messages import ConfChange, Envelope, Message, MessageType, ProposalRefused, Run
 from multiraft.raft.core import RaftRole
 from multiraft.testing.simulator.world import Violation, World
 from multiraft.types import Entry, GroupId, Index, Member, MemberId, Role, Term
@@ -70,6 +71,8 @@ class GroupHistory:
     """By host: the newest proposal made there that was applied."""
     dropped: dict[bytes, str] = attrs.field(factory=dict)
     """Proposals that a caller was told will never be applied."""
+    refused_runs: set[tuple[MemberId, int]] = attrs.field(factory=set)
+    """Forwarded runs that a leader refused, by origin and sequence number."""
     vouched: Index = 0
     """The newest proposal that somebody was told is done, or saw in a read."""
     configurations: dict[Index, Configuration] = attrs.field(factory=dict)
@@ -395,6 +398,8 @@ class Invariants:
     def appended(self, host: SimHost, group_id: GroupId, run: Run) -> None:
         """`run` goes into a host's log (it is not durable yet)."""
         log = host.journal.newest[group_id]
+        if (run.origin, run.sequence) in self.groups[group_id].refused_runs:
+            raise Violation(f"{host.name}: group {group_id} appends a run of {run.origin} that was refused")
         self.leader_append_only(host, group_id, run)
         self.staging_members_catch_up_first(host, group_id, run)
         self.log_matching(host, group_id, run, log.term(run.first - 1))
@@ -428,6 +433,8 @@ class Invariants:
     def sent(self, host: SimHost, item: Envelope) -> None:
         """§3.8: whatever a message promises is durable before the message leaves."""
         group_id, _, message = item
+        if type(message) is ProposalRefused and message.reason != LEADERSHIP_CHANGED:
+            self.groups[group_id].refused_runs.add((message.to, message.sequence))
         if type(message) is not Message or message.reject:
             return
         if message.type is MessageType.TIMEOUT_NOW:

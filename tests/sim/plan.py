@@ -35,6 +35,12 @@ FAULTS = (
 LATER_FAULTS = ("close", "lose_folder", "busy_worker", "move")
 """Drawn by themselves, so that seeds without them go on meaning what they did."""
 
+HOST_FAULTS = ("clock_steps", "crash_loops", "copies", "resends")
+"""Each has its own schedule and random stream."""
+
+PLAIN_SEEDS = 100
+"""Seeds of the engine simulator without `HOST_FAULTS`: test_mutants.py knows which of them find which bug."""
+
 TICKS = (0.02, 0.05, 0.2)
 SPLIT_EVERY_S = (0.0, 0.0, 0.3, 1.0, 3.0)
 """Not while hosts move: members that join then, in many groups, may be found by none (docs/invariants.md)."""
@@ -160,6 +166,11 @@ class Plan:
         )
 
 
+def draw_host_faults(seed: int) -> tuple[str, ...]:
+    source = random.Random(f"{seed}/host faults")
+    return tuple(kind for kind in HOST_FAULTS if source.random() < 0.35)
+
+
 def draw_plan_with_lost_disk(seed: int) -> Plan:
     """That of `seed`, with splits and merges among changes of members, kills and one lost disk."""
     plan = draw_plan(seed)
@@ -182,6 +193,8 @@ def draw_plan(seed: int) -> Plan:
     faults = tuple(sorted(source.sample(FAULTS, source.randrange(2, 8))))
     later = random.Random(f"{seed}/later")
     faults += tuple(kind for kind in LATER_FAULTS if later.random() < 0.25)
+    if seed >= PLAIN_SEEDS:
+        faults += draw_host_faults(seed)
     return Plan(
         seed=seed,
         hosts=pick((3, 3, 3, 5)),

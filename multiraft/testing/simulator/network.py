@@ -87,7 +87,7 @@ class Network:
         self._blocked: set[tuple[str, str]] = set()
         """By name."""
         self._starts: dict[tuple[str, int], KnownStarts] = {}
-        """What each start of a host knows of the starts of others."""
+        """What each data directory knows of the starts of others, by name and host id."""
         self._transfers: dict[tuple[str, int], Transfer] = {}
         self.lossy = plan.lossy
         self.calm = False
@@ -341,7 +341,7 @@ class Network:
 
     def _is_copy(self, source: Process, target: Process) -> bool:
         """Whether `target` heard of a start that the folder of `source` knows nothing of."""
-        starts = self._starts.setdefault((target.name, target.incarnation), KnownStarts())
+        starts = self._starts.setdefault((target.name, target.hello.host_id), KnownStarts())
         refusal = starts.refusal(source.hello)
         if refusal is not None:
             self._world.log(target.name, f"refuses {source.name}: {refusal}")
