@@ -1,6 +1,7 @@
 """Clients of the simulated database.
 
-A key's second byte names its workload: `L` is a list, `b` a bank account and `c` a counter.
+A key's second byte names its workload: `L` is a list, `b` a bank account and `c` a counter. Tables, locks and
+the census have their own modules.
 """
 
 from collections import Counter, defaultdict
@@ -11,12 +12,16 @@ from types import SimpleNamespace
 import trio
 
 from multiraft.errors import MultiraftError, OutcomeUnknown
-from multiraft.ranges import Abort, BackupFailed, Conflict, function
+from multiraft.ranges import Abort, BackupFailed, Conflict, SnapshotLost, function
 from multiraft.ranges.model.item import OverLimit
 from multiraft.testing.simulator.world import Violation, between
 from tests.sim.clients import CERTAIN, LEFT
 from tests.sim.database_backups import backups
+from tests.sim.database_census import CensusClients
 from tests.sim.database_feeds import FeedReader
+from tests.sim.database_locks import LockClients
+from tests.sim.database_model import edit, look, version
+from tests.sim.database_tables import WRITES, TableClients
 from tests.sim.linearizability import Outcome
 from tests.sim.serializability import ListTransaction, check_lists
 from tests.sim.store_clients import PREFIXES
@@ -50,7 +55,7 @@ def add(item, amount):
     return total
 
 
-FUNCTIONS = [append, read, add]
+FUNCTIONS = [append, read, add, edit, look, version]
 
 
 def edition(random):
@@ -62,13 +67,13 @@ def edition(random):
             if random.random() < 0.03 and item._fields_max < inf:
                 raise OverLimit
             result = original(item, argument)
-            if item.value:
+            if item.value and original is not edit:
                 item.value += b" " * random.randint(0, fee)
             return result
 
         return function(original.name, max_fields=None)(run)
 
-    return [edited(append), read, edited(add)]
+    return [edited(append), read, edited(add), edited(edit), look, version]
 
 
 class DatabaseClients:
@@ -77,12 +82,14 @@ class DatabaseClients:
     def __init__(self, fleet):
         self.fleet, self.world = fleet, fleet.world
         self.busy = True
-        self.workloads = WORKLOADS
+        self.workloads, self.gap_s = WORKLOADS, 0.04
         self.outcomes = Counter()
         self.pending = {}
         self._random = self.world.random("database clients")
         self._reader = FeedReader(self.world)
         self.feed = self._reader.follow
+        self.tables = TableClients(self)
+        self._parts = (self, self.tables, LockClients(self, append), CensusClients(self))
         self._history = []
         self._increments = []
         """The counters of each increment. Its position is its idempotency key."""
@@ -91,10 +98,15 @@ class DatabaseClients:
 
     def start(self):
         if self.busy:
-            client, host = self._random.randrange(CLIENTS), self._random.choice(self.fleet.hosts)
-            if client not in self.pending and host.ready:
-                self.run(client, host, self._random.choice(self.workloads))
-            self.world.after(between(self._random, 0.002, 0.04), self.start)
+            self.run_anywhere(self._random.choice(self.workloads))
+            self.world.after(between(self._random, 0.002, self.gap_s), self.start)
+
+    def run_anywhere(self, workload):
+        client, host = self._random.randrange(CLIENTS), self._random.choice(self.fleet.hosts)
+        if workload in WRITES and self.tables.is_crowded():
+            return
+        if self.busy and client not in self.pending and host.ready:
+            self.run(client, host, workload)
 
     def run(self, client, host, workload):
         database, incarnation = host.server, host.incarnation
@@ -104,9 +116,11 @@ class DatabaseClients:
             self.world.log(host.name, f"client {client} starts {workload}")
             try:
                 with trio.move_on_after(timeout_s) as scope:
-                    await getattr(self, workload)(database)
+                    await next(getattr(each, workload) for each in self._parts if hasattr(each, workload))(
+                        database
+                    )
                 outcome = "cancelled" if scope.cancelled_caught else workload
-            except (OutcomeUnknown, Abort, Conflict, *CERTAIN, *LEFT) as error:
+            except (OutcomeUnknown, Abort, Conflict, SnapshotLost, *CERTAIN, *LEFT) as error:
                 self.world.log(host.name, f"client {client} gets {error!r}")
                 outcome = type(error).__name__
             if host.incarnation == incarnation:
@@ -301,6 +315,8 @@ class DatabaseClients:
     # --- after the faults -------------------------------------------------------------------------
 
     async def verify(self, db):
+        for part in self._parts[1:]:
+            await part.verify(db, self.fleet.skew_ms)
         for number in range(len(self._increments)):
             await self._increment(db, number)
         await self.audit(db)

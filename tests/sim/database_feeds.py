@@ -4,18 +4,19 @@ import trio
 
 from multiraft.ranges import Compacted
 from multiraft.testing.simulator.world import Violation
+from tests.sim.database_model import look
 
 
 class FeedReader:
     """Keeps a copy of the data. Each write of a list or a counter is one step, so a gap or a repeat shows."""
 
     def __init__(self, world):
-        self._seconds = 0.2 if world.seed % 4 == 3 else 3600
+        self._seconds = 0.2 if world.seed % 4 == 3 else 86_400
         self._lock = trio.Lock()
         self._start_again()
 
     def _start_again(self):
-        self._copy, self._cursor, self._scanned = {}, None, False
+        self._copy, self._items, self._cursor, self._scanned = {}, {}, None, False
 
     async def follow(self, db):
         if not self._lock.locked():
@@ -27,6 +28,10 @@ class FeedReader:
             raise Violation("wrong feed: a new reader got Compacted")
         if self._copy != final:
             raise Violation(f"wrong feed: the replay differs in {sorted(self._copy.items() ^ final.items())}")
+        for key in [key for key in final if key[1:2] == b"t"]:
+            _, tag, expires, _, _, fields = await db.query(look, key)
+            if self._items[key] != (tag, expires, dict(fields)):
+                raise Violation(f"wrong feed: {key} has {tag, expires, fields}, not {self._items[key]}")
 
     async def _read(self, db, *, follow):
         async with self._lock:
@@ -36,6 +41,7 @@ class FeedReader:
                 async for page in db.changes(after=self._cursor, follow=follow):
                     for change in page.changes:
                         self._apply(change.key, change.value)
+                        self._apply_fields(change)
                     self._cursor = page.cursor
             except Compacted as error:
                 if self._seconds > 1 or "trimmed" not in str(error):
@@ -44,6 +50,11 @@ class FeedReader:
                 return False
             self._scanned = True
             return True
+
+    def _apply_fields(self, change):
+        fields = ({} if change.replaced else self._items[change.key][2]) | change.fields
+        fields = {name: value for name, value in fields.items() if value is not None}
+        self._items[change.key] = change.tag, change.expires_ms > 0, fields
 
     def _apply(self, key, value):
         before = self._copy.pop(key, b"")

@@ -1,12 +1,17 @@
 """`multiraft.ranges` on the simulated cluster of `fleet_store.py`: exactly-once writes and transactions."""
 
+from random import Random
 from types import SimpleNamespace
 
 import attrs
 import pytest
 import trio
 
-from multiraft.errors import OutcomeUnknown
+from multiraft.errors import OutcomeUnknown, ProposalDropped
+from multiraft.host.host import Host
+from multiraft.ranges.everyday import bulk, lock, scan, snapshot
+from multiraft.ranges.local import LocalBackend
+from multiraft.ranges.reads import listing
 from multiraft.ranges.requests import entry_waves, proposer
 from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.state.rows import KEY_AT
@@ -15,7 +20,10 @@ from multiraft.ranges.upkeep import housekeeping
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.world import Violation
 from tests.sim.database_backups import make_deterministic
+from tests.sim.database_census import CENSUS
 from tests.sim.database_clients import FUNCTIONS, WORKLOADS, DatabaseClients, edition
+from tests.sim.database_locks import SPLITS
+from tests.sim.database_tables import READS, WRITES
 from tests.sim.fleet import run_fleet
 from tests.sim.fleet_store import StoreFleet, StoreHost, draw_store_plan
 
@@ -51,8 +59,9 @@ class DatabaseFleet(StoreFleet):
     clients_type = DatabaseClients
     edits_functions = True
 
-    def __init__(self, plan, sink, patch):
+    def __init__(self, plan, sink, patch, workloads=WORKLOADS):
         super().__init__(plan, sink, patch)
+        self.clients.workloads = workloads
         ids = self.world.random("process ids")
         patch.setattr(proposer, "random", SimpleNamespace(SystemRandom=lambda: ids))
         patch.setattr(transaction, "random", proposer.random)
@@ -66,7 +75,51 @@ class DatabaseFleet(StoreFleet):
         if plan.seed % 3 == 0:  # on virtual time no host is ever busy
             patch.setattr(entry_waves, "BUSY_LATE_S", 0)
             patch.setattr(entry_waves, "IN_FLIGHT_MIN", 1)
+        if not {*workloads} <= {*WORKLOADS, "backup"}:
+            self.clients.gap_s = 0.015
+            self._shrink_pages()
+            self._disturb_requests()
+        self._compare_clocks()
         self._disturb_proposals()
+
+    def _shrink_pages(self):
+        """A few keys then need several pages or batches. And a lock must not name the real process."""
+        self.patch.setattr(lock, "socket", SimpleNamespace(gethostname=str))
+        self.patch.setattr(lock, "os", SimpleNamespace(getpid=int, fsencode=str.encode))
+        if self.plan.seed % 3:
+            self.patch.setattr(scan, "PAGE_ITEMS", 2)
+            self.patch.setattr(snapshot, "GETS_MAX", 2)
+            self.patch.setattr(bulk, "WINDOW_KEYS", 3)
+            self.patch.setattr(bulk, "BATCH_KEYS", 2)
+            self.patch.setattr(listing, "NAMES_LEAST", 2)
+            self.patch.setattr(listing, "SHARE_LEAST", 1)
+
+    def _compare_clocks(self):
+        real, offsets = Host.now_ms, set()
+
+        def now_ms(host):
+            offsets.add((now := real(host)) - int(1000 * self.world.now))
+            return now
+
+        self.patch.setattr(Host, "now_ms", now_ms)
+        self.skew_ms = lambda: max(offsets) - min(offsets)
+
+    def _split_key(self):
+        workloads, keys = self.clients.workloads, self.clients.tables.table.keys
+        if "lock" in workloads and self._admin.random() < 0.3:
+            return self._admin.choice(SPLITS)
+        return self._admin.choice(keys) if {*workloads} & {*WRITES} else super()._split_key()
+
+    def _disturb_requests(self):
+        """Refuse some requests, which may be a part of a bulk write or of taking a lock."""
+        real, random = LocalBackend.request, self.world.random("requests")
+
+        async def request(backend, *arguments):
+            if not self.calm and random.random() < 0.03:
+                raise ProposalDropped("the host is busy")
+            return await real(backend, *arguments)
+
+        self.patch.setattr(LocalBackend, "request", request)
 
     def _disturb_proposals(self):
         """Delay some entries, and lose some replies. Crashes alone do that to only a few in each run."""
@@ -143,7 +196,26 @@ def _replicated_state(keys):
     )
 
 
-def simulate_database(seed, *, sink=None, lines=60, workloads=WORKLOADS, **changes):
+def draw_workloads(seed):
+    """A seed runs one family of workloads, and leaves some of them out so that the others meet more often."""
+    random = Random(f"{seed}/workloads")
+    family = random.choices(("lists", "tables", "census"), (4, 5, 1))[0]
+    if family == "census":
+        return CENSUS
+    if family == "tables":
+        extra = random.choice((("lock",), ("lock",), ("lock", "feed"), ("feed",), ("clear",), ()))
+        return (*random.sample(WRITES, 3), *WRITES, *random.sample(READS, 2), "watch", *extra)
+    return list_workloads(seed)
+
+
+def list_workloads(seed):
+    if seed % 6 == 0:  # its pauses thin out the other workloads
+        return (*WORKLOADS * 3, "backup")
+    # A feed keeps transactions from sharing commits.
+    return tuple(each for each in WORKLOADS if each != "feed" or seed % 4 != 1)
+
+
+def simulate_database(seed, *, sink=None, lines=60, workloads=None, **changes):
     """Run one seed, with `changes` to its plan. Raises: SimulationFailed."""
     plan = draw_store_plan(seed)
     # A transaction takes many round trips, so few would finish on the slowest networks.
@@ -151,9 +223,5 @@ def simulate_database(seed, *, sink=None, lines=60, workloads=WORKLOADS, **chang
         plan, latency_s=plan.latency_s / 4, jitter_s=plan.jitter_s / 4, fault_s=plan.fault_s * 0.6
     )
     with pytest.MonkeyPatch.context() as patch:
-        fleet = DatabaseFleet(attrs.evolve(plan, **changes), sink, patch)
-        with_backups = workloads is WORKLOADS and seed % 6 == 0  # their pauses thin out the other workloads
-        if workloads is WORKLOADS and seed % 4 == 1:  # a feed keeps transactions from sharing commits
-            workloads = tuple(each for each in workloads if each != "feed")
-        fleet.clients.workloads = (*workloads * 3, "backup") if with_backups else workloads
+        fleet = DatabaseFleet(attrs.evolve(plan, **changes), sink, patch, workloads or draw_workloads(seed))
         return run_fleet(fleet, lines)

@@ -79,6 +79,9 @@ class StoreFleet(Fleet):
             host.tasks.start_soon(self._reshape, host, host.node)
         self.world.after(self.plan.aim_every_s * between(self._admin, 0.1, 1.9), self._aim)
 
+    def _split_key(self):
+        return self._admin.choice(PREFIXES) + self._admin.choice((b"", b"a"))
+
     async def _reshape(self, host, cluster):
         """Split, merge or move, as an operator would."""
         admin, rows = self._admin, list(cluster.router.table.in_order())
@@ -86,7 +89,7 @@ class StoreFleet(Fleet):
         self.world.log(host.name, f"operator asks for a {action}")
         try:
             if action == "split" or len(rows) < 2:
-                await cluster.split(admin.choice(PREFIXES) + admin.choice((b"", b"a")))
+                await cluster.split(self._split_key())
                 return
             place = admin.randrange(1, len(rows))
             if action == "merge":

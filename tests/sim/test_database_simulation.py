@@ -13,7 +13,7 @@ from tests.sim.cluster import SimulationFailed
 from tests.sim.database_clients import WORKLOADS
 from tests.sim.database_mutants import RANDOM, SCRIPTED
 from tests.sim.database_stage import WrongResult, play
-from tests.sim.fleet_database import BUSY, simulate_database
+from tests.sim.fleet_database import BUSY, list_workloads, simulate_database
 
 pytestmark = pytest.mark.slow
 
@@ -24,8 +24,8 @@ ANOMALIES = ("applied twice", "applied despite", "lost write", "not serializable
 def test_transactions_are_serializable_and_applied_once_under_faults():
     seen = Counter()
     for seed in range(13, 17):
-        seen.update(simulate_database(seed).calls)
-        seen.update(simulate_database(seed, **BUSY).calls)
+        seen.update(simulate_database(seed, workloads=list_workloads(seed)).calls)
+        seen.update(simulate_database(seed, workloads=list_workloads(seed), **BUSY).calls)
     assert min(seen[workload] for workload in WORKLOADS) > 40
     assert (+seen).keys() >= {
         "split",
@@ -48,7 +48,7 @@ def test_backups_restore_one_moment_under_faults():
 
 
 def test_a_host_that_applies_the_directory_late_does_not_finish_a_cancelled_move():
-    assert simulate_database(1200562).calls["verify"]
+    assert simulate_database(1200562, workloads=list_workloads(1200562)).calls["verify"]
 
 
 def test_a_seed_replays_exactly_in_another_process():

@@ -1,0 +1,128 @@
+"""Clients that count, list and scan all keys, while others create and delete them in bulk.
+
+A key is written only once. So it certainly exists from the reply to its put until a deletion that can reach
+it is called, and it is certainly gone after a deletion that was called later.
+"""
+
+from contextlib import contextmanager
+from itertools import count
+from math import inf
+
+import attrs
+
+from multiraft.errors import MultiraftError, OutcomeUnknown
+from multiraft.testing.simulator.world import Violation
+from tests.sim.database_tables import list_all
+from tests.sim.store_clients import PREFIXES
+
+CENSUS = ("fill", "fill", "drain", "census", "census", "census")
+
+
+@attrs.define(eq=False)
+class Write:
+    start: bytes
+    end: bytes
+    called: int
+    returned: float = inf
+
+
+class CensusClients:
+    def __init__(self, clients):
+        self._random, self._ticks = clients.world.random("census"), count()
+        self._puts, self._deletions = {}, []
+
+    @contextmanager
+    def _writing(self, start=b"", end=b"\xff"):
+        write = Write(start, end, next(self._ticks))
+        try:
+            yield write
+        except MultiraftError as error:
+            if not isinstance(error, OutcomeUnknown):
+                write.called = inf
+            raise
+        write.returned = next(self._ticks)
+
+    def _span(self):
+        first = self._random.randrange(len(PREFIXES))
+        return PREFIXES[first], self._random.choice([*PREFIXES[first + 1 : first + 4], b"\xff"][:3])
+
+    def _check(self, what, called, found, start=b"", end=b"\xff", own=None):
+        """`found` is keys, or their number."""
+        now, certain, possible = next(self._ticks), set(), set()
+        for key, put in self._puts.items():
+            if start <= key < end and put.called < now:
+                reaching = [
+                    each for each in self._deletions if each.start <= key < each.end and each is not own
+                ]
+                if not any(put.returned < each.called and each.returned < called for each in reaching):
+                    possible.add(key)
+                    if put.returned < called and not any(
+                        each.called < now and put.called < each.returned for each in reaching
+                    ):
+                        certain.add(key)
+        if isinstance(found, int):
+            if not len(certain) <= found <= len(possible):
+                raise Violation(f"miscounted: {what} gave {found}, not {len(certain)} to {len(possible)}")
+        elif found != sorted({*found}) or not certain <= {*found} <= possible:
+            raise Violation(
+                f"wrong scan: {what} lacks {sorted(certain - {*found})}, or has too much: {found}"
+            )
+
+    async def fill(self, db):
+        keys = [
+            self._random.choice(PREFIXES) + self._random.choice((b"", b"a")) + b"%d" % next(self._ticks)
+            for _ in range(self._random.randint(1, 5))
+        ]
+        with self._writing() as write:
+            self._puts |= dict.fromkeys(keys, write)
+            await db.put_many({key: key for key in keys} if self._random.random() < 0.5 else _Stream(keys))
+
+    async def drain(self, db):
+        """A deletion with an unknown outcome makes its span uncertain forever, so most are narrow."""
+        is_clear = self._random.random() < 0.1
+        if sum(each.returned == inf > each.called for each in self._deletions) > (0 if is_clear else 1):
+            return
+        with self._writing(*() if is_clear else self._span()) as write:
+            self._deletions.append(write)
+            deleted = await (db.clear() if is_clear else db.delete_range(write.start, write.end))
+        if not is_clear:
+            self._check("delete_range", write.called, deleted, write.start, write.end, write)
+
+    async def census(self, db, how=None):
+        how, called = (
+            how or self._random.choice(("count", "count", "list_keys", "scan", "snapshot")),
+            next(self._ticks),
+        )
+        span, reverse = self._span() if self._random.random() < 0.5 else (), self._random.random() < 0.5
+        if how == "count":
+            self._check(how, called, await db.count())
+        elif how == "list_keys":
+            self._check(how, called, sorted(await list_all(db)))
+        else:
+            if how == "scan":
+                keys = [key async for key, _ in db.scan(*span, reverse=reverse)]
+            else:
+                async with db.snapshot(*span, pause_s=0.2) as view:
+                    keys = [key async for key, _ in view.scan(reverse=reverse)]
+                    if await view.get_many(keys) != keys:
+                        raise Violation(f"wrong scan: a snapshot's get_many differs from {keys}")
+            self._check(how, called, keys[::-1] if reverse else keys, *span)
+
+    async def verify(self, db, _skew_ms):
+        for how in ("count", "list_keys", "scan") if self._puts else ():
+            await self.census(db, how)
+
+
+class _Stream:
+    """An asynchronous iterable that needs no cleanup."""
+
+    def __init__(self, keys):
+        self._keys = [*keys]
+
+    def __aiter__(self):
+        return self
+
+    async def __anext__(self):
+        if not self._keys:
+            raise StopAsyncIteration
+        return (self._keys.pop(),) * 2
