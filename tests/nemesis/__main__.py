@@ -1,4 +1,4 @@
-"""Run real database hosts under faults while ranges split, merge and move, and check the history."""
+"""Run real hosts under faults while ranges split, merge and move, and check the history."""
 
 import argparse
 import shutil
@@ -37,12 +37,14 @@ def parse():
     add("--faults", nargs="+", default=[*FAULTS], choices=FAULTS, metavar="FAULT", help="faults to inject")
     add("--fault-seconds", type=positive, default=15, help="longest duration of a fault")
     add("--leader-wait", type=positive, default=10, help="leader_wait_s of the hosts")
+    add("--tenants", action="store_true", help="run open_cluster with explicit ranges, not a database")
     add("--stale-reads", action="store_true", help="plant an anomaly, which the check must find")
     return parser.parse_args()
 
 
 async def run(folder, options):
-    async with open_hosts(folder, options.hosts, leader_wait_s=options.leader_wait) as cluster:
+    fields = {"ranges": "explicit"} if options.tenants else {}
+    async with open_hosts(folder, options.hosts, fields, leader_wait_s=options.leader_wait) as cluster:
         await (nemesis := Run(cluster, options)).run()
     return dict(nemesis.counts)
 

@@ -16,7 +16,9 @@ async def run_backups(cluster, clients, random, stop):
     base, pause_s = None, 2
     for number in count():
         folder, called = str(cluster.folder / f"backup-{number}"), trio.current_time()
-        outcome, error = await random.choice(cluster.hosts).ask("backup", folder, base, pause_s)
+        outcome, error = await random.choice(cluster.hosts).ask(
+            "direct", "backup", (folder,), {"base": base, "pause_s": pause_s}
+        )
         pause_s = 2 if outcome is Outcome.DONE else 10  # a busy machine needs longer
         if outcome is Outcome.DONE:
             returned = trio.current_time()

@@ -1,15 +1,18 @@
-"""The workloads, their history and its checks: append-only lists, counters and a bank."""
+"""The database's workloads and their checks: append-only lists, counters, a bank and sessions."""
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from contextlib import AsyncExitStack
-from functools import partial
+from itertools import count, pairwise
 
 import trio
 
 from multiraft import MultiraftError, OutcomeUnknown
 from multiraft.ranges import connect
 from multiraft.testing.simulator.world import Violation
-from tests.nemesis.application import Requests
+from tests.nemesis import lists
+from tests.nemesis.load import Load
+from tests.nemesis.requests import Requests
+from tests.nemesis.sessions import Session
 from tests.sim.linearizability import Outcome
 from tests.sim.serializability import ListTransaction, check_lists
 
@@ -20,8 +23,7 @@ ACCOUNTS, COUNTERS, LISTS, RETRIED = (
 TOTAL = 800
 LIST_S = 5
 """Lists are replaced this often, so they stay short and scans meet new keys."""
-IN_FLIGHT_MAX = 50
-"""For each host."""
+READS = ("get", "get_many", "query", "scan", "reverse")
 
 
 def check_bank(items, where):
@@ -37,10 +39,17 @@ def check_counter(key, value, results):
         raise Violation(f"miscounted: {key} is {value} after {len(results)} increments: {results[-50:]}")
 
 
+def check_tokens(tokens):
+    """`tokens` are the list, its length and the lock's fencing token for each append under the lock."""
+    for (key, _, earlier), (other, _, later) in pairwise(sorted(tokens)):
+        if key == other and earlier >= later:
+            raise Violation(f"the fencing token of the writers of {key} went from {earlier} to {later}")
+
+
 class Connected:
     """A client in this process, which is asked like a `Host` and fails over between them."""
 
-    ready = True
+    ready, is_embedded = True, False
 
     def __init__(self, db):
         self._requests = Requests(db)
@@ -55,106 +64,143 @@ class Connected:
             return Outcome.UNKNOWN if isinstance(error, OutcomeUnknown) else Outcome.FAILED, repr(error)
 
 
-class Clients:
-    """Requests start at a fixed mean rate, however long the earlier ones take. Half use `connect`."""
+class Clients(Load):
+    """Half of the requests use `connect`."""
 
-    def __init__(self, cluster, random, stale_reads):
-        self._hosts, self._random, self._stale_reads = [*cluster.hosts], random, stale_reads
-        self.outcomes, self.errors = Counter(), Counter()
-        self.unknown = []
-        """Host, start, end and error of each request with an unknown outcome."""
+    def __init__(self, hosts, random, stale_reads):
+        super().__init__(hosts, random)
+        self._stale_reads = stale_reads
         self.snapshots = []
         """Name, start, end and items of each backup. It counts as a transaction that reads all lists."""
-        self._in_flight = Counter()
-        self._history, self._increments = [], defaultdict(list)
+        self._history, self._increments, self._tokens = [], defaultdict(list), []
+        self._session, self._numbers = None, count()
+
+    def boundary(self, random):
+        """A key to split at."""
+        others = ACCOUNTS + COUNTERS + LISTS + RETRIED + [lists.LOCK + b"\0"]
+        return random.choice(others + (self._session.keys * 2 if self._session else []))
+
+    @property
+    def workloads(self):
+        twice = [self.get, self.batch, self.transact, self.transfer, self.snapshot]
+        once = [self.count, self.count_with_retries, self.audit, self.call, self.watch, self.lock]
+        return [*twice, *twice, *once, self.insert, self.session, *[self.get] * 4 * self._stale_reads]
 
     async def run(self, rate, stop):
-        workloads = [self.get, self.batch, self.transact, self.transfer] * 2
-        workloads += [self.count, self.count_with_retries, self.audit]
-        addresses = [host.http for host in self._hosts]
-        async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
+        addresses = [host.http for host in self.hosts]
+        async with AsyncExitStack() as stack:
             for first in range(len(addresses)):
                 opening = connect(addresses[first:] + addresses[:first], attempt_s=2, timeout_s=60)
-                self._hosts.append(Connected(await stack.enter_async_context(opening)))
-            while not stop.is_set():
-                await trio.sleep(self._random.expovariate(rate))
-                nursery.start_soon(self._random.choice(workloads))
+                self.hosts.append(Connected(await stack.enter_async_context(opening)))
+            await self.repeat(self.workloads, rate, stop)
 
-    async def _ask(self, name, *arguments):
-        host, called = self._random.choice(self._hosts), trio.current_time()
-        if not host.ready or self._in_flight[host] >= IN_FLIGHT_MAX:
-            return Outcome.FAILED, None
-        self._in_flight[host] += 1
-        outcome, result = await host.ask(name, *arguments)
-        self._in_flight[host] -= 1
-        self.outcomes[outcome.name.lower()] += 1
-        self.outcomes["connected"] += isinstance(host, Connected) and outcome is Outcome.DONE
-        if outcome is not Outcome.DONE:
-            self.errors[result.partition("(")[0]] += 1
-        if outcome is Outcome.UNKNOWN:
-            self.unknown.append((host, called, trio.current_time(), f"{name}{arguments}: {result}"))
-        return outcome, result
+    def _lists(self, most, write_share):
+        keys = self.random.sample(LISTS, self.random.randint(1, most))
+        keys = [b"%s/%d" % (each, trio.current_time() // LIST_S) for each in keys]
+        return keys, [key for key in keys if self.random.random() < write_share]
 
-    async def _use_lists(self, name, count, write_share, *options):
-        now = trio.current_time()
-        keys = [b"%s/%d" % (each, now // LIST_S) for each in self._random.sample(LISTS, count)]
-        writes = [key for key in keys if self._random.random() < write_share]
-        self._history.append(record := ListTransaction(b"%d" % len(self._history), writes, now))
-        record.outcome, found = await self._ask(name, keys, writes, record.value, *options)
-        if record.outcome is Outcome.DONE:
-            record.returned = trio.current_time()
-            record.reads = {key: (value or b"").split() for key, value in found.items()}
+    async def _use_lists(self, form, keys, writes, *options, keyed=False):
+        """Returns what the form found, or None. A keyed write is repeated until it has succeeded twice."""
+        self._history.append(
+            record := ListTransaction(b"%d" % len(self._history), writes, trio.current_time())
+        )
+        request = ("lists", form, keys, writes, record.value, *options)
+        if keyed := keyed and writes and self.random.random() < 0.3:
+            request += (self.random.randbytes(12),)
+            record.outcome, found = Outcome.DONE, await self.insist(*request)
+        else:
+            record.outcome, found = await self.ask(*request, embedded=form is lists.in_pipeline)
+        if record.outcome is not Outcome.DONE:
+            return None
+        record.returned = trio.current_time()
+        record.reads = {key: (value or b"").split() for key, value in zip(keys, found, strict=False)}
+        if keyed:
+            await self.repeat_keyed(found, *request)
+        return found
 
     async def get(self):
-        await self._use_lists("get", 1, 0, self._stale_reads)
+        how = "get" if self._stale_reads else self.random.choice((*READS, "scan_page"))
+        await self._use_lists(
+            lists.directly, *self._lists(3 if how == "get_many" else 1, 0), how, self._stale_reads
+        )
+
+    async def snapshot(self):
+        found = await self._use_lists(lists.in_snapshot, *self._lists(3, 0), self.random.choice(READS))
+        self.outcomes["snapshots"] += found is not None
+
+    async def call(self):
+        await self._use_lists(lists.by_call, *self._lists(1, 1), keyed=True)
 
     async def batch(self):
-        await self._use_lists("batch", self._random.randint(1, 3), 0.7)
+        form = self.random.choice((lists.by_batch, lists.by_batch, lists.in_pipeline))
+        await self._use_lists(form, *self._lists(3, 0.7), keyed=form is lists.by_batch)
 
     async def transact(self):
-        await self._use_lists("transact", self._random.randint(1, 3), 0.5, self._random.random() < 0.5)
+        how = self.random.choice((*READS, "preview"))
+        write = self.random.choice(("put", "put_many", "call", "preview_many"))
+        await self._use_lists(lists.in_transaction, *self._lists(3, 0.5), how, write, keyed=True)
+
+    async def watch(self):
+        keys, _ = self._lists(2, 0)
+        await self._use_lists(
+            lists.if_unchanged, keys, keys[:1], self.random.choice(("put", "batch", "check"))
+        )
+
+    async def insert(self):
+        await self._use_lists(lists.if_missing, *self._lists(1, 1))
+
+    async def lock(self):
+        keys = [b"list/locked/%d" % (trio.current_time() // LIST_S)]
+        if found := await self._use_lists(lists.under_lock, keys, keys):
+            self._tokens.append((keys[0], len(found[0] or b""), found[1]))
+            self.outcomes["locks"] += 1
+
+    async def session(self):
+        """One at a time."""
+        if self._session is None:
+            self._session = Session(self, next(self._numbers))
+            await self._session.run()
+            self._session = None
 
     async def count(self):
-        keys = self._random.sample(COUNTERS, self._random.randint(1, 2))
-        outcome, totals = await self._ask("add", dict.fromkeys(keys, 1))
+        keys = self.random.sample(COUNTERS, self.random.randint(1, 2))
+        outcome, totals = await self.ask("add", dict.fromkeys(keys, 1))
         if outcome is not Outcome.FAILED:
             for at, key in enumerate(keys):
                 self._increments[key].append(totals[at] if outcome is Outcome.DONE else None)
 
     async def count_with_retries(self):
         """With an idempotency key, on any host, until it has succeeded twice."""
-        keys, results = self._random.sample(RETRIED, self._random.randint(1, 2)), []
-        send = partial(self._ask, "add", dict.fromkeys(keys, 1), self._random.randbytes(12))
-        while len(results) < 2:
-            outcome, totals = await send()
-            if outcome is Outcome.DONE:
-                results.append(totals)
-            await trio.sleep(self._random.random())
-        if results[0] != results[1]:
-            raise Violation(f"applied twice: an increment of {keys} returned {results}")
+        keys = self.random.sample(RETRIED, self.random.randint(1, 2))
+        request = ("add", dict.fromkeys(keys, 1), self.random.randbytes(12))
+        await self.repeat_keyed(totals := await self.insist(*request), *request)
         for key, total in zip(keys, totals, strict=True):
             self._increments[key].append(total)
 
     async def transfer(self):
-        source, target = self._random.sample(ACCOUNTS, 2)
-        if self._random.random() < 0.2:
-            await self._ask("close_account", source, target)
+        source, target = self.random.sample(ACCOUNTS, 2)
+        if self.random.random() < 0.2:
+            await self.ask("close_account", source, target)
         else:
-            amount = self._random.randint(1, 5)
-            await self._ask("add", {source: -amount, target: amount})
+            amount = self.random.randint(1, 5)
+            await self.ask("add", {source: -amount, target: amount})
 
     async def audit(self):
-        outcome, items = await self._ask("snapshot", b"bank/", b"bank0")
+        span = (b"bank/", b"bank0")
+        outcome, items = await self.ask(
+            *self.random.choice((("audit", *span), ("in_snapshot", "scan", (), {}, span)))
+        )
         if outcome is Outcome.DONE:
-            check_bank(items, "an audit")
+            check_bank(dict(items), "an audit")
             self.outcomes["audits"] += 1
 
-    def check(self, final):
+    def check_history(self, final):
         check_bank(final, "the final state")
-        lists = {key: final[key].split() for key in final if key.startswith(b"list/")}
+        found = {key: final[key].split() for key in final if key.startswith(b"list/")}
         for name, called, returned, items in self.snapshots:
-            reads = {key: items.get(key, b"").split() for key in lists}
+            reads = {key: items.get(key, b"").split() for key in found}
             self._history.append(ListTransaction(name, [], called, returned, Outcome.DONE, reads))
-        check_lists(self._history, lists)
+        check_lists(self._history, found)
+        check_tokens(self._tokens)
         for key in COUNTERS + RETRIED:
             check_counter(key, int(final.get(key, 0)), self._increments[key])

@@ -1,10 +1,12 @@
 """The faults. Each runs until it is cancelled or has nothing more to do; `Cluster.heal` undoes it."""
 
+import shutil
 import signal
 
 import trio
 
-from tests.nemesis.hosts import CAN_STALL
+from multiraft.testing.simulator.world import Violation
+from tests.nemesis.hosts import CAN_STALL, TIMEOUT_S
 
 
 async def kill(_cluster, _random, victim, _others):
@@ -50,6 +52,45 @@ async def reset(_cluster, random, victim, others):
         await trio.sleep(random.uniform(0.1, 1))
 
 
+async def clock(_cluster, random, victim, _others):
+    while True:
+        victim.skew.write_text(str(random.choice((-1, 1)) * random.choice((1, 30, 86400))))
+        await trio.sleep(random.uniform(0.3, 2))
+
+
+async def restarts(cluster, random, victim, _others):
+    """Some of the kills come during the recovery from the one before."""
+    while True:
+        victim.kill()
+        cluster.heal()
+        if random.random() < 0.5:
+            await victim.wait_ready()
+        await trio.sleep(random.uniform(0, 1.5))
+
+
+async def restored(cluster, _random, victim, _others):
+    """The host starts from an older copy of its directory, which must stop. Then the original returns."""
+    copy = victim.folder / "copy"
+    with trio.CancelScope(shield=True):
+        victim.kill()
+        shutil.copytree(victim.folder / "data", copy / "data")
+        cluster.heal()
+        await victim.wait_ready()
+        await victim.require("configure", {})  # the others have seen a start that the copy lacks
+        await trio.sleep(1)
+        victim.kill()
+        victim.copy = copy
+        victim.start()
+        with trio.move_on_after(TIMEOUT_S):
+            while "is a copy or an old backup" not in (copy / "log").read_text():  # noqa: ASYNC110
+                await trio.sleep(0.1)
+            victim.kill()
+            victim.copy = None
+            shutil.rmtree(copy)
+            return
+        raise Violation(f"an outdated copy of {victim} keeps running")
+
+
 async def halves(cluster, _random, victim, others):
     cluster.partition([victim, others[0]], others[1:])
 
@@ -71,13 +112,26 @@ async def chaos(cluster, random, _victim, _others):
             cluster.heal()
 
 
-MINORITY = (kill, pause, isolate, inbound, outbound, link, flap, reset, *[stall] * CAN_STALL)
+MINORITY = (
+    kill,
+    pause,
+    isolate,
+    inbound,
+    outbound,
+    link,
+    flap,
+    reset,
+    clock,
+    restarts,
+    restored,
+    *[stall] * CAN_STALL,
+)
 """These leave every range a majority."""
 FAULTS = {each.__name__: each for each in (*MINORITY, halves, killall, chaos)}
 
 
 def cut_off(fault, victim, others):
     """The hosts that may report an unknown outcome."""
-    if fault is link:
+    if fault in (link, clock):
         return []
     return [victim] if fault in MINORITY else [victim, *others]

@@ -4,6 +4,7 @@ import trio
 
 from multiraft.testing.simulator.world import Violation
 from tests.nemesis.clients import COUNTERS, RETRIED
+from tests.nemesis.requests import lasts
 from tests.sim.linearizability import Outcome
 
 RETAIN_S = 300
@@ -15,7 +16,7 @@ class FeedReader:
         self._items, self._cursor = {}, None
 
     async def start(self):
-        await self._hosts[0].require("retain_changes", RETAIN_S)
+        await self._hosts[0].require("direct", "retain_changes", (b"", None, RETAIN_S))
         self._replay(await self._hosts[0].require("changes", None))
 
     async def run(self, stop):
@@ -36,7 +37,7 @@ class FeedReader:
                     key.startswith(b"list/") and value.split()[:-1] != before.split()
                 ):
                     raise Violation(f"the feed takes {key} from {before} to {value}")
-                if value is not None:
+                if value is not None and lasts(key):
                     self._items[key] = value
             self._cursor = page.cursor
             self._counts["changes"] += len(page.changes)

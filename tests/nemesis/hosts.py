@@ -28,7 +28,14 @@ CAN_STALL = sys.platform == "linux" and shutil.which("cc") is not None
 
 
 class Host:
-    """`fields` are those of its `ClusterConfig`. While the file `stall` exists, its fdatasync hangs."""
+    """`fields` are those of its `ClusterConfig`. While the file `stall` exists, its fdatasync hangs.
+
+    Attributes:
+        skew: While this file exists, the wall clock is ahead by the seconds in it.
+        copy: While this is set, the host starts in that directory instead of its own, and may stop by itself.
+    """
+
+    is_embedded = True
 
     def __init__(self, cluster, name, **fields):
         self.cluster, self.name, self.fields = cluster, name, fields | {"machine": name}
@@ -36,6 +43,7 @@ class Host:
         self.http = f"127.0.0.1:{http_port}"
         self.address, self.folder = f"127.0.0.1:{self.port}", cluster.folder / name
         self.log, self.stall = self.folder / "log", self.folder / "hang"
+        self.skew, self.copy = self.folder / "skew", None
         self.process, self.ready, self.proxies = None, False, {}
         self._numbers = count()
         self.folder.mkdir()
@@ -48,10 +56,10 @@ class Host:
         ports = {other.port: int(proxy.address.split(":")[1]) for other, proxy in self.proxies.items()}
         argument = json.dumps([host, self.fields, ports | {self.port: self.port}, self.http])
         ours, theirs = socket.socketpair()
-        with theirs, self.log.open("ab") as log:
+        with theirs, ((self.copy or self.folder) / "log").open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "tests.nemesis.application", argument],
-                cwd=self.folder,
+                cwd=self.copy or self.folder,
                 env=self.cluster.environment,
                 stdin=theirs,
                 stdout=log,
@@ -70,7 +78,9 @@ class Host:
 
         try:
             await wire.receive_all(received)
-            if process is self.process:
+            if process is self.process and self.copy:
+                self.process, self.ready = None, False
+            elif process is self.process:
                 raise Violation(f"{self} has crashed:\n{self.log.read_text()[-4000:]}")
         finally:
             process.kill()
@@ -118,11 +128,14 @@ class Host:
 
 
 class Cluster:
-    def __init__(self, folder, size, host_fields, nursery):
+    def __init__(self, folder, size, fields, host_fields, nursery):
         self.folder, self.host_fields, self.nursery = folder, SMALL_LOG | host_fields, nursery
         self.environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
-        first = Host(self, "h1")
-        self.hosts = [first, *(Host(self, f"h{n}", join=[first.address]) for n in range(2, size + 1))]
+        first = Host(self, "h1", **fields)
+        self.hosts = [
+            first,
+            *(Host(self, f"h{n}", join=[first.address], **fields) for n in range(2, size + 1)),
+        ]
         self.overdue = []
         """Slow requests fail a run only at its end, so that its history is still checked."""
         self._paused = set()
@@ -147,6 +160,7 @@ class Cluster:
             self._paused.pop().go_on()
         for host in self.hosts:
             host.stall.unlink(missing_ok=True)
+            host.skew.unlink(missing_ok=True)
             host.signal(signal.SIGCONT)
             if host.process is None:
                 host.start()
@@ -169,10 +183,10 @@ class Cluster:
 
 
 @asynccontextmanager
-async def open_hosts(folder, size, **host_fields):
+async def open_hosts(folder, size, fields, **host_fields):
     async with AsyncExitStack() as stack:
         nursery = await stack.enter_async_context(trio.open_nursery())
-        cluster = Cluster(folder, size, host_fields, nursery)
+        cluster = Cluster(folder, size, fields, host_fields, nursery)
         for source, target in permutations(cluster.hosts, 2):
             source.proxies[target] = await stack.enter_async_context(open_proxy(target.address))
         cluster.heal()

@@ -9,19 +9,17 @@ from random import Random
 import trio
 
 from multiraft.testing.simulator.world import Violation
-from tests.nemesis.backups import run_backups
-from tests.nemesis.clients import ACCOUNTS, COUNTERS, LISTS, RETRIED, TOTAL, Clients, Connected
+from tests.nemesis.database import DatabaseLoad
 from tests.nemesis.faults import FAULTS, cut_off
-from tests.nemesis.feed import FeedReader
 from tests.nemesis.hosts import TIMEOUT_S
+from tests.nemesis.tenants import Tenants
 from tests.sim.linearizability import Outcome
 
-BOUNDARIES = ACCOUNTS + COUNTERS + LISTS + RETRIED
 SETTINGS = {"gone_after_s": 10, "ready_after_s": 1, "spread_s": 1, "merge_after_s": 0}
 CALM_S = 3
 """Between two faults. Hosts get this long to reconnect."""
-EVIDENCE = ("audits", "splits", "merges", "moves", "changes", "backups", "connected")
-"""A run that has none of one of these shows nothing."""
+EVIDENCE = ("splits", "merges", "moves")
+"""A run that has none of one of these, or of its workload's, shows nothing."""
 
 
 def say(*words):
@@ -31,9 +29,10 @@ def say(*words):
 class Run:
     def __init__(self, cluster, options):
         self.cluster, self.options = cluster, options
-        self.clients = Clients(cluster, self._random("clients"), options.stale_reads)
+        self.clients = (Tenants if options.tenants else DatabaseLoad)(
+            cluster, self._random("clients"), options
+        )
         self.counts = self.clients.outcomes
-        self._feed = FeedReader(cluster.hosts, self._random("feed"), self.counts)
         self._stop = trio.Event()
         self._outages = []
         """Hosts that may have been unable to reach a leader, from when and until when."""
@@ -45,19 +44,16 @@ class Run:
         cluster, first = self.cluster, self.cluster.hosts[0]
         await first.require("configure", SETTINGS)
         await cluster.wait_healthy()
-        await first.require("add", dict.fromkeys(ACCOUNTS, TOTAL // len(ACCOUNTS)))
-        await self._feed.start()
+        await self.clients.start()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._feed.run, self._stop)
             nursery.start_soon(self.clients.run, self.options.rate, self._stop)
-            nursery.start_soon(run_backups, cluster, self.clients, self._random("backups"), self._stop)
             nursery.start_soon(self._count_moves)
             nursery.start_soon(self._keep_checking, self._random("checks"))
             for number in range(2):
                 nursery.start_soon(self._reshape, self._random(f"operator {number}"))
             await self._inject_faults(self._random("faults"))
             nursery.cancel_scope.relative_deadline = TIMEOUT_S
-            while not all(self.counts[each] for each in EVIDENCE):  # noqa: ASYNC110 - several sources
+            while not all(self.counts[each] for each in EVIDENCE + self.clients.EVIDENCE):  # noqa: ASYNC110 - several sources
                 await trio.sleep(0.2)
             self._stop.set()
         if nursery.cancel_scope.cancelled_caught:
@@ -96,7 +92,7 @@ class Run:
                 continue
             pairs = [*pairwise(status[0])]
             if len(pairs) < random.randint(2, 12):
-                outcome, _ = await host.ask("reshape", "split", key := random.choice(BOUNDARIES))
+                outcome, _ = await host.ask("reshape", "split", key := self.clients.boundary(random))
                 self.counts["splits"] += outcome is Outcome.DONE
                 if random.random() < 0.5:  # before the planner moves the two apart
                     outcome, _ = await host.ask("reshape", "merge", key)
@@ -152,7 +148,7 @@ class Run:
             for host, called, ended, error in self.clients.unknown
             if ended >= since
             and not any(
-                (host in hosts or isinstance(host, Connected)) and called < end and start < ended
+                (host in hosts or not host.is_embedded) and called < end and start < ended
                 for hosts, start, end in self._outages
             )
         ]
@@ -162,9 +158,9 @@ class Run:
         final, *others = [await host.require("dump") for host in hosts]
         if any(each != final for each in others):
             raise Violation("the hosts read different final states")
-        self.clients.check(final)
-        await self._feed.check(final)
+        await self.clients.check(final)
         await self._check_all_replicas()
+        await self.clients.finish()
         say("the history is consistent; errors:", dict(self.clients.errors))
         found = self._unexplained() + self.cluster.overdue
         found += [f"{host.log} has a traceback" for host in hosts if "Traceback" in host.log.read_text()]
