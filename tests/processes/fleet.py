@@ -125,7 +125,7 @@ class FleetHost(ServeHost):
         """The members as this host knows them, and what they may do."""
         return {each["id"]: each["role"] for each in (await self.group(group))["members"]}
 
-    async def listen(self) -> Listener:
+    async def events(self) -> Listener:
         """Its events, from now on; whoever asks closes them (`async with`)."""
         return await listen_at(self.http)
 

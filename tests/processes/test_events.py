@@ -71,7 +71,7 @@ async def hearing(*hosts: FleetHost) -> AsyncIterator[list[Heard]]:
     async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
         all_heard = [Heard(host) for host in hosts]
         for heard in all_heard:
-            nursery.start_soon(heard.listen, await stack.enter_async_context(await heard.host.listen()))
+            nursery.start_soon(heard.listen, await stack.enter_async_context(await heard.host.events()))
         yield all_heard
         nursery.cancel_scope.cancel()
 
@@ -209,7 +209,7 @@ async def test_a_slow_reader_hears_how_much_it_missed(tmp_path: Path) -> None:
     async with (
         fleet(tmp_path, 1, "max_queued_events=100") as [host],
         await slow_listener(host) as slow,
-        await host.listen() as quick,
+        await host.events() as quick,
     ):
         counts: dict[str, tuple[int, int]] = {}
 

@@ -122,7 +122,7 @@ async def test_a_leader_without_a_quorum_steps_down_and_the_host_says_so(tmp_pat
         await predefined(hosts)
         leader, *others = await leader_first(hosts)
         own = await leader.member_id()
-        async with await leader.listen() as events:
+        async with await leader.events() as events:
             for host in others:
                 host.pause()
             with pytest.raises(Refused) as under_way, trio.fail_after(60):
@@ -264,7 +264,7 @@ async def test_events_tell_of_every_new_leader_after_what_was_read_first(tmp_pat
     async with fleet(tmp_path, 3) as hosts:
         await predefined(hosts)
         leader, watched, other = await leader_first(hosts)
-        async with told_by_command(watched) as lines, await other.listen() as listener:
+        async with told_by_command(watched) as lines, await other.events() as listener:
             with trio.fail_after(60):
                 assert (await anext(lines))["event"] == "Listening"
             for host in (watched, other):
@@ -283,7 +283,7 @@ async def test_events_tell_of_every_new_leader_after_what_was_read_first(tmp_pat
             assert by_http["term"] > term
             gone.start()
             await gone.wait_up()
-            async with await gone.listen() as late:
+            async with await gone.events() as late:
                 told = (await gone.group())["leader"]
                 if told is None:  # what it did not know when it was asked, it tells once it does
                     with trio.fail_after(60):

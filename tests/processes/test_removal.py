@@ -54,7 +54,7 @@ async def test_a_removed_member_is_told_and_keeps_its_data_until_it_is_asked_to_
         leader, caller, alive, dead, _ = await leader_first(hosts)
         ids = {host: await host.member_id() for host in (alive, dead)}
         dead.kill()
-        async with await alive.listen() as events:
+        async with await alive.events() as events:
             for host in (alive, dead):
                 await caller.post(f"{MEMBERS}/remove", member=ids[host])
             with trio.fail_after(60):
