@@ -308,8 +308,16 @@ class MembershipCalls(Replica):
         try:
             await self._carry_out(change, CHANGE_AGAIN)
         except MemberRemoved:
-            if not change.removes(self.member_id):
-                raise  # else we were told of our own removal before we could apply it
+            # We may be told of our own removal before we apply it, but it may also be another change's work.
+            others = (step for step in steps if step.id != self.member_id)
+            if not change.removes(self.member_id) or not all(map(self._is_done, others)):
+                raise
+
+    def _is_done(self, step: Step) -> bool:
+        if step.verb is Verb.REMOVE:
+            return self.membership.has_removed(step.id)
+        role = {Verb.PROMOTE: Role.VOTER, Verb.DEMOTE: Role.LEARNER}.get(step.verb, step.role)
+        return (member := self.membership.members.get(step.id)) is not None and member.role is role
 
     def _checked(self, member: Member) -> Member:
         if not isinstance(member, Member):

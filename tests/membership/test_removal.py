@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import attrs
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
 
 from multiraft.errors import MemberRemoved, MembershipRejected, NotLeader, OutcomeUnknown
 from multiraft.groups.group import Group
@@ -54,6 +57,24 @@ def removed_here() -> tuple[BenchHost, Group]:
     host.settle()
     assert isinstance(group.removed, MemberRemoved)
     return host, group
+
+
+async def test_a_change_is_not_done_because_another_one_removed_its_caller() -> None:
+    host = BenchHost()
+    group = host.create(7, hosts=3)
+
+    async def remove_both() -> None:
+        with pytest.raises(MemberRemoved):
+            await group.change_membership(remove=[1, 3])
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(remove_both)
+        nursery.start_soon(group.leave)
+        await wait_all_tasks_blocked()
+        run = Run.of([change(Step(Verb.REMOVE, 1))], EntryKind.CONF_CHANGE_V2, first=2, term=2)
+        host.hear(group, 2, MessageType.APP, term=2, log_term=1, index=1, commit=2, runs=[run])
+        host.settle()
+    assert group.members[3].role is Role.VOTER
 
 
 def test_a_removed_member_votes_until_it_is_deleted() -> None:
