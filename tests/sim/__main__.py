@@ -9,11 +9,13 @@ import time
 
 import structlog
 
+from tests.sim.calls import simulate_calls
 from tests.sim.cluster import SimulationFailed, simulate
 from tests.sim.fleet import simulate_fleet
 from tests.sim.fleet_database import simulate_database
 from tests.sim.fleet_store import simulate_store
 from tests.sim.plan import draw_plan_with_lost_disk
+from tests.sim.tenants import simulate_tenants
 
 
 def main() -> int:
@@ -27,6 +29,8 @@ def main() -> int:
     parser.add_argument(
         "--lost-disk", action="store_true", help="splits, merges and changes of members, and one lost disk"
     )
+    parser.add_argument("--calls", action="store_true", help="every public call of Host and Group")
+    parser.add_argument("--tenants", action="store_true", help="every public call of Cluster")
     parser.add_argument("--store", action="store_true", help="the key-value store, with pipelining clients")
     parser.add_argument("--database", action="store_true", help="functions and transactions")
     parser.add_argument("--verbose", action="store_true", help="print every line of the trace")
@@ -48,6 +52,10 @@ def main() -> int:
                 outcome = simulate_store(seed, sink=sink, lines=options.lines)
             elif options.database:
                 outcome = simulate_database(seed, sink=sink, lines=options.lines)
+            elif options.calls:
+                outcome = simulate_calls(seed, sink=sink, lines=options.lines)
+            elif options.tenants:
+                outcome = simulate_tenants(seed, sink=sink, lines=options.lines)
             elif options.clusters:
                 outcome = simulate_fleet(seed, sink=sink, lines=options.lines)
             else:

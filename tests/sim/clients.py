@@ -14,6 +14,7 @@ from multiraft.errors import (
     NotLeader,
     OutcomeUnknown,
     ProposalDropped,
+    StorageFull,
 )
 from multiraft.groups.group import Group
 from multiraft.testing.simulator.world import Violation, between
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
     from tests.sim.host import SimHost
 
-CERTAIN = (ProposalDropped, NoLeader, NotLeader)
+CERTAIN = (ProposalDropped, NoLeader, NotLeader, StorageFull)
 """Errors after which a proposal is never applied."""
 
 LEFT = (MemberRemoved, MemberForgotten, GroupNotFound, HostClosed)
@@ -90,7 +91,10 @@ class Read(Call):
             scheduler = self.host.scheduler
             assert scheduler is not None, "barriers die with their host"
             scheduler.run_query(self._group, None, self)
-            return
+        else:
+            self.answered(value)
+
+    def answered(self, value: object) -> None:
         assert isinstance(value, State)
         if self._too_late:
             raise Violation(f"{self.host.name}: group {self.group} answered a read, and is in another one")

@@ -6,7 +6,7 @@ end, and within a bounded time every group has to work again on every host.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 import attrs
 
@@ -70,13 +70,15 @@ class Cluster:
 
     option = ""
     """Of the command that replays it."""
+    host_type = SimHost
+    invariants_type = Invariants
 
     def __init__(self, plan: Plan, sink: Callable[[str], None] | None = None) -> None:
         self.plan = plan
         self.world = World(plan.seed, sink)
         self.calm = False
         self.group_ids: list[GroupId] = list(range(1, plan.groups + 1))
-        self.invariants = Invariants(self.world)
+        self.invariants = self.invariants_type(self.world)
         self.network = Network(self.world, plan, self.invariants.sent)
         self.clients = Clients(self)
         self.members = Members(self)
@@ -97,7 +99,7 @@ class Cluster:
         """Hosts, and the groups that they begin with."""
         plan = self.plan
         spare = plan.spare_hosts if plan.change_every_s else 0
-        self.hosts = [SimHost(self, number) for number in range(1, plan.hosts + spare + 1)]
+        self.hosts = [self.host_type(self, number) for number in range(1, plan.hosts + spare + 1)]
         self.founders = self.hosts[: plan.hosts]
         self.generations = {group: self.membership(group).generation() for group in self.group_ids}
         for group in self.group_ids:
@@ -135,6 +137,11 @@ class Cluster:
     # --- the two phases --------------------------------------------------------------------------
 
     def run(self) -> Outcome:
+        self._run(self._phases())
+        return self._outcome()
+
+    def _phases(self) -> Iterator[float]:
+        """Yields the seconds that are to pass."""
         self.world.log("sim", f"{self.plan}")
         for host in self.hosts:
             self.world.after(self._random.random() * 0.2, host.restart)
@@ -143,33 +150,37 @@ class Cluster:
         self.splits.start()
         self.merges.start()
         self._faults.start()
-        self._run(self.plan.fault_s)
+        yield self.plan.fault_s
         self._heal()
         bound = RECOVERY_ELECTIONS * self.plan.election_s + self.plan.leader_wait_s
-        self._require("every call has ended", bound, self._all_ended)
-        self._require("every group has one leader that all follow", bound, self._led)
-        self._require("every member has what is committed", bound, self._caught_up)
-        self._require("no membership change is under way", bound, self._settled)
-        self._require("every group has one leader that all follow", bound, self._led)
-        self._require("a new proposal is applied everywhere", bound, self._Marks(self).applied)
-        self._require("all state machines are equal", bound, self._equal)
-        self._require("removed members have stopped", bound, self._departed)
-        self._require("members without their folder have stopped", bound, self._told)
-        self._require("groups that were taken in are gone", bound, self.merges.all_gone)
+        yield from self._require("every call has ended", bound, self._all_ended)
+        yield from self._require("every group has one leader that all follow", bound, self._led)
+        yield from self._require("every member has what is committed", bound, self._caught_up)
+        yield from self._require("no membership change is under way", bound, self._settled)
+        yield from self._require("every group has one leader that all follow", bound, self._led)
+        yield from self._require("a new proposal is applied everywhere", bound, self._Marks(self).applied)
+        yield from self._require("all state machines are equal", bound, self._equal)
+        yield from self._require("removed members have stopped", bound, self._departed)
+        yield from self._require("members without their folder have stopped", bound, self._told)
+        yield from self._require("groups that were taken in are gone", bound, self.merges.all_gone)
         # A disk may fail after all else was well.
-        self._require("every host is up", bound, lambda: all(host.scheduler for host in self.hosts))
-        self._look_for_leftovers(self.world.now + bound)
+        yield from self._require(
+            "every host is up", bound, lambda: all(host.scheduler for host in self.hosts)
+        )
+        yield from self._leftovers(self.world.now + bound)
         for group in self.group_ids:
             last = self._members_of(group)[0].machines[group].state
             self.clients.recorder.check(group, self.invariants.groups[group], last)
-        self._require("the consistency check passes", 4 * bound, EngineCheck(self).passed)
+        yield from self._require("the consistency check passes", 4 * bound, EngineCheck(self).passed)
         for group in self.merges.merged:
             history = self.invariants.groups[group]
             assert history.last_state is not None
             self.clients.recorder.check(group, history, history.last_state)
-        return self._outcome()
 
     def _look_for_leftovers(self, deadline: float) -> None:
+        self._run(self._leftovers(deadline))
+
+    def _leftovers(self, deadline: float) -> Iterator[float]:
         """An entry rightly counts until it is applied. Once none is in flight, nothing may be left.
 
         Groups that have divided forget their halves by and by, which takes entries of their own.
@@ -182,7 +193,7 @@ class Cluster:
                 is_early = self.plan.split_every_s or self._has_entries_in_flight() or self._has_jobs()
                 if not is_early or self.world.now >= deadline:
                     raise
-                self._run(0.1)
+                yield 0.1
             else:
                 return
 
@@ -203,11 +214,14 @@ class Cluster:
             host.scheduler._log.under_way for host in up
         )
 
-    def _run(self, seconds: float, stop: Callable[[], bool] | None = None) -> bool:
-        found = self.world.run_until(self.world.now + seconds, stop)
+    def _run(self, phases: Iterator[float]) -> None:
+        for seconds in phases:
+            self.world.run_until(self.world.now + seconds)
+            self._check_steps()
+
+    def _check_steps(self) -> None:
         if self.world.steps > STEPS_MAX:
             raise Violation(f"{self.world.steps} steps: something goes round in circles")
-        return found
 
     def _heal(self) -> None:
         self.world.log("sim", "healed")
@@ -222,13 +236,13 @@ class Cluster:
         self.network.heal()
         self.members.go_on()
 
-    def _require(self, what: str, bound_s: float, condition: Callable[[], bool]) -> None:
+    def _require(self, what: str, bound_s: float, condition: Callable[[], bool]) -> Iterator[float]:
         """§3.9 (timing): once a majority can communicate, the group makes progress."""
         deadline = self.world.now + bound_s
         while not condition():
             if self.world.now >= deadline:
                 raise Violation(f"not within {bound_s:.1f} s of healing: {what}; {self._described()}")
-            self._run(0.1)
+            yield 0.1
         self.world.log("sim", what)
 
     def _all_ended(self) -> bool:

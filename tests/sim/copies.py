@@ -46,8 +46,9 @@ class Copies:
         self._count += 1
         copy = type(host)(cluster, 100 + self._count)
         copy.files, copy.journal = host.files.copy(), shallow_copy(host.journal)
-        copy.departed.update(host.departed)
-        copy.departed.merged.update(host.departed.merged)
+        if isinstance(host.departed, set):  # else it is a file
+            copy.departed.update(host.departed)
+            copy.departed.merged.update(host.departed.merged)
         copy.drive = deepcopy(host.drive)
         copy.drive.crash(keep_everything)
         copy.lost = {}  # its groups may stop with `MemberForgotten`

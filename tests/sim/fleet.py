@@ -27,7 +27,7 @@ from multiraft.testing.simulator.tasks import run_tasks, run_until
 from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import Entry, GroupId, Member, MemberId
 from tests.sim import state_rules
-from tests.sim.cluster import STEPS_MAX, Cluster, Outcome, SimulationFailed
+from tests.sim.cluster import Cluster, Outcome, SimulationFailed
 from tests.sim.consistency import start_cluster_check
 from tests.sim.fleet_clients import FleetClients
 from tests.sim.fleet_faults import FleetFaults, Reaper, voters
@@ -49,6 +49,7 @@ class Fleet(Cluster):
 
     option = "--clusters "
     host_type = FleetHost
+    fleet_invariants_type = FleetInvariants
     plan: FleetPlan
     hosts: list[FleetHost]  # type: ignore[assignment]  # all of them are
     invariants: FleetInvariants
@@ -67,7 +68,7 @@ class Fleet(Cluster):
         self._admin = self.world.random("admin")
 
     def _found(self) -> None:
-        self.invariants = FleetInvariants(self)
+        self.invariants = self.fleet_invariants_type(self)
         self.network = FleetNetwork(self.world, self.plan, self.invariants.sent)
         self.hosts = [self.host_type(self, number) for number in range(1, self.plan.hosts + 1)]
         for host in self.hosts:
@@ -240,8 +241,7 @@ class Fleet(Cluster):
 
     async def _pass(self, seconds: float, stop: Callable[[], bool] | None = None) -> bool:
         found = await run_until(self.world, self.world.now + seconds, stop)
-        if self.world.steps > STEPS_MAX:
-            raise Violation(f"{self.world.steps} steps: something goes round in circles")
+        self._check_steps()
         return found
 
     async def _need(self, what: str, condition: Callable[[], bool]) -> None:

@@ -29,8 +29,17 @@ class State:
     digest: bytes = b""
 
     def after(self, entry: Entry) -> State:
-        link = self.digest + entry.index.to_bytes(8, "big") + entry.data
-        return State(entry.index, self.count + 1, blake2b(link, digest_size=12).digest())
+        return self._linked(entry.index, self.count + 1, entry.data)
+
+    def split_off(self, entry: Entry) -> State:
+        return self._linked(entry.index, 0, entry.data)
+
+    def with_merged(self, entry: Entry, right: State) -> State:
+        return self._linked(entry.index, self.count, right.digest)
+
+    def _linked(self, index: Index, count: int, data: bytes) -> State:
+        link = self.digest + index.to_bytes(8, "big") + data
+        return State(index, count, blake2b(link, digest_size=12).digest())
 
 
 Applied = Callable[["Chain", Entry, State], None]

@@ -145,13 +145,16 @@ class Members:
                 return
             expected = group.membership.version
         spent = group.membership.forgettable if self.cluster.plan.forget_removed else 0
-        change = Change(tuple(steps), expected, spent=spent)
-        call = ChangeCall(self, host, group, change)
-        self.pending.add(call)
         shown = ", ".join(f"{step.verb.name.lower()} {step.id}" for step in steps)
         self.world.log(host.name, f"group {group.id} asked to {shown}")
+        self.submit(host, group, Change(tuple(steps), expected, spent=spent))
+
+    def submit(self, host: SimHost, group: Group, change: Change) -> ChangeCall:
+        call = ChangeCall(self, host, group, change)
+        self.pending.add(call)
         group.proposals.changes.append(QueuedChange(change.conf_change().encode(), call))
         group.host.mark_dirty(group)
+        return call
 
     def _can_do_without(self, host: SimHost, group: Group, steps: list[Step]) -> bool:
         """Whether two voters stay on other hosts: they are a majority without it, whoever else is added."""
@@ -297,17 +300,19 @@ class Members:
             if not group.membership.members and self._is_spent(group):
                 # Others came and went since its id was picked. `Host.join_group` is told so.
                 self.world.log(host.name, f"group {group.id}: {group.member_id} is no use any more")
-                self.cluster.invariants.forget(host, group.id)
-                host.registry.remove_group(group.id, Unheard())
+                self._delete(host, group)
                 return True
             if group.removed is not None and self._others_know(group):
                 self.world.log(host.name, f"group {group.id} to be deleted")
-                self.cluster.invariants.forget(host, group.id)
-                if group.meta.origin is not Origin.JOINED:
-                    host.departed.add((group.id, group.member_id))
-                host.registry.remove_group(group.id, Unheard())
+                self._delete(host, group)
                 return True
         return False
+
+    def _delete(self, host: SimHost, group: Group) -> None:
+        self.cluster.invariants.forget(host, group.id)
+        if group.removed is not None and group.meta.origin is not Origin.JOINED:
+            host.departed.add((group.id, group.member_id))
+        host.registry.remove_group(group.id, Unheard())
 
     def _is_spent(self, group: Group) -> bool:
         """Whether a member that is blank was removed, or can never join."""

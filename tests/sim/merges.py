@@ -6,12 +6,10 @@ agree afterwards have taken in the same state.
 
 from __future__ import annotations
 
-from hashlib import blake2b
 from typing import TYPE_CHECKING
 
 from multiraft.groups.group import Group
 from multiraft.groups.members import Change
-from multiraft.groups.proposals import QueuedChange
 from multiraft.groups.unions import Freeze
 from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import Entry, GroupId, MemberId
@@ -59,13 +57,8 @@ class Merges:
         before = left.membership
         freeze = Freeze(left.id, left.generation, before.version, before.present)
         change = Change(expected=right.membership.version, merging=freeze)
-        members = self._cluster.members
-        call = ChangeCall(members, host, right, change)
-        members.pending.add(call)
         self._world.log(host.name, f"group {left.id} asked to take in {right.id}")
-        right.proposals.changes.append(QueuedChange(change.conf_change().encode(), call))
-        right.host.mark_dirty(right)
-        return call
+        return self._cluster.members.submit(host, right, change)
 
     # --- rules -----------------------------------------------------------------------------------
 
@@ -82,8 +75,7 @@ class Merges:
             self._end(left.group, right.group, right.state)
         elif gone.last_state != right.state:
             raise Violation(f"{where} took in {right.state}, where others have {gone.last_state}")
-        link = left.state.digest + entry.index.to_bytes(8, "big") + right.state.digest
-        state = State(entry.index, left.state.count, blake2b(link, digest_size=12).digest())
+        state = left.state.with_merged(entry, right.state)
         if history.states.setdefault(entry.index, state) != state:
             raise Violation(f"{where} is in another state than others were")
         history.unions.add(entry.index)

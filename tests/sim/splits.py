@@ -7,18 +7,15 @@ have carried out the same split, of the same state.
 
 from __future__ import annotations
 
-from hashlib import blake2b
 from typing import TYPE_CHECKING
 
 from multiraft.groups.group import Group
 from multiraft.groups.halves import Split
 from multiraft.groups.members import Change
-from multiraft.groups.proposals import QueuedChange
 from multiraft.testing.simulator.world import Violation, between
 from multiraft.types import Entry, GroupId, MemberId, Role
 from tests.sim.invariants import Configuration, GroupHistory
 from tests.sim.machines import Chain, State
-from tests.sim.members import ChangeCall
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
@@ -68,12 +65,8 @@ class Splits:
         self._asked += 1
         self._generations[new] = 1 + self._random.randrange(1 << 60)
         change = Change(split=Split(new, self._generations[new], b"half", at))
-        members = self._cluster.members
-        call = ChangeCall(members, host, group, change)
-        members.pending.add(call)
         self._world.log(host.name, f"group {group.id} asked to split off {new}")
-        group.proposals.changes.append(QueuedChange(change.conf_change().encode(), call))
-        group.host.mark_dirty(group)
+        self._cluster.members.submit(host, group, change)
         return new
 
     def root(self, group_id: GroupId) -> GroupId:
@@ -123,8 +116,7 @@ class Splits:
         where = f"{host.name}: group {machine.group}"
         if entry.index <= machine.fed_to:
             raise Violation(f"{where} divided at {entry.index} after it was fed {machine.fed_to}")
-        link = machine.state.digest + entry.index.to_bytes(8, "big") + entry.data
-        given = State(entry.index, 0, blake2b(link, digest_size=12).digest())
+        given = machine.state.split_off(entry)
         known = history.divisions.setdefault(entry.index, given)
         if known != given:
             raise Violation(f"{where} divided at {entry.index} in another state than others did")

@@ -98,7 +98,8 @@ class NodeProcess(Process):
         here: Any = _Here(self, nursery)
         calls = self.receiver.calls = Calls(scheduler, self.hello, transport.refusal, here)
         snapshots = cast("SnapshotFiles", environment.snapshots)
-        tombstones = Tombstones(self.files, DATA_DIR)
+        departed: object = self.departed
+        tombstones = departed if isinstance(departed, Tombstones) else Tombstones(self.files, DATA_DIR)
         unknown = {*snapshots.groups()} - scheduler.groups.keys() - tombstones.groups()
         return Host(
             self.config,
