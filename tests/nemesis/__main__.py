@@ -38,6 +38,7 @@ def parse():
     add("--fault-seconds", type=positive, default=15, help="longest duration of a fault")
     add("--leader-wait", type=positive, default=10, help="leader_wait_s of the hosts")
     add("--tenants", action="store_true", help="run open_cluster with explicit ranges, not a database")
+    add("--every-call", action="store_true", help="go on until each public call has been made")
     add("--stale-reads", action="store_true", help="plant an anomaly, which the check must find")
     return parser.parse_args()
 

@@ -4,7 +4,7 @@ import json
 import sys
 import time
 from contextlib import asynccontextmanager
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 import attrs
@@ -19,12 +19,19 @@ from multiraft.ranges import open_database, serve_clients
 from tests.nemesis.requests import FUNCTIONS, Requests
 from tests.nemesis.tenants import Lists, TenantRequests
 from tests.nemesis.wire import Wire
+from tests.public_calls import CLUSTER, DATABASE, recording
 
 
 def dial_through(proxies):
     """Give each pair of hosts its own proxy, so that single links can fail."""
     dial = trio.open_tcp_stream
     trio.open_tcp_stream = lambda host, port, **options: dial(host, proxies[str(port)], **options)
+
+
+@cache
+def note_call(name):
+    with Path("calls").open("a") as file:
+        file.write(name + "\n")
 
 
 class WallClock:
@@ -86,4 +93,5 @@ if __name__ == "__main__":
     host_fields, cluster_fields, proxy_ports, http_address = json.loads(sys.argv[1])
     log_to_stderr()
     dial_through(proxy_ports)
-    trio.run(serve, ClusterConfig(host=HostConfig(**host_fields), **cluster_fields), http_address)
+    with recording(CLUSTER + DATABASE, note_call):
+        trio.run(serve, ClusterConfig(host=HostConfig(**host_fields), **cluster_fields), http_address)

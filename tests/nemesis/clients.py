@@ -23,6 +23,7 @@ ACCOUNTS, COUNTERS, LISTS, RETRIED = (
 TOTAL = 800
 LIST_S = 5
 """Lists are replaced this often, so they stay short and scans meet new keys."""
+SESSIONS_MAX = 3
 READS = ("get", "get_many", "query", "scan", "reverse")
 
 
@@ -73,17 +74,25 @@ class Clients(Load):
         self.snapshots = []
         """Name, start, end and items of each backup. It counts as a transaction that reads all lists."""
         self._history, self._increments, self._tokens = [], defaultdict(list), []
-        self._session, self._numbers = None, count()
+        self._sessions, self._numbers = [], count()
 
     def boundary(self, random):
         """A key to split at."""
         others = ACCOUNTS + COUNTERS + LISTS + RETRIED + [lists.LOCK + b"\0"]
-        return random.choice(others + (self._session.keys * 2 if self._session else []))
+        return random.choice(others + [key for each in self._sessions for key in each.keys])
 
     @property
     def workloads(self):
         twice = [self.get, self.batch, self.transact, self.transfer, self.snapshot]
-        once = [self.count, self.count_with_retries, self.audit, self.call, self.watch, self.lock]
+        once = [
+            self.count,
+            self.count_with_retries,
+            self.audit,
+            self.call,
+            self.watch,
+            self.lock,
+            self.get_stale,
+        ]
         return [*twice, *twice, *once, self.insert, self.session, *[self.get] * 4 * self._stale_reads]
 
     async def run(self, rate, stop):
@@ -99,17 +108,17 @@ class Clients(Load):
         keys = [b"%s/%d" % (each, trio.current_time() // LIST_S) for each in keys]
         return keys, [key for key in keys if self.random.random() < write_share]
 
-    async def _use_lists(self, form, keys, writes, *options, keyed=False):
+    async def _use_lists(self, form, keys, writes, *options, keyed=False, since=None):
         """Returns what the form found, or None. A keyed write is repeated until it has succeeded twice."""
-        self._history.append(
-            record := ListTransaction(b"%d" % len(self._history), writes, trio.current_time())
-        )
+        called = trio.current_time() if since is None else since
+        self._history.append(record := ListTransaction(b"%d" % len(self._history), writes, called))
         request = ("lists", form, keys, writes, record.value, *options)
         if keyed := keyed and writes and self.random.random() < 0.3:
             request += (self.random.randbytes(12),)
             record.outcome, found = Outcome.DONE, await self.insist(*request)
         else:
-            record.outcome, found = await self.ask(*request, embedded=form is lists.in_pipeline)
+            embedded = form is lists.in_pipeline or "pipeline" in options
+            record.outcome, found = await self.ask(*request, embedded=embedded)
         if record.outcome is not Outcome.DONE:
             return None
         record.returned = trio.current_time()
@@ -119,13 +128,18 @@ class Clients(Load):
         return found
 
     async def get(self):
-        how = "get" if self._stale_reads else self.random.choice((*READS, "scan_page"))
+        how = "get" if self._stale_reads else self.draw("get", (*READS, "scan_page"))
         await self._use_lists(
             lists.directly, *self._lists(3 if how == "get_many" else 1, 0), how, self._stale_reads
         )
 
+    async def get_stale(self):
+        """It may be of any earlier moment."""
+        how = self.draw("stale", ("get", "query", "scan_page"))
+        await self._use_lists(lists.directly, *self._lists(1, 0), how, True, since=0)
+
     async def snapshot(self):
-        found = await self._use_lists(lists.in_snapshot, *self._lists(3, 0), self.random.choice(READS))
+        found = await self._use_lists(lists.in_snapshot, *self._lists(3, 0), self.draw("snapshot", READS))
         self.outcomes["snapshots"] += found is not None
 
     async def call(self):
@@ -136,14 +150,14 @@ class Clients(Load):
         await self._use_lists(form, *self._lists(3, 0.7), keyed=form is lists.by_batch)
 
     async def transact(self):
-        how = self.random.choice((*READS, "preview"))
-        write = self.random.choice(("put", "put_many", "call", "preview_many"))
+        how = self.draw("read", (*READS, "preview"))
+        write = self.draw("write", ("put", "put_many", "call", "preview_many"))
         await self._use_lists(lists.in_transaction, *self._lists(3, 0.5), how, write, keyed=True)
 
     async def watch(self):
         keys, _ = self._lists(2, 0)
         await self._use_lists(
-            lists.if_unchanged, keys, keys[:1], self.random.choice(("put", "batch", "check"))
+            lists.if_unchanged, keys, keys[:1], self.draw("watch", ("put", "batch", "pipeline", "check"))
         )
 
     async def insert(self):
@@ -156,11 +170,10 @@ class Clients(Load):
             self.outcomes["locks"] += 1
 
     async def session(self):
-        """One at a time."""
-        if self._session is None:
-            self._session = Session(self, next(self._numbers))
-            await self._session.run()
-            self._session = None
+        if len(self._sessions) < SESSIONS_MAX:
+            self._sessions.append(session := Session(self, next(self._numbers)))
+            await session.run()
+            self._sessions.remove(session)
 
     async def count(self):
         keys = self.random.sample(COUNTERS, self.random.randint(1, 2))

@@ -8,10 +8,13 @@ from multiraft.testing.simulator.world import Violation
 from tests.nemesis.backups import run_backups
 from tests.nemesis.clients import ACCOUNTS, TOTAL, Clients
 from tests.nemesis.feed import FeedReader
+from tests.public_calls import DATABASE, needing_generators
 
 
 class DatabaseLoad(Clients):
     EVIDENCE = ("audits", "changes", "backups", "connected", "locks", "snapshots", "sessions", "repeats")
+    CALLS = needing_generators(DATABASE) - {"Database.clear"}
+    """`clear` comes last."""
 
     def __init__(self, cluster, random, options):
         super().__init__(cluster.hosts, random, options.stale_reads)

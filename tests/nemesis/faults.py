@@ -91,6 +91,14 @@ async def restored(cluster, _random, victim, _others):
         raise Violation(f"an outdated copy of {victim} keeps running")
 
 
+async def drain(_cluster, _random, victim, others):
+    try:
+        await others[0].ask("reshape", "drain", victim.address)
+    finally:
+        with trio.CancelScope(shield=True):
+            await others[0].require("reshape", "resume", victim.address)
+
+
 async def halves(cluster, _random, victim, others):
     cluster.partition([victim, others[0]], others[1:])
 
@@ -112,26 +120,14 @@ async def chaos(cluster, random, _victim, _others):
             cluster.heal()
 
 
-MINORITY = (
-    kill,
-    pause,
-    isolate,
-    inbound,
-    outbound,
-    link,
-    flap,
-    reset,
-    clock,
-    restarts,
-    restored,
-    *[stall] * CAN_STALL,
-)
+NETWORK = (isolate, inbound, outbound, link, flap, reset)
+MINORITY = (kill, pause, *NETWORK, clock, restarts, restored, drain, *[stall] * CAN_STALL)
 """These leave every range a majority."""
 FAULTS = {each.__name__: each for each in (*MINORITY, halves, killall, chaos)}
 
 
 def cut_off(fault, victim, others):
     """The hosts that may report an unknown outcome."""
-    if fault in (link, clock):
+    if fault in (link, clock, drain):
         return []
     return [victim] if fault in MINORITY else [victim, *others]

@@ -103,6 +103,9 @@ async def if_unchanged(db, keys, writes, value, how):
         await db.put(writes[0], after, watch=seen)
     elif how == "batch":
         await db.batch([(append, writes[0], value)], watch=seen)
+    elif how == "pipeline":
+        db.pipeline().batch([(append, writes[0], value)], done := Later(), watch=seen)
+        await done
     else:
         await db.transact(body)
     return found

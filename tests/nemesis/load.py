@@ -1,6 +1,6 @@
 """What all workloads share: the choice of a host, the rate, and the count of outcomes."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 
 import trio
 
@@ -18,14 +18,24 @@ class Load:
         self.hosts, self.random = [*hosts], random
         self.outcomes, self.errors = Counter(), Counter()
         self.unknown = []
-        """Host, start, end and error of each request with an unknown outcome."""
-        self._in_flight = Counter()
+        """Host, start, end and error of each request with an unknown outcome that only a fault explains."""
+        self._in_flight, self._decks = Counter(), defaultdict(list)
+
+    def draw(self, deck, choices):
+        """Like `random.choice`, but each place in `choices` comes up once before any is repeated."""
+        if not (places := self._decks[deck]):
+            places += self.random.sample(range(len(choices)), len(choices))
+        return choices[places.pop()]
+
+    def is_retried(self, *_request):
+        """Whether its host repeats the request until the outcome is known."""
+        return True
 
     async def repeat(self, workloads, rate, stop):
         async with trio.open_nursery() as nursery:
             while not stop.is_set():
                 await trio.sleep(self.random.expovariate(rate))
-                nursery.start_soon(self.random.choice(workloads))
+                nursery.start_soon(self.draw("workloads", workloads))
 
     async def ask(self, name, *arguments, embedded=False):
         host = self.random.choice([each for each in self.hosts if each.is_embedded or not embedded])
@@ -39,7 +49,7 @@ class Load:
         self.outcomes["connected"] += not host.is_embedded and outcome is Outcome.DONE
         if outcome is not Outcome.DONE:
             self.errors[result.partition("(")[0]] += 1
-        if outcome is Outcome.UNKNOWN:
+        if outcome is Outcome.UNKNOWN and self.is_retried(name, *arguments):
             self.unknown.append((host, called, trio.current_time(), f"{name}{arguments}: {result}"))
         return outcome, result
 

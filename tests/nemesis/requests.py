@@ -6,6 +6,7 @@ from math import inf
 
 import trio
 
+from multiraft import MultiraftError, OutcomeUnknown
 from multiraft.groups.later import Later
 from multiraft.logs import get_logger
 from multiraft.ranges import function
@@ -23,7 +24,7 @@ def toggle(item, name):
         item.fields.put(name, b"")
     elif item.fields.delete(name) and not len(item.fields):
         item.delete()
-    return [name for name, _ in item.fields.scan()]
+    return [name for name, _ in item.fields.scan() + item.fields.scan(reverse=True)]
 
 
 FUNCTIONS = {each.name: each for each in (add, toggle, lists.append, lists.read)}
@@ -86,10 +87,24 @@ class Requests(ClusterRequests):
             return await perform(view, name, arguments, options)
 
     async def in_pipeline(self, name, arguments, options):
-        """A connected database has no pipeline."""
-        getattr(self.db.pipeline(), name)(*arguments, done := Later(), **options)
+        """A put follows another one of its key, which it must not overtake. Not for a connected database."""
+        pipeline, first = self.db.pipeline(), Later()
+        if name == "put":
+            pipeline.put(arguments[0], b"0", first)
+            if pipeline.chain(arguments[0]):
+                pipeline.pause()
+        else:
+            first.resolve(None)
+        getattr(pipeline, name)(*arguments, last := Later(), **options)
+        pipeline.resume()
         self.db.flush()
-        await done
+        try:
+            await first
+            await last
+        except MultiraftError as error:
+            raise (
+                OutcomeUnknown(f"the other put may be applied: {error}") if name == "put" else error
+            ) from None
 
     async def list_keys(self, prefix):
         cursor, found = await self.db.list_keys(0, 100)

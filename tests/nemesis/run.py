@@ -53,13 +53,21 @@ class Run:
                 nursery.start_soon(self._reshape, self._random(f"operator {number}"))
             await self._inject_faults(self._random("faults"))
             nursery.cancel_scope.relative_deadline = TIMEOUT_S
-            while not all(self.counts[each] for each in EVIDENCE + self.clients.EVIDENCE):  # noqa: ASYNC110 - several sources
+            while self._missing():  # noqa: ASYNC110 - several sources
                 await trio.sleep(0.2)
             self._stop.set()
         if nursery.cancel_scope.cancelled_caught:
-            raise Violation(f"no progress for {TIMEOUT_S} s after the last fault: {self.counts}")
+            raise Violation(f"no progress for {TIMEOUT_S} s after the last fault: no {self._missing()}")
         await cluster.wait_healthy()
         await self._check()
+
+    def _missing(self):
+        """What the run has yet to show."""
+        missing = [each for each in EVIDENCE + self.clients.EVIDENCE if not self.counts[each]]
+        if self.options.every_call:
+            made = {name for file in self.cluster.folder.glob("*/calls") for name in file.read_text().split()}
+            missing += sorted(self.clients.CALLS - made)
+        return missing
 
     async def _inject_faults(self, random):
         cluster, options = self.cluster, self.options

@@ -52,7 +52,7 @@ class Model:
         value, fields = self.items.pop(key, (b"0", frozenset()))
         if fields != {name}:
             self.items[key] = (value, fields ^ {name})
-        return sorted(fields ^ {name})
+        return sorted(fields ^ {name}) + sorted(fields ^ {name}, reverse=True)
 
     preview = call
 
@@ -67,9 +67,13 @@ class Session:
         self._keyed, self._is_known = [], True
 
     async def run(self):
-        steps = [self._write] * 5 + [self._read] * 3 + [self._repeat, self._watch, self._list, self._expire]
+        steps = (
+            [self._write] * 5
+            + [self._read] * 3
+            + [self._repeat, self._watch, self._list, self._expire, self._toggle]
+        )
         for _ in range(STEPS):
-            await self._random.choice(steps)()
+            await self._load.draw("session's step", steps)()
             if not self._is_known:
                 return
         await self._send("direct", "delete_range", self._span, {}, keyed=False)
@@ -85,29 +89,17 @@ class Session:
     async def _write(self):
         random = self._random
         key, value = random.choice(self.keys), b"%d" % random.getrandbits(32)
-        ttl = random.choice(({}, {"ttl": 86400 * 7}))
-        pairs = [(each, value) for each in random.sample(self.keys, 3)]
-        way, name, arguments, options = random.choice(
-            [
-                *(
-                    (way, *call)
-                    for way in ("direct", "in_transaction")
-                    for call in (
-                        ("put", (key, value), ttl),
-                        ("insert", (key, value), ttl),
-                        ("add", (key, 1), {}),
-                        ("delete", (key,), {}),
-                        ("put_many", (pairs,), {}),
-                        ("delete_range", self._some_span(), {}),
-                        ("call" if way == "direct" else "preview", (key, random.choice((b"a", b"b"))), {}),
-                    )
-                ),
-                ("in_pipeline", "put", (key, value), {}),
-                ("in_pipeline", "put_many", (pairs,), {}),
-            ]
-        )
-        unkeyed = (("direct", "put_many"), ("direct", "delete_range"), ("in_pipeline", "put"))
-        await self._send(way, name, arguments, options, (way, name) not in unkeyed and random.random() < 0.5)
+        pairs, ttl = [(each, value) for each in random.sample(self.keys, 3)], {"ttl": 7 * 86400}
+        field = (key, random.choice((b"a", b"b")))
+        single = [(name, (key, value), options) for name in ("put", "insert") for options in ({}, ttl)]
+        single += [("add", (key, 1), {}), ("delete", (key,), {})]
+        bulk = [("put_many", (pairs,), {}), ("delete_range", self._some_span(), {})]
+        keyable = [("direct", *each) for each in (*single, ("call", field, {}))]
+        keyable += [("in_transaction", *each) for each in (*single, *bulk, ("preview", field, {}))]
+        keyable += [("in_pipeline", *bulk[0])]
+        others = [("in_pipeline", *single[0]), *(("direct", *each) for each in bulk)]
+        writes = [(*each, True) for each in keyable] + [(*each, False) for each in keyable + others]
+        await self._send(*self._load.draw("session's write", writes))
 
     async def _send(self, way, name, arguments, options, keyed):
         load, embedded = self._load, way == "in_pipeline"
@@ -143,6 +135,13 @@ class Session:
         found = await self._load.insist(way, name, arguments, options, *span)
         self._expect((way, name, arguments), found, getattr(self._model, name)(*arguments, **options))
 
+    async def _toggle(self):
+        """The item goes with its only field."""
+        arguments = (self._random.choice(self.keys), b"c")
+        await self._send("direct", "delete", arguments[:1], {}, keyed=True)
+        for _ in range(2):
+            await self._send("direct", "call", arguments, {}, keyed=True)
+
     async def _list(self):
         items = self._model.items
         self._expect("list_keys", await self._load.insist("list_keys", self._span[0]), sorted(items))
@@ -156,7 +155,8 @@ class Session:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(load.insist, "direct", "wait", (seen,))
             await self._send("direct", "add", (key, 1), {}, keyed=True)
-        name, *arguments = self._random.choice((("put", key, b"1"), ("delete", key), ("add", key, 1)))
+        writes = (("put", key, b"1"), ("insert", key, b"1"), ("delete", key), ("add", key, 1))
+        name, *arguments = load.draw("session's watch", writes)
         options = {"watch": seen, "idempotency_key": self._random.choice((None, self._random.randbytes(12)))}
         for _ in range(2):
             if (await load.ask("direct", name, arguments, options))[0] is Outcome.DONE:

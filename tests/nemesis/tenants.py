@@ -12,6 +12,7 @@ from multiraft import MultiraftError, OutcomeUnknown, StateMachine
 from multiraft.testing.simulator.world import Violation
 from tests.nemesis.load import Load
 from tests.nemesis.requests import ClusterRequests, perform
+from tests.public_calls import CLUSTER, needing_generators
 from tests.sim.linearizability import Outcome
 from tests.sim.serializability import ListTransaction, check_lists
 
@@ -94,6 +95,7 @@ class Tenant:
     """A span, from its creation until it is created again.
 
     Attributes:
+        is_forced: Its drop is, so hosts that are cut off may keep serving it.
         gone: When a caller first learned that the range was dropped.
         ended: From then on, a request may have reached the span's next range.
     """
@@ -102,6 +104,7 @@ class Tenant:
     generation: int = 0
     history: list = attrs.Factory(list)
     is_dropping: bool = False
+    is_forced: bool = False
     gone: float = inf
     ended: float = inf
 
@@ -118,7 +121,7 @@ class Tenant:
         for each in self.history:
             if each.returned >= self.ended:
                 each.outcome, each.returned, each.reads = Outcome.UNKNOWN, inf, {}
-            if each.outcome is Outcome.DONE and each.called > self.gone:
+            if each.outcome is Outcome.DONE and each.called > self.gone and not self.is_forced:
                 raise Violation(f"served by a dropped range: {each}")
             for key, seen in each.reads.items() if final is None else ():
                 longest[key] = max(longest.get(key, []), seen + [each.value] * (key in each.writes), key=len)
@@ -127,6 +130,8 @@ class Tenant:
 
 class Tenants(Load):
     EVIDENCE = ("drops", "repeats", "bulk", "tails")
+    CALLS = needing_generators(CLUSTER) - {"Cluster.remove_host"}
+    """No host leaves for good here. The simulator has that."""
 
     def __init__(self, cluster, random, _options):
         super().__init__(cluster.hosts, random)
@@ -135,6 +140,10 @@ class Tenants(Load):
 
     def boundary(self, random):
         return random.choice(BOUNDARIES)
+
+    def is_retried(self, _name, method=None, arguments=(), options=()):
+        """Only proposals with an idempotency key are, and a drop takes their receipts along."""
+        return method == "propose" and "idempotency_key" in options and arguments[0].startswith(b"kept/")
 
     async def start(self):
         await self.insist("direct", "create_range", self._kept.span)
@@ -146,8 +155,9 @@ class Tenants(Load):
                 nursery.start_soon(self._create_and_drop, name, stop)
             await self.repeat([*workloads, self.scan, self.tail], rate, stop)
 
-    async def _create_and_drop(self, name, stop):
+    async def _create_and_drop(self, first_name, stop):
         """Requests go on during the drop and after it."""
+        name = first_name
         for generation in count(1):
             tenant = Tenant(name, generation)
             await self.insist("direct", "create_range", tenant.span)
@@ -157,12 +167,13 @@ class Tenants(Load):
             await trio.sleep(self.random.uniform(1, 6))
             if stop.is_set():
                 return
-            tenant.is_dropping = True
+            tenant.is_dropping, tenant.is_forced = True, self.draw("force", (False, False, True))
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._crowd, tenant, nursery)
-                if (await self.ask("direct", "drop_range", tenant.span[:1]))[0] is not Outcome.DONE:
-                    await self.insist("direct", "drop_range", tenant.span[:1])
-                    name += b"x"  # a late drop could hit the span's next range
+                drop = ("direct", "drop_range", tenant.span[:1], {"force": tenant.is_forced})
+                if (await self.ask(*drop))[0] is not Outcome.DONE or tenant.is_forced:
+                    await self.insist(*drop)
+                    name = b"%s-%d" % (first_name, generation)  # this span may yet be dropped, or served
                 tenant.gone = min(tenant.gone, trio.current_time())
             self.outcomes["drops"] += 1
             await trio.sleep(self.random.random())

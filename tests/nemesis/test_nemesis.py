@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from multiraft.testing.simulator.world import Violation
-from tests.nemesis.clients import ACCOUNTS, TOTAL, check_bank, check_counter
+from tests.nemesis.clients import ACCOUNTS, TOTAL, check_bank, check_counter, check_tokens
 from tests.nemesis.faults import FAULTS
+from tests.nemesis.tenants import Tenant
 from tests.sim.linearizability import Outcome
 from tests.sim.serializability import ListTransaction, check_lists
 
@@ -30,8 +31,15 @@ def nemesis(folder, *arguments):
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_real_hosts_stay_consistent_under_faults(tmp_path):
-    faults = [each for each in ("kill", "pause", "isolate", "stall", "killall") if each in FAULTS]
-    run = nemesis(tmp_path, "--faults", *faults)
+    faults = ("kill", "pause", "isolate", "stall", "killall", "clock", "restarts", "restored")
+    run = nemesis(tmp_path, "--every-call", "--faults", *(each for each in faults if each in FAULTS))
+    assert run.returncode == 0, run.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_real_hosts_of_tenants_stay_consistent_under_faults(tmp_path):
+    run = nemesis(tmp_path, "--tenants", "--every-call", "--faults", "isolate", "restarts", "drain")
     assert run.returncode == 0, run.stdout
 
 
@@ -89,6 +97,19 @@ def test_the_list_check_finds(name):
 def test_a_wrong_counter_is_found(value, results):
     with pytest.raises(Violation, match="miscounted"):
         check_counter(b"key", value, results)
+
+
+@pytest.mark.parametrize("later", [7, 6])
+def test_a_fencing_token_that_does_not_rise_is_found(later):
+    check_tokens([(b"a", 2, 8), (b"a", 0, 7), (b"b", 0, 1)])
+    with pytest.raises(Violation, match="fencing token"):
+        check_tokens([(b"a", 2, later), (b"a", 0, 7)])
+
+
+def test_an_answer_from_a_dropped_range_is_found():
+    Tenant(b"t", 1, [tx("a", "x", at=1, x="")], gone=1.2).check()
+    with pytest.raises(Violation, match="dropped range"):
+        Tenant(b"t", 1, [tx("a", "x", at=1, x="")], gone=0.8).check()
 
 
 @pytest.mark.parametrize("balances", [(), (TOTAL, 1), (TOTAL + 1, -1)])

@@ -1,0 +1,77 @@
+"""Lists the public calls and their forms, and records which of them a test makes."""
+
+import inspect
+import sys
+from contextlib import ExitStack, contextmanager
+from functools import wraps
+from pathlib import Path
+from unittest.mock import patch
+
+import multiraft
+from multiraft import Group, Host
+from multiraft.cluster import Cluster
+from multiraft.ranges import Database, Fields, Item, Pipeline, Snapshot, Transaction
+
+ENGINE = (Host, Group)
+CLUSTER = (Cluster,)
+DATABASE = (Database, Transaction, Snapshot, Pipeline, Item, Fields)
+FORMS = ("idempotency_key", "watch", "stale", "ttl", "reverse", "force")
+"""Keyword arguments that put a call on another path. Each counts as a call of its own."""
+PRODUCT = str(Path(multiraft.__file__).parent)
+
+NOT_GENERATED = {
+    "it only reports local state, and changes nothing": """
+        Database.client_headers Database.now_ms Database.peers Database.range_of Database.statistics
+        Cluster.overview Cluster.status
+    """,
+    "it is the server's half of Database.backup": "Database.serve_backup",
+    "it is for the cluster's own modules, and no page names it": """
+        Cluster.enter Cluster.forget_host Cluster.hosts_of Cluster.incomplete_ranges Cluster.instead
+        Cluster.left_on Cluster.mark
+    """,
+}
+"""The calls that need no generator, by reason."""
+
+
+def _methods(kinds):
+    for kind in kinds:
+        for name, method in inspect.getmembers_static(kind, inspect.isfunction):
+            if not name.startswith("_"):
+                yield kind, name, method
+
+
+def names_in(table):
+    return {name for names in table.values() for name in names.split()}
+
+
+def public_calls(kinds):
+    """Such as `Database.put` and `Database.put(ttl=)`."""
+    return {
+        f"{kind.__name__}.{name}{form}"
+        for kind, name, method in _methods(kinds)
+        for form in ("", *(f"({each}=)" for each in FORMS if each in inspect.signature(method).parameters))
+    }
+
+
+def needing_generators(kinds):
+    return public_calls(kinds) - names_in(NOT_GENERATED)
+
+
+@contextmanager
+def recording(kinds, made):
+    """Calls `made(name)` for each call that does not come from the product itself."""
+
+    def recorded(name, method):
+        @wraps(method)
+        def wrapper(*arguments, **options):
+            if not sys._getframe(1).f_code.co_filename.startswith(PRODUCT):
+                for form in ("", *(f"({each}=)" for each in FORMS if options.get(each))):
+                    made(name + form)
+            return method(*arguments, **options)
+
+        return wrapper
+
+    with ExitStack() as stack:
+        for kind, name, method in [*_methods(kinds)]:
+            stack.enter_context(patch.object(kind, name, recorded(f"{kind.__name__}.{name}", method)))
+        yield
