@@ -8,7 +8,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import multiraft
-from multiraft import Group, Host
+from multiraft import EventReader, Group, Host, errors
 from multiraft.cluster import Cluster
 from multiraft.ranges import Database, Fields, Item, Pipeline, Snapshot, Transaction
 
@@ -19,11 +19,46 @@ FORMS = ("idempotency_key", "watch", "stale", "ttl", "reverse", "force")
 """Keyword arguments that put a call on another path. Each counts as a call of its own."""
 PRODUCT = str(Path(multiraft.__file__).parent)
 
+NOT_FOR_PROGRAMS = {
+    Group: {
+        "awaited",
+        "check_running",
+        "cut_off",
+        "has_say",
+        "hears",
+        "leader_changed",
+        "limit",
+        "local_query",
+        "members_changed",
+        "objection_to_keys",
+        "older_host",
+        "seal",
+        "set_removed",
+        "stop",
+        "successors",
+        "warn",
+        "watch_leader",
+    },  # the scheduler's: see its docstring
+    Host: {
+        "keep",
+        "hosts_of",
+        "never_had",
+        "create_replica",
+        "drop_replica",
+        "slow_groups",
+    },  # for `multiraft.cluster`
+    EventReader: {"put", "wake"},
+    errors: {"LogCompacted", "LogUnavailable"},  # between the core and its log
+}
 NOT_GENERATED = {
     "it only reports local state, and changes nothing": """
         Database.client_headers Database.now_ms Database.peers Database.range_of Database.statistics
-        Cluster.overview Cluster.status
+        Cluster.overview Cluster.status Host.busiest Host.check_open Host.health Host.heard Host.is_silent
+        Host.met Host.not_ready Host.now_ms Host.own_member Host.silent_s Host.statistics Host.tally Host.timings
+        Host.wait_links
     """,
+    "it only adds traces": "Host.follow_trace",
+    "it needs RocksDB, which is not simulated; the nemesis has it": "Host.compact_store Host.watch_store",
     "it is the server's half of Database.backup": "Database.serve_backup",
     "it is for the cluster's own modules, and no page names it": """
         Cluster.enter Cluster.forget_host Cluster.hosts_of Cluster.incomplete_ranges Cluster.instead
@@ -54,7 +89,8 @@ def public_calls(kinds):
 
 
 def needing_generators(kinds):
-    return public_calls(kinds) - names_in(NOT_GENERATED)
+    internal = {f"{kind.__name__}.{name}" for kind in ENGINE for name in NOT_FOR_PROGRAMS[kind]}
+    return public_calls(kinds) - internal - names_in(NOT_GENERATED)
 
 
 @contextmanager

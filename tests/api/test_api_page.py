@@ -12,6 +12,7 @@ import pytest
 
 from multiraft import EventReader, Group, Host, HostConfig, MultiraftError, StateMachine, errors, public
 from multiraft.cli.config import field_docs
+from tests.public_calls import NOT_FOR_PROGRAMS
 
 PAGE = (Path(__file__).parents[2] / "docs" / "api.md").read_text()
 CODE = re.findall(r"`([^`\n]+)`", PAGE)
@@ -22,38 +23,6 @@ EXPORTED = {
     name: value
     for name, value in vars(public).items()
     if not name.startswith("_") and not isinstance(value, ModuleType)
-}
-
-NOT_FOR_PROGRAMS = {
-    Group: {
-        "awaited",
-        "check_running",
-        "cut_off",
-        "has_say",
-        "hears",
-        "leader_changed",
-        "limit",
-        "local_query",
-        "members_changed",
-        "objection_to_keys",
-        "older_host",
-        "seal",
-        "set_removed",
-        "stop",
-        "successors",
-        "warn",
-        "watch_leader",
-    },  # the scheduler's: see its docstring
-    Host: {
-        "keep",
-        "hosts_of",
-        "never_had",
-        "create_replica",
-        "drop_replica",
-        "slow_groups",
-    },  # for `multiraft.cluster`
-    EventReader: {"put", "wake"},
-    errors: {"LogCompacted", "LogUnavailable"},  # between the core and its log
 }
 
 

@@ -173,6 +173,7 @@ class Clients(Load):
         if len(self._sessions) < SESSIONS_MAX:
             self._sessions.append(session := Session(self, next(self._numbers)))
             await session.run()
+            await self.ask("compact", embedded=True)
             self._sessions.remove(session)
 
     async def count(self):

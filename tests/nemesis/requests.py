@@ -106,6 +106,9 @@ class Requests(ClusterRequests):
                 OutcomeUnknown(f"the other put may be applied: {error}") if name == "put" else error
             ) from None
 
+    async def compact(self):
+        await self.cluster.host.compact_store()
+
     async def list_keys(self, prefix):
         cursor, found = await self.db.list_keys(0, 100)
         while cursor:
