@@ -5,6 +5,7 @@
 #   make build    compiles what was edited; demo, test and bench do so too      (docs/building.md)
 #   make test     the quick tier of tests                  (ARGS=tests/raft, JOBS=0: one by one)
 #   make test-all every test: make test, then make test-long
+#                 (test-long is test-busy, which is CPU-bound, and test-timing, on the real clock)
 #   make check    style, types, and who may import whom
 #   make model    the models of the protocols, if there is Java                (ARGS=--long)
 #   make nemesis  real hosts under faults, with a history check                (ARGS="--seconds 1800")
@@ -22,7 +23,7 @@ PYTHON ?= $(shell \
   && echo python3 || echo /usr/bin/python3)
 ARGS ?=
 JOBS ?= 3
-TIMING_JOBS ?= $(or $(filter 0 1,$(JOBS)),2)
+TIMING_JOBS ?= $(or $(filter 0 1,$(JOBS)),4)
 BIN := .venv/bin
 STAMP := .venv/.installed
 BENCH_STAMP := .venv/.installed-bench
@@ -33,7 +34,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 # Some images forbid Python to keep what it compiled: each of the hundreds of processes that tests start would do it anew.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: build demo test test-long test-all check model nemesis bench figures plots docs clean
+.PHONY: build demo test test-long test-busy test-timing test-all check model nemesis bench figures plots docs clean
 .DEFAULT_GOAL := demo
 
 build: $(STAMP)
@@ -50,21 +51,28 @@ VERDICT = case $$codes in *[!0$(if $(ARGS),5)]*) exit 1 ;; *0*) ;; *) exit 1 ;; 
 QUICK = $(PYTEST) -n $(JOBS) -m "not full and not plain" $(ARGS); codes=$$codes$$?; \
 	MULTIRAFT_BUILD=python $(PYTEST) -n $(JOBS) -m "not full and plain" $(ARGS); codes=$$codes$$?
 
-# Long tests on the real clock run by themselves and on fewer workers, so that their hosts do not starve.
+# Long tests on the real clock run apart from the CPU-bound ones, so that their hosts do not starve.
 # The pure Python build also repeats the fast tests and the smoke tests.
-PURE = (plain and full or not plain and (smoke or not (slow or full)))
+REPEATED = not plain and (smoke or not (slow or full))
 LONG_ON = $(PYTEST) -n $(2) -m "$(1) and full and not plain" $(ARGS); codes=$$codes$$?; \
-	MULTIRAFT_BUILD=python $(PYTEST) -n $(2) -m "$(1) and $(PURE)" $(ARGS); codes=$$codes$$?
-LONG = $(call LONG_ON,not timing,$(JOBS)); $(call LONG_ON,timing,$(TIMING_JOBS))
+	MULTIRAFT_BUILD=python $(PYTEST) -n $(2) -m "$(1) and full and plain$(3)" $(ARGS); codes=$$codes$$?
+BUSY = $(call LONG_ON,not timing,$(JOBS), or $(REPEATED))
+TIMING = $(call LONG_ON,timing,$(TIMING_JOBS))
 
 test: build
 	codes=; $(QUICK); $(VERDICT)
 
 test-long: build
-	codes=; $(LONG); $(VERDICT)
+	codes=; $(BUSY); $(TIMING); $(VERDICT)
+
+test-busy: build
+	codes=; $(BUSY); $(VERDICT)
+
+test-timing: build
+	codes=; $(TIMING); $(VERDICT)
 
 test-all: build
-	codes=; $(QUICK); $(LONG); $(VERDICT)
+	codes=; $(QUICK); $(BUSY); $(TIMING); $(VERDICT)
 
 check: $(STAMP)
 	$(BIN)/ruff check .

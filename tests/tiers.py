@@ -36,6 +36,11 @@ def starts_processes(path):
     return STARTS_PROCESSES.search(path.read_text(encoding="utf-8")) is not None
 
 
+@cache
+def suite_of(path):
+    return path.relative_to(TESTS).parts[0] if path.is_relative_to(TESTS) else None
+
+
 def is_compilable(target):
     module = target.__name__ if inspect.ismodule(target) else getattr(target, "__module__", None) or ""
     return (TESTS.parent / (module.replace(".", "/") + ".pxd")).exists()
@@ -62,7 +67,7 @@ def assign(item):
         item.add_marker(pytest.mark.skip(reason="needs MULTIRAFT_BUILD=python"))
     if not COMPILED and "compiled" in marks:
         item.add_marker(pytest.mark.skip(reason="needs the compiled build"))
-    suite = item.path.relative_to(TESTS).parts[0] if item.path.is_relative_to(TESTS) else None
+    suite = suite_of(item.path)
     processes = starts_processes(item.path)
     real_clock = inspect.iscoroutinefunction(item.function) and "autojump_clock" not in item.fixturenames
     if "waits" in marks or (suite != "sim" and (real_clock or processes or suite in ("bench", "cli"))):
