@@ -12,6 +12,7 @@ from multiraft.groups.forced import Forced
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.members import Change, Membership
+from multiraft.groups.unions import Unite
 from multiraft.liveness.steps import Steps
 from multiraft.membership.removal import Removals
 from multiraft.membership.splits import Splits
@@ -86,8 +87,10 @@ class ConfChanges:
             return str(error)
         if membership.has_removed(group.member_id):
             self._splits.merges.leaves(group, run.last)
+        # Queries may be ahead of a merge in the worker. They must not find its keys without their state.
+        is_early = group.machine.blocking and isinstance(Change.place_in(run.payloads[0]), Unite)
         # Several at once made a joint configuration.
-        self.members_changed(group, membership, len(change.changes) <= 1)
+        self.members_changed(group, membership, len(change.changes) <= 1, tell_machine=not is_early)
         if raft.log.unstable.snapshot is None:
             # What is in force here must be in force after a restart, too: who was removed stops voting,
             # and a member that knew only the configuration before might need that vote for ever. Up
@@ -101,11 +104,13 @@ class ConfChanges:
         self._steps.moved(group)  # called at the end of a pass: the next one handles what follows from it
         return None
 
-    def members_changed(self, group: Group, membership: Membership, complete: bool) -> None:
+    def members_changed(
+        self, group: Group, membership: Membership, complete: bool, *, tell_machine: bool = True
+    ) -> None:
         """The group has these members now. `complete`: no joint configuration is in force."""
         leader, version = group.leader, group.membership.version
         group.membership = membership
-        if membership.key_range is not None:
+        if tell_machine and membership.key_range is not None:
             group.machine.key_range = (
                 membership.key_range
             )  # a blank member learns them with its first snapshot

@@ -84,6 +84,12 @@ class Merger(Turn):
         left = self.group.machine
         return [left] if self.right is None or self.right.machine is left else [left, self.right.machine]
 
+    def carry_out(self, batch: Callable[[], AbstractContextManager[object]]) -> None:
+        """A blocking machine gets its new keys only here, behind the queries that were waiting."""
+        if (keys := self.group.membership.key_range) is not None:
+            self.group.machine.key_range = keys
+        super().carry_out(batch)
+
     def _act(self) -> None:
         assert self.right is not None, "what is not here is in the machine"
         self.group.machine.merge(Entry(self.run.last, self.run.term, b""), self.right.machine)

@@ -8,7 +8,7 @@ import attrs
 import pytest
 import trio
 
-from multiraft import HostConfig, StateMachine, open_host
+from multiraft import HostConfig, KeyRange, Member, StateMachine, open_host
 from tests.sim.cluster import Cluster
 from tests.sim.plan import draw_plan
 
@@ -127,6 +127,32 @@ async def test_a_full_disk_does_not_read_applied_index_during_a_query(tmp_path):
         assert group.machine.calls[-1] == "query"
         snapshots.make_room(group)
         assert group.machine.calls[-1] == "applied_index"
+
+
+async def test_a_query_that_is_ahead_of_a_merge_sees_the_keys_before_it(tmp_path):
+    class Merging(Watched):
+        def query(self, gate):
+            super().query(gate)
+            return self.key_range
+
+        def check_merge(self, right):
+            pass
+
+        def merge(self, *_):
+            assert self.key_range == KeyRange()
+
+    async def query():
+        assert await left.query(gate) == ranges[1]
+
+    gate, ranges = threading.Event(), {1: KeyRange(end=b"m"), 2: KeyRange(b"m")}
+    async with open_host(config(tmp_path, 3), lambda _: Merging()) as host, trio.open_nursery() as nursery:
+        await host.create_groups(dict.fromkeys(ranges, (Member(1, host.address),)), key_ranges=ranges)
+        left = host.group(1)
+        nursery.start_soon(query)
+        await until(lambda: "query" in left.machine.calls)
+        nursery.start_soon(left.merge, 2)
+        await until(lambda: host.taken_into(2))
+        gate.set()
 
 
 async def test_machines_of_a_shared_store_stay_on_one_thread(tmp_path):
