@@ -8,6 +8,7 @@ from multiraft.errors import (
     EntriesCompacted,
     MultiraftError,
     OutcomeUnknown,
+    ProposalDropped,
     RangeChanged,
     SnapshotUnavailable,
 )
@@ -51,7 +52,8 @@ class CallClients(Clients):
                 if not many:
                     failure = error
                 elif error.done is not None:
-                    results, failure = error.done, error
+                    results = error.done
+                    failure = ProposalDropped("done") if isinstance(error, OutcomeUnknown) else error
         await trio.lowlevel.checkpoint_if_cancelled()  # its host may have died meanwhile
         for call, result in zip(calls, results, strict=False):
             call.resolve(result)
@@ -93,7 +95,11 @@ class CallClients(Clients):
     async def _read_stale(self, group):
         """Without a barrier the state may be old, but it is one that the group had."""
         with suppress(SnapshotUnavailable, *LEFT):
-            state = group.stale_query(None) if self._random.random() < 0.5 else await group.local_query(None)
+            state = group.stale_query(None)
+            if group.restoring:
+                raise Violation(f"group {group.id} answers while its state is being replaced")
+            if self._random.random() < 0.5:
+                state = await group.local_query(None)
             if state not in (State(), self.cluster.invariants.groups[group.id].states.get(state.index)):
                 raise Violation(f"group {group.id}: a stale read saw a state that never was: {state}")
 

@@ -94,6 +94,8 @@ class TenantClients(Clients):
 
     async def _propose_keyed(self, node, key):
         self._keyed.append(once := self._data(key))
+        if self._random.random() < 0.3:
+            self.call(self._random.choice(self.cluster.hosts), self._repeat, key)
         await self._write_keyed(node, once, once + b"/")
 
     async def _repeat(self, node, key):

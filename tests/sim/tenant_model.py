@@ -36,6 +36,8 @@ class Lists(StateMachine):
         return results
 
     def query(self, _):
+        if missing := [key for key in KEYS if key in (self.key_range or ()) and key not in self.lists]:
+            raise Violation(f"group {self._group} has {self.key_range} without the state of {missing}")
         return {key: [*items] for key, items in self.lists.items() if key in (self.key_range or ())}
 
     def snapshot(self):
@@ -67,6 +69,42 @@ class Lists(StateMachine):
         if right._group not in self._host.fleet.merges.merged:
             self._host.fleet.merges._end(self._group, right._group, State())
             self._model.happened(("merge", right.key_range.start))
+
+
+class ListsWithReceipts(Lists):
+    """Stores its receipts itself, as a durable machine does: in the same batch as the entries."""
+
+    def __init__(self, host, group):
+        super().__init__(host, group)
+        self.receipts = {}
+
+    def apply(self, entries):
+        results = super().apply(entries)
+        for entry, result in zip(entries, results, strict=True):
+            if receipt := entry.receipt(result):
+                self.receipts[receipt.id] = [receipt.key, receipt.data]
+        return results
+
+    def find_receipt(self, receipt_id):
+        return self.receipts.get(receipt_id, [None, None])[1]
+
+    def snapshot(self):
+        return [cbor2.dumps([self.query(None), self.receipts])]
+
+    def restore(self, chunks):
+        self.lists, self.receipts = cbor2.loads(b"".join(chunks))
+
+    def split(self, entry, right):
+        super().split(entry, right)
+        moved = {
+            id_: self.receipts.pop(id_) for id_, (key, _) in [*self.receipts.items()] if key >= entry.data
+        }
+        if right is not None:
+            right.receipts = moved
+
+    def merge(self, entry, right):
+        super().merge(entry, right)
+        self.receipts |= right.receipts
 
 
 class Model:

@@ -24,13 +24,14 @@ from tests.sim.fleet_host import FleetHost
 from tests.sim.fleet_invariants import FleetInvariants
 from tests.sim.fleet_plan import draw_fleet_plan
 from tests.sim.tenant_clients import TenantClients
-from tests.sim.tenant_model import KEYS, Lists, Model
+from tests.sim.tenant_model import KEYS, Lists, ListsWithReceipts, Model
 from tests.sim.tenant_operators import TenantOperators
 
 
 class TenantHost(FleetHost):
     def _factory(self):
-        return machines_of(lambda group: Lists(self, group), guarded)
+        machine_type = ListsWithReceipts if self.plan.seed % 3 == 2 else Lists
+        return machines_of(lambda group: machine_type(self, group), guarded)
 
     @asynccontextmanager
     async def _running(self, host, config):

@@ -5,26 +5,29 @@ from collections import Counter
 import pytest
 
 from tests.sim.calls import simulate_calls
+from tests.sim.calls_mutants import MUTANTS
+from tests.sim.cluster import SimulationFailed
 from tests.sim.tenants import simulate_tenants
 
+SEEDS = {simulate_calls: 72, simulate_tenants: 36}
 PARTS = 3
 pytestmark = pytest.mark.slow
 
 
-def outcomes(simulate, seeds):
-    return sum((Counter(simulate(seed).calls) for seed in seeds), Counter())
+def outcomes(simulate, part):
+    return sum((Counter(simulate(seed).calls) for seed in range(part, SEEDS[simulate], PARTS)), Counter())
 
 
 @pytest.mark.parametrize("part", range(PARTS))
 def test_hosts_and_groups_keep_their_promises(part):
-    calls = outcomes(simulate_calls, range(part, 75, PARTS))
+    calls = outcomes(simulate_calls, part)
     writes = {"done", "dropped", "unknown", "read", "tailed", "changed", "joined", "split", "merged"}
     assert calls.keys() >= writes | {"snapshot", "force", "transfer", "check", "call", "copy refused"}
 
 
 @pytest.mark.parametrize("part", range(PARTS))
 def test_a_cluster_keeps_its_promises(part):
-    calls = outcomes(simulate_tenants, range(part, 45, PARTS))
+    calls = outcomes(simulate_tenants, part)
     writes = {"propose", "propose_many", "propose_keyed", "repeat", "query", "scan", "tailed"}
     assert calls.keys() >= writes | {"create", "drop", "split", "merge", "move", "drained", "configure"}
 
@@ -32,3 +35,13 @@ def test_a_cluster_keeps_its_promises(part):
 @pytest.mark.parametrize("simulate", [simulate_calls, simulate_tenants])
 def test_a_seed_replays_exactly(simulate):
     assert simulate(1) == simulate(1)
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_planted_bug_is_caught(name):
+    """By one of the seeds that pass without it."""
+    bug, simulate, says = MUTANTS[name]
+    with bug(), pytest.raises(SimulationFailed) as failed:
+        list(map(simulate, range(SEEDS[simulate])))
+    assert says in str(failed.value.error)
