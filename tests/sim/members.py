@@ -250,8 +250,13 @@ class Members:
             # Any member tells the generation.
             meta = GroupMeta(own, self.cluster.generations[group_id], origin=Origin.JOINED)
             host.registry.create_groups({group_id: (None, meta)}, waiter)
-        except (GroupExists, GroupMerged):
-            return False  # it is being made or removed, or a worker has yet to merge its state
+        except GroupExists:
+            return False  # it is being made, or removed
+        except GroupMerged as error:
+            left = scheduler.groups[error.into]
+            if not (left.restoring and any(union.group == group_id for union in left.membership.unions)):
+                raise Violation(f"{host.name}: {error}, and no machine is about to merge it") from error
+            return False
         self.cluster.invariants.place(host, group_id, own)
         return True
 

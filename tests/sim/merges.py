@@ -93,14 +93,17 @@ class Merges:
     def all_gone(self) -> bool:
         """No host of a group has anything of what that took in.
 
-        One that was removed while it was away keeps it, even if it joins again: people delete that, with the
-        rest of the group.
+        One that was removed before it saw the merge keeps it, even if it joins again: people delete that,
+        with the rest of the group.
         """
         return not any(
             group_id in host.journal.durable and host.lost is None
             for group_id in self.merged
-            for host in self._stayed(group_id)
+            for host in self._stayed(group_id) | self._saw(group_id)
         )
+
+    def _saw(self, right: GroupId) -> set[SimHost]:
+        return {host for host in self._cluster.hosts if host.alive and right in host.scheduler.merged}
 
     def _stayed(self, right: GroupId) -> set[SimHost]:
         """The hosts that were members at the union, and have been ever since."""
