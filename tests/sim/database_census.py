@@ -12,10 +12,11 @@ import attrs
 
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.testing.simulator.world import Violation
+from tests.sim.database_model import edit
 from tests.sim.database_tables import list_all
 from tests.sim.store_clients import PREFIXES
 
-CENSUS = ("fill", "fill", "drain", "census", "census", "census")
+CENSUS = ("fill", "fill", "drain", "census")
 
 
 @attrs.define(eq=False)
@@ -29,7 +30,7 @@ class Write:
 class CensusClients:
     def __init__(self, clients):
         self._random, self._ticks = clients.world.random("census"), count()
-        self._puts, self._deletions = {}, []
+        self._clients, self._puts, self._deletions = clients, {}, []
 
     @contextmanager
     def _writing(self, start=b"", end=b"\xff"):
@@ -75,7 +76,11 @@ class CensusClients:
         ]
         with self._writing() as write:
             self._puts |= dict.fromkeys(keys, write)
-            await db.put_many({key: key for key in keys} if self._random.random() < 0.5 else _Stream(keys))
+            if (how := self._random.randrange(4)) < 2:
+                await db.put_many(_Stream(keys) if how else {key: key for key in keys})
+            else:
+                await db.batch([(edit, key, [("value", key)]) for key in keys])
+        self._clients.interject("census")  # while other ranges still have intents
 
     async def drain(self, db):
         """A deletion with an unknown outcome makes its span uncertain forever, so most are narrow."""

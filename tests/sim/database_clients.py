@@ -98,12 +98,16 @@ class DatabaseClients:
 
     def start(self):
         if self.busy:
-            self.run_anywhere(self._random.choice(self.workloads))
+            self._try(self._random.randrange(CLIENTS), self._random.choice(self.workloads))
             self.world.after(between(self._random, 0.002, self.gap_s), self.start)
 
-    def run_anywhere(self, workload):
-        client, host = self._random.randrange(CLIENTS), self._random.choice(self.fleet.hosts)
-        if workload in WRITES and self.tables.is_crowded():
+    def interject(self, workload):
+        """Start a workload now, in the middle of another one."""
+        self._try(CLIENTS + self._random.randrange(CLIENTS), workload)
+
+    def _try(self, client, workload):
+        host = self._random.choice(self.fleet.hosts)
+        if workload in (*WRITES, "interfere") and self.tables.is_crowded():
             return
         if self.busy and client not in self.pending and host.ready:
             self.run(client, host, workload)

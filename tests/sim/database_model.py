@@ -4,6 +4,7 @@
 """
 
 from contextlib import suppress
+from math import ceil
 from typing import NamedTuple
 
 from multiraft.ranges import Abort, FunctionFailed, IdempotencyError, WatchConflict, function
@@ -184,7 +185,7 @@ class Model:
 
     def put(self, key, value, *, ttl=None):
         item = self._items[key] = _Item(self._number * LEASES, *Slot().item)
-        item.value, item.expires_ms = value, item.now_ms + round(1000 * ttl) if ttl else 0
+        item.value, item.expires_ms = value, item.now_ms + ceil(1000 * ttl) if ttl else 0
 
     def put_many(self, pairs):
         for pair in pairs:

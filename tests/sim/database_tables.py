@@ -5,9 +5,10 @@ After a few unknown outcomes the clients move to a new table.
 """
 
 from contextlib import contextmanager, suppress
+from functools import partial
 from inspect import isawaitable
 from itertools import count
-from math import inf
+from math import ceil, inf
 from types import SimpleNamespace
 
 import trio
@@ -30,10 +31,12 @@ from tests.sim.database_model import (
 )
 from tests.sim.store_clients import PREFIXES
 
-WRITES = ("write", "write_batch", "write_transaction", "write_bulk", "write_pipeline", "repeat")
+WRITES = ("write", "write_batch", "write_transaction", "write_bulk", "write_pipeline", "repeat", "write_if")
 READS = ("read_one", "read_many", "read_scan", "read_snapshot", "read_transaction", "watch")
-NAMES = (b"a", b"a\0", b"b", b"c", b"d")
+TABLES = (*WRITES, *WRITES, *READS)
+NAMES = (b"a", b"a\0", b"b", b"b\0", b"c")
 FIELDS = (b"", b"f", b"f\0", b"g")
+TTLS = (0.008, 0.015, 0.015, 0.03, 0.25)
 OPEN_MAX, UNKNOWN_MAX = 7, 4
 
 
@@ -43,6 +46,14 @@ class Table:
         self.history, self.watches, self.repeats, self.stale_reads = [], [], [], []
         self.focus = self.keys
         """The keys of the last write."""
+
+    def read_by(self, one):
+        name, (first, *rest), _ = one
+        if name in ("scan", "delete_range"):
+            return self.within(first, *rest)
+        if name in ("check", "preview_many"):
+            return [each.seen.key if name == "check" else each[1] for each in first]
+        return first if name == "get_many" else [rest[0] if callable(first) else first]
 
     def within(self, start, end):
         return [key for key in self.keys if start <= key < end]
@@ -56,11 +67,12 @@ class TableClients:
         self._random, self._numbers = clients.world.random("tables"), count(1)
         self._serials = count()
         self._tables, self._clock, self._clearing = [], 0.0, []
-        self._expiring = self._random.choice((0, 0.15, 0.4))
+        self._expiring, self._edits = self._random.choice((0, 2, 4)), self._random.choice((1, 2, 6))
         self._next_table()
 
     def _next_table(self):
         self.table = Table(self._random.choice(PREFIXES) + b"t%03d" % len(self._tables))
+        self.cuts = self._random.sample(self.table.keys[1:], self._random.randint(1, 3))
         self._tables.append(self.table)
         if self._clearing:
             self._clear(self.table)
@@ -113,9 +125,25 @@ class TableClients:
 
     def _written(self, table, keys):
         """Read at once, while other ranges still have the write as intents."""
-        table.focus = sorted({*keys})
+        table.focus = sorted({*keys}) or table.keys
         if self._chance(0.7 if len(table.focus) > 1 else 0.2):
-            self._clients.run_anywhere(self._random.choice(READS))
+            self._clients.interject(self._random.choice((*READS, "read_snapshot", "read_scan")))
+
+    async def _meanwhile(self, table, keys, probability):
+        """Between two steps of a client, others write its keys or the ranges change."""
+        if self._chance(probability) and self._clients.busy:
+            table.focus = sorted({*keys}) or table.focus
+            if self._chance(0.3):
+                self._clients.fleet.reshape_soon()
+            self._clients.interject("interfere")
+            await trio.sleep(self._random.choice((0.01, 0.025, 0.05)))
+
+    async def interfere(self, db):
+        """The read shows that a waiting transaction has not committed before the write."""
+        table, key = self.table, self._random.choice(self.table.focus)
+        await self._plainly(db, table, key, self._random.choice(("put", "put", "delete", "put delete")))
+        called, one = self._now(), step("batch", [(look, key) for key in table.keys])
+        self._observed(table, "batch", called, [one], await _alone(one, db), table.keys)
 
     def is_crowded(self):
         """Whether to start no further write for now."""
@@ -140,15 +168,17 @@ class TableClients:
 
     def _span(self):
         bounds = [*self.table.keys, self.table.end]
-        first = bounds.index(self._key()) if self._chance(0.7) else 0
-        return bounds[first], bounds[first + 1] if self._chance(0.4) else self._random.choice(bounds[first:])
+        first = last = bounds.index(self._key())
+        first = max(0, first - self._random.choice((0, 0, 1, 1, 4)))
+        last = min(len(NAMES), last + self._random.choice((0, 1, 1, 1, 2, 5, 5)))
+        return bounds[first], bounds[last]
 
     def _order(self):
         return {"reverse": self._chance(0.4), "limit": self._random.choice((None, None, 1, 2))}
 
     def _ttl(self, number):
-        """Exact in binary and in milliseconds, and the same for all keys of a request."""
-        return (0.125, 0.125, 0.25, 0.5)[number % 4] if self._chance(self._expiring) else None
+        """Keys of one request mostly expire together, and often before they are written again."""
+        return TTLS[number % len(TTLS)] if number % 7 < self._expiring and self._chance(0.8) else None
 
     def _look(self, key):
         pick = self._random.choice
@@ -161,8 +191,9 @@ class TableClients:
             changes += [("delete", pick(FIELDS)), ("value", self._value(number))]
         changes += [("tag", pick((0, 7))), ("clear",), ("abort", self._chance(0.5))]
         changes = self._random.sample(changes, self._random.randint(1, 3))
+        changes[:0] = [("clear",)] * self._chance(0.1)
         ttl = self._ttl(number)
-        return edit, key, changes + [("ttl", round(1000 * (ttl or 0)))] * bool(ttl or self._chance(0.05))
+        return edit, key, changes + [("ttl", ceil(1000 * (ttl or 0)))] * bool(ttl or self._chance(0.05))
 
     def _write(self, key, number, call):
         value = self._value(number)
@@ -172,17 +203,17 @@ class TableClients:
                 step("insert", key, value, ttl=self._ttl(number)),
                 step("add", key, self._random.randint(0, 3)),
                 step("delete", key),
-                step(call, *self._edit(key, number)),
+                *[step(call, *self._edit(key, number))] * self._edits,
             ]
         )
 
     def _read(self):
-        start, end = self._span()
+        (start, end), key = self._span(), self._key()
         return self._random.choice(
             [
-                (step("get", start), [start]),
+                (step("get", key), [key]),
                 (step("get_many", keys := self._keys(1, 4)), keys),
-                (step("query", *self._look(start)), [start]),
+                (step("query", *self._look(key)), [key]),
                 (step("scan", start, end, **self._order()), self.table.within(start, end)),
             ]
         )
@@ -219,41 +250,80 @@ class TableClients:
             await self._atomic(table, op, results)
             self._written(table, keys)
 
+        if number % 7 < self._expiring and len(keys) > 1:  # read just as they expire
+            for reader in "read_snapshot", self._random.choice(READS):
+                due_s = TTLS[number % len(TTLS)] + self._random.uniform(-0.004, 0.004)
+                self._world.after(due_s, partial(self._clients.interject, reader))
         if token:
             table.repeats.append(attempt)
+            if self._chance(0.5):
+                self._world.after(
+                    self._random.choice((0, 0.01, 0.04)), partial(self._clients.interject, "repeat")
+                )
         await attempt(db)
 
     async def repeat(self, db):
         """A request with an idempotency key again, after any outcome or while it is in progress."""
-        if repeats := self.table.repeats[-self._random.choice((1, 4, 30)) :]:
+        if repeats := self.table.repeats[-self._random.choice((1, 1, 4, 30)) :]:
             await self._random.choice(repeats)(db)
 
-    async def write(self, db):
+    async def _plainly(self, db, table, key, names):
+        for name in names.split():
+            number = next(self._numbers)
+            one = step(name, key, *[self._value(number)] * (name == "put"))
+            await self._atomic(
+                table, self._begin(name, [one], [key], number, table), partial(_alone, one, db)
+            )
+
+    async def write_if(self, db):
+        """Watch a key, often a missing one, and write later on that condition."""
+        table, key = self.table, self._key()
+        if self._chance(0.5):
+            await self._plainly(db, table, key, "delete")
+        watch = await self._watch(db, table, key)
+        if self._chance(0.4):
+            await self._plainly(db, table, key, "put delete")
+        if self._chance(0.4):
+            self._clients.fleet.reshape_soon(key if self._chance(0.3) else self._random.choice(self.cuts))
+            await trio.sleep(0.05)
+        if table is self.table:
+            await self._random.choice((self.write, self.write_batch, self.write_transaction))(db, [watch])
+
+    async def write(self, db, watches=None):
         number, key = next(self._numbers), self._key()
         one, token = self._write(key, number, "call"), self._token(number, key)
         if one.name != "put" and token and token[0] != b"request %d" % number:
             token = None  # the arguments could equal those of the key's first use
-
-        async def send(db, **options):
-            return [await one.on(db, **options)]
-
-        watches = [] if one.name == "call" else self._watches(0.4)
-        await self._send(db, one.name, number, [one], [key], watches, token, send)
+        watches = [] if one.name == "call" else watches or self._watches(0.3)
+        await self._send(db, one.name, number, [one], [key], watches, token, partial(_alone, one))
 
     def _calls(self, keys, number):
         calls = [self._edit(key, number) if self._chance(0.8) else self._look(key) for key in keys]
         return calls, (b"request %d" % number, keys[0]) if self._chance(0.35) else None
 
-    async def write_batch(self, db):
+    async def write_batch(self, db, watches=None):
         number, keys = next(self._numbers), self._keys(2, 3)
         calls, token = self._calls(keys, number)
+        one, watches = step("batch", calls), watches or self._watches(0.1)
+        await self._send(db, "batch", number, [one], keys, watches, token, partial(_alone, one))
 
-        async def send(db, **options):
-            return [await db.batch(calls, **options)]
+    def _body(self, steps):
+        table, attempts = self.table, count()
 
-        await self._send(db, "batch", number, [step("batch", calls)], keys, self._watches(0.25), token, send)
+        async def body(tx, _number):
+            results, is_early = [], next(attempts) < 4
+            for each in steps:
+                found = tx.check([w.seen for w in each.arguments[0]]) if each.name == "check" else each.on(tx)
+                results.append(await found if isawaitable(found) else found)
+                if is_early and isawaitable(found):
+                    await self._meanwhile(
+                        table, table.read_by(each), 0.5 if each.name in ("check", "scan") else 0.2
+                    )
+            return results
 
-    def _program(self, number):
+        return body
+
+    def _program(self, number, watches):
         """A transaction's steps and keys. A buffered call comes last, since reads cannot follow it."""
         steps, keys, edited = [], [], set()
         for _ in range(self._random.randint(1, 4)):
@@ -273,7 +343,7 @@ class TableClients:
                 continue  # only a preview can read what a function has written
             steps.append(one._replace(name="preview") if one.name == "query" and used[0] in keys else one)
             keys += used
-        if watches := self._watches(0.2):
+        if watches:
             steps.insert(self._random.randint(0, len(steps)), step("check", watches))
             keys += [each.seen.key for each in watches]
         if self._chance(0.4):
@@ -282,12 +352,12 @@ class TableClients:
             steps += [step("preview", *self._look(key))] * self._chance(0.2)
         return steps, keys
 
-    async def write_transaction(self, db):
-        steps, keys = self._program(number := next(self._numbers))
-        token = self._token(number, b"")
+    async def write_transaction(self, db, watches=None):
+        steps, keys = self._program(number := next(self._numbers), watches or self._watches(0.1))
+        token, body = self._token(number, b""), self._body(steps)
 
         def send(db, **options):
-            return db.transact(_body(steps), number, **options)
+            return db.transact(body, number, **options)
 
         await self._send(db, "transact", number, steps, keys, [], token, send)
 
@@ -311,7 +381,7 @@ class TableClients:
             self._end(table, op, [None])
             for each in op.after:
                 each.outcome = None
-        self._written(table, [key for op in ops for key in op.keys] or table.keys)
+        self._written(table, [key for op in ops for key in op.keys])
 
     def _clear(self, table):
         """Ranges that merge meanwhile are cleared more than once."""
@@ -425,7 +495,7 @@ class TableClients:
             [self._read() for _ in range(self._random.randint(1, 3))],
         )
         steps, keys = [one for one, _ in reads], [key for _, keys in reads for key in keys]
-        self._observed(table, "transact", called, steps, await db.transact(_body(steps), 0), keys)
+        self._observed(table, "transact", called, steps, await db.transact(self._body(steps), 0), keys)
 
     async def read_scan(self, db):
         """A page is of one moment. A whole scan or listing shows each key as it was at some time."""
@@ -461,6 +531,8 @@ class TableClients:
         """Whenever it is read, it shows one moment during its opening."""
         table, called, (start, end) = self.table, self._now(), self._span()
         keys, steps, results = table.within(start, end), [], []
+        if self._chance(0.5):
+            self._clients.interject("write_batch")
         async with db.snapshot(start, end, self._random.choice((0.02, 0.2))) as view:
             self._observed(table, "snapshot", called, steps, results, keys, is_punctual=False)
             op = table.history[-1]
@@ -479,14 +551,18 @@ class TableClients:
                     results.append(await found if isawaitable(found) else [pair async for pair in found])
                     steps.append(one)
                     op.outcome = frozen(results)
-                    await trio.sleep(self._random.choice((0, 0, 0, 0.1)))
+                    await self._meanwhile(table, keys, 0.2)
 
-    async def watch(self, db):
-        table, called, key = self.table, self._now(), self._key()
+    async def _watch(self, db, table, key):
+        called = self._now()
         seen = await db.watch(key) if self._chance(0.7) else Seen.of(key, await db.query(version, key))
         watch = Watch(next(self._numbers), seen)
         self._observed(table, "watch", called, [step("watched", watch)], [None], [key], is_read=False)
         table.watches.append(watch)
+        return watch
+
+    async def watch(self, db):
+        await self._watch(db, table := self.table, self._key())
         if self._chance(0.3):
             watches, called = table.watches[-self._random.randint(1, 2) :], self._now()
             with trio.move_on_after(0.2):
@@ -511,15 +587,8 @@ class TableClients:
                 raise Violation(f"applied despite an error: stale reads found {dirty}")
 
 
-def _body(steps):
-    async def body(tx, _number):
-        results = []
-        for each in steps:
-            found = tx.check([w.seen for w in each.arguments[0]]) if each.name == "check" else each.on(tx)
-            results.append(await found if isawaitable(found) else found)
-        return results
-
-    return body
+async def _alone(one, db, **options):
+    return [await one.on(db, **options)]
 
 
 async def list_all(db, tag=None):

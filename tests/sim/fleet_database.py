@@ -4,13 +4,16 @@ from random import Random
 from types import SimpleNamespace
 
 import attrs
+import cbor2
 import pytest
 import trio
 
 from multiraft.errors import OutcomeUnknown, ProposalDropped
 from multiraft.host.host import Host
+from multiraft.ranges.backup.pins import Pinning
 from multiraft.ranges.everyday import bulk, lock, scan, snapshot
 from multiraft.ranges.local import LocalBackend
+from multiraft.ranges.model import commands
 from multiraft.ranges.reads import listing
 from multiraft.ranges.requests import entry_waves, proposer
 from multiraft.ranges.requests.eager import in_task
@@ -41,6 +44,8 @@ BUSY = {
     "clock_step_s": 0.0,
 }
 """Changes to a plan for a small, fast cluster in which many transactions meet a split or a merge."""
+SOLO = BUSY | {"hosts": 1, "faults": (), "fault_s": 10.0}
+"""One host needs no messages, so it gets through several times as many requests and transitions."""
 
 
 class DatabaseHost(StoreHost):
@@ -58,6 +63,8 @@ class DatabaseFleet(StoreFleet):
     host_type = DatabaseHost
     clients_type = DatabaseClients
     edits_functions = True
+    delays_s = (0.6,)
+    """Each disturbed proposal takes one as the bound of its delay."""
 
     def __init__(self, plan, sink, patch, workloads=WORKLOADS):
         super().__init__(plan, sink, patch)
@@ -76,7 +83,8 @@ class DatabaseFleet(StoreFleet):
             patch.setattr(entry_waves, "BUSY_LATE_S", 0)
             patch.setattr(entry_waves, "IN_FLIGHT_MIN", 1)
         if not {*workloads} <= {*WORKLOADS, "backup"}:
-            self.clients.gap_s = 0.015
+            self.clients.gap_s, self.delays_s = 0.025, (0.04,) * 30 + (0.6,)
+            self.actions += ("split",) * 2
             self._shrink_pages()
             self._disturb_requests()
         self._compare_clocks()
@@ -105,21 +113,35 @@ class DatabaseFleet(StoreFleet):
         self.skew_ms = lambda: max(offsets) - min(offsets)
 
     def _split_key(self):
-        workloads, keys = self.clients.workloads, self.clients.tables.table.keys
+        workloads, keys = self.clients.workloads, self.clients.tables.cuts
         if "lock" in workloads and self._admin.random() < 0.3:
             return self._admin.choice(SPLITS)
         return self._admin.choice(keys) if {*workloads} & {*WRITES} else super()._split_key()
 
     def _disturb_requests(self):
-        """Refuse some requests, which may be a part of a bulk write or of taking a lock."""
+        """Refuse or delay some steps of bulk writes, locks and snapshots."""
         real, random = LocalBackend.request, self.world.random("requests")
 
         async def request(backend, *arguments):
             if not self.calm and random.random() < 0.03:
                 raise ProposalDropped("the host is busy")
+            await delay(0.05)
             return await real(backend, *arguments)
 
+        async def answer(pins, body, real=Pinning._answer):
+            await delay(0.2)
+            return await real(pins, body)
+
+        async def delay(probability):
+            if not self.calm and random.random() < probability:
+                await trio.sleep(random.choice((0.01, 0.03, 0.06)))
+
+        self.patch.setattr(Pinning, "_answer", answer)
         self.patch.setattr(LocalBackend, "request", request)
+
+    def _disturbed_share(self, entry):
+        """With short delays, most transactions can stay half committed for a while."""
+        return 0.1 if len(self.delays_s) == 1 else 0.8 if cbor2.loads(entry)[1] == commands.RESOLVE else 0.2
 
     def _disturb_proposals(self):
         """Delay some entries, and lose some replies. Crashes alone do that to only a few in each run."""
@@ -137,11 +159,12 @@ class DatabaseFleet(StoreFleet):
                 self.calm
                 or host is None
                 or verb not in (proposer.PROPOSE, proposer.QUEUE)
-                or random.random() > 0.1
+                or random.random() > self._disturbed_share(arguments[1])
             ):
                 return await real(sender, key, verb, arguments, **options)
             await in_task()
-            delay_s, fault = 0.6 * random.random() ** 2, random.choice(("slow", "late", "reply lost"))
+            delay_s = random.choice(self.delays_s) * random.random() ** 2
+            fault = random.choice(("slow", "late", "reply lost"))
             self.world.log(host.name, f"proposal for {key}: {fault}")
             if fault == "slow":
                 return await send(delay_s)
@@ -222,6 +245,11 @@ def simulate_database(seed, *, sink=None, lines=60, workloads=None, **changes):
     plan = attrs.evolve(
         plan, latency_s=plan.latency_s / 4, jitter_s=plan.jitter_s / 4, fault_s=plan.fault_s * 0.6
     )
+    if workloads is None:
+        workloads = draw_workloads(seed)
+        if "append" not in workloads and seed % 7 < 3:
+            faults = tuple(each for each in plan.faults if each in ("crash", "snapshot", "clock_steps"))
+            plan = attrs.evolve(plan, **SOLO | {"faults": faults, "fault_every_s": 4.0})
     with pytest.MonkeyPatch.context() as patch:
-        fleet = DatabaseFleet(attrs.evolve(plan, **changes), sink, patch, workloads or draw_workloads(seed))
+        fleet = DatabaseFleet(attrs.evolve(plan, **changes), sink, patch, workloads)
         return run_fleet(fleet, lines)

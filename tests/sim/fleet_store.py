@@ -64,6 +64,7 @@ class StoreFleet(Fleet):
     option = "--store "
     host_type = StoreHost
     clients_type = StoreClients
+    actions = ("split", "split", "merge", "merge", "merge", "move")
 
     def __init__(self, plan, sink, patch):
         super().__init__(plan, sink)
@@ -74,26 +75,31 @@ class StoreFleet(Fleet):
     def _aim(self):
         if self.calm:
             return
-        host = self._admin.choice(self.hosts)
-        if host.ready:
-            host.tasks.start_soon(self._reshape, host, host.node)
+        self.reshape_soon()
         self.world.after(self.plan.aim_every_s * between(self._admin, 0.1, 1.9), self._aim)
+
+    def reshape_soon(self, key=None):
+        host = self._admin.choice(self.hosts)
+        if host.ready and not self.calm:
+            host.tasks.start_soon(self._reshape, host, host.node, key)
 
     def _split_key(self):
         return self._admin.choice(PREFIXES) + self._admin.choice((b"", b"a"))
 
-    async def _reshape(self, host, cluster):
-        """Split, merge or move, as an operator would."""
+    async def _reshape(self, host, cluster, key):
+        """Split, merge or move, as an operator would. With a `key`, start or end a range there."""
         admin, rows = self._admin, list(cluster.router.table.in_order())
-        action = admin.choice(("split", "split", "merge", "merge", "merge", "move"))
+        action = admin.choice(self.actions)
+        if key:
+            action = "merge" if any(row.key_range.start == key for row in rows) else "split"
         self.world.log(host.name, f"operator asks for a {action}")
         try:
             if action == "split" or len(rows) < 2:
-                await cluster.split(self._split_key())
+                await cluster.split(key or self._split_key())
                 return
             place = admin.randrange(1, len(rows))
             if action == "merge":
-                await cluster.merge(rows[place].key_range.start)
+                await cluster.merge(key or rows[place].key_range.start)
                 return
             target = admin.sample(sorted(cluster.hosts), min(3, len(cluster.hosts)))
             for row in rows[place - 1 : place + 1]:  # neighbours can only merge on the same hosts
