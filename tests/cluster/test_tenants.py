@@ -166,6 +166,19 @@ async def test_drops_follow_unreported_splits_and_merges(fleet, force):
     assert [len(host.node.host.groups) for host in fleet.hosts] == [1, 1, 1]
 
 
+@simulated
+async def test_a_forced_drop_spares_keys_whose_merge_is_not_reported_yet(fleet):
+    a, *_ = await start(fleet, 3)
+    await a.node.create_range(b"a", b"m")
+    right = await a.node.create_range(b"m", b"z")
+    await a.node.propose(b"p", b"p:1")
+    await reshape(a.node.merge, b"m")
+    assert right in a.node.router.table.groups
+    with pytest.raises(MembershipRejected, match="no range starts at"):
+        await a.node.drop_range(b"m", force=True)
+    assert await a.node.propose(b"p", b"p:2") == 2
+
+
 @pytest.mark.parametrize("ranges", ["auto", "explicit"])
 @simulated
 async def test_created_ranges_neither_split_nor_merge_automatically(fleet, ranges):

@@ -45,6 +45,7 @@ KEY_SHARE: Final = 4
 """A row with its two keys must fit a proposal to the directory."""
 SEAL: Final = "seal"
 DELETED: Final = "cluster-deleted"
+NO_START: Final = "no range starts at"
 AT_ONCE: Final = 64
 """Calls of `create` and `drop` in progress on one host. Further calls wait."""
 POLL_S: Final = 0.01
@@ -179,8 +180,13 @@ class Provisioning:
 
     async def _seal_if_possible(self, row: GroupRow, start: bytes) -> GroupRow:
         """For a forced drop. The table's row may predate a split, whose other half must survive."""
-        with trio.move_on_after(self._host.config.leader_wait_s), suppress(MultiraftError):
-            return await self._seal_owner(start)
+        with trio.move_on_after(self._host.config.leader_wait_s):
+            try:
+                return await self._seal_owner(start)
+            except MultiraftError as error:
+                # The row may also predate a merge. Its keys then belong to a range that goes on.
+                if isinstance(error, MembershipRejected) and error.reason.startswith(NO_START):
+                    raise
         keys = row.key_range
         starts = (each.key_range.start for each in self._router.table.in_order())
         end = next((each for each in starts if each > keys.start and each in keys), keys.end)
@@ -258,7 +264,7 @@ class Provisioning:
 
 def _check_start(keys: KeyRange, start: bytes) -> None:
     if keys.start != start:
-        raise MembershipRejected(f"no range starts at {start!r}: that key is in the one from {keys.start!r}")
+        raise MembershipRejected(f"{NO_START} {start!r}: that key is in the one from {keys.start!r}")
 
 
 async def _seal(group: Group, request: tuple[bytes, GroupId | None]) -> object:
