@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import trio
 
-from multiraft.errors import GroupFailed, GroupNotFound, MembershipRejected, NotMember
+from multiraft.errors import GroupFailed, GroupNotFound, MembershipRejected, NoLeader, NotMember
 from multiraft.host.replace import replace_file
 from multiraft.host.tombstones import Tombstones
 from multiraft.testing.simulator.network import Network
@@ -117,7 +117,13 @@ def force_a_copy(host, group):
     async def force(node):
         with suppress(GroupNotFound, GroupFailed, NotMember, MembershipRejected):
             forced = await node.force_new_group(group.id)
-            if (found := await forced.query(None)).count < had.count:
+            try:
+                found = await forced.query(None)
+            except NoLeader:
+                if forced.status().frozen is None:
+                    raise
+                return None  # it waits for the group that it was merging into
+            if found.count < had.count:
                 raise Violation(f"group {group.id} had {had} on {host.name}, and {found} once it is forced")
             await forced.propose(b"forced")
             return await forced.query(None)
@@ -127,5 +133,4 @@ def force_a_copy(host, group):
         if (state := await spare.run(force)) is not None:
             await spare.check_kept(group.id, state)
 
-    if group.membership.frozen is None:  # else it waits for the other group
-        host.cluster.nursery.start_soon(recover)
+    host.cluster.nursery.start_soon(recover)
