@@ -17,6 +17,7 @@ from tests.sim.database_tables import list_all
 from tests.sim.store_clients import PREFIXES
 
 CENSUS = ("fill", "fill", "drain", "census")
+KEYS_MAX = 40
 
 
 @attrs.define(eq=False)
@@ -26,11 +27,16 @@ class Write:
     called: int
     returned: float = inf
 
+    def covers(self, key):
+        return self.start <= key < self.end
+
 
 class CensusClients:
     def __init__(self, clients):
         self._random, self._ticks = clients.world.random("census"), count()
         self._clients, self._puts, self._deletions = clients, {}, []
+        self._gone = {}
+        """Since when each key is certainly deleted."""
 
     @contextmanager
     def _writing(self, start=b"", end=b"\xff"):
@@ -49,18 +55,18 @@ class CensusClients:
 
     def _check(self, what, called, found, start=b"", end=b"\xff", own=None):
         """`found` is keys, or their number."""
-        now, certain, possible = next(self._ticks), set(), set()
-        for key, put in self._puts.items():
-            if start <= key < end and put.called < now:
-                reaching = [
-                    each for each in self._deletions if each.start <= key < each.end and each is not own
-                ]
-                if not any(put.returned < each.called and each.returned < called for each in reaching):
-                    possible.add(key)
-                    if put.returned < called and not any(
-                        each.called < now and put.called < each.returned for each in reaching
-                    ):
-                        certain.add(key)
+        now = next(self._ticks)
+        possible = {
+            key
+            for key, put in self._puts.items()
+            if start <= key < end and put.called < now and self._gone.get(key, inf) > called
+        }
+        certain = {key for key in possible if self._puts[key].returned < called}
+        for each in self._deletions:
+            if each is not own and each.called < now:
+                certain -= {
+                    key for key in certain if each.covers(key) and self._puts[key].called < each.returned
+                }
         if isinstance(found, int):
             if not len(certain) <= found <= len(possible):
                 raise Violation(f"miscounted: {what} gave {found}, not {len(certain)} to {len(possible)}")
@@ -70,6 +76,8 @@ class CensusClients:
             )
 
     async def fill(self, db):
+        if len(self._puts) - len(self._gone) > KEYS_MAX:
+            return
         keys = [
             self._random.choice(PREFIXES) + self._random.choice((b"", b"a")) + b"%d" % next(self._ticks)
             for _ in range(self._random.randint(1, 5))
@@ -83,13 +91,18 @@ class CensusClients:
         self._clients.interject("census")  # while other ranges still have intents
 
     async def drain(self, db):
-        """A deletion with an unknown outcome makes its span uncertain forever, so most are narrow."""
+        """A deletion with an unknown outcome makes its span uncertain forever, so later ones keep to such a span."""
         is_clear = self._random.random() < 0.1
-        if sum(each.returned == inf > each.called for each in self._deletions) > (0 if is_clear else 1):
-            return
-        with self._writing(*() if is_clear else self._span()) as write:
+        span = () if is_clear else self._span()
+        unknown = [each for each in self._deletions if each.returned == inf > each.called]
+        if len(unknown) > (0 if is_clear else 1):
+            is_clear, span = False, (unknown[0].start, unknown[0].end)
+        with self._writing(*span) as write:
             self._deletions.append(write)
             deleted = await (db.clear() if is_clear else db.delete_range(write.start, write.end))
+        for key, put in self._puts.items():
+            if write.covers(key) and put.returned < write.called:
+                self._gone.setdefault(key, write.returned)
         if not is_clear:
             self._check("delete_range", write.called, deleted, write.start, write.end, write)
 
