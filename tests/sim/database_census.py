@@ -91,7 +91,7 @@ class CensusClients:
         self._clients.interject("census")  # while other ranges still have intents
 
     async def drain(self, db):
-        """A deletion with an unknown outcome makes its span uncertain forever, so later ones keep to such a span."""
+        """A deletion with an unknown outcome makes its span uncertain forever, so later ones keep to it."""
         is_clear = self._random.random() < 0.1
         span = () if is_clear else self._span()
         unknown = [each for each in self._deletions if each.returned == inf > each.called]

@@ -123,7 +123,12 @@ class Search:
             is_wanted = not each.is_read and (each is op or each.keys & keys)
             after = is_wanted and is_next(each) and self._apply(each, state)
             if after and (each.outcome is not None or after != state):
-                yield at, done | {each, *(other for other in each.after if other in waiting)}, after
+                yield (
+                    at,
+                    done
+                    | {each, *(other for other in each.after if other in waiting and other.returned < inf)},
+                    after,
+                )
         for place, slot in enumerate(state.slots):
             if slot.item[2] and self._keys[place] in keys and self._may_expire(slot.item[2], op.returned):
                 slots = (*state.slots[:place], slot.expire(), *state.slots[place + 1 :])

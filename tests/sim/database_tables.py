@@ -8,8 +8,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from inspect import isawaitable
 from itertools import count
-from math import ceil, inf
-from types import SimpleNamespace
+from math import inf
 
 import trio
 
@@ -17,57 +16,23 @@ from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.ranges import Seen, SnapshotLost, WatchConflict
 from multiraft.testing.simulator.world import Violation
 from tests.sim.database_history import Operation, Search
-from tests.sim.database_model import (
-    ADDED_MAX,
-    REFUSALS,
-    VALUES,
-    Watch,
-    edit,
-    frozen,
-    look,
-    refusal,
-    step,
-    version,
-)
+from tests.sim.database_model import REFUSALS, VALUES, Watch, edit, frozen, look, refusal, step, version
+from tests.sim.database_requests import TTLS, Requests, Table
 from tests.sim.store_clients import PREFIXES
 
 WRITES = ("write", "write_batch", "write_transaction", "write_bulk", "write_pipeline", "repeat", "write_if")
 READS = ("read_one", "read_many", "read_scan", "read_snapshot", "read_transaction", "watch")
 TABLES = (*WRITES, *WRITES, *READS)
-NAMES = (b"a", b"a\0", b"b", b"b\0", b"c")
-FIELDS = (b"", b"f", b"f\0", b"g")
-TTLS = (0.008, 0.015, 0.015, 0.03, 0.25)
 OPEN_MAX, UNKNOWN_MAX = 7, 4
 
 
-class Table:
-    def __init__(self, base):
-        self.keys, self.end = [base + name for name in NAMES], base + b"z"
-        self.history, self.watches, self.repeats, self.stale_reads = [], [], [], []
-        self.focus = self.keys
-        """The keys of the last write."""
-
-    def read_by(self, one):
-        name, (first, *rest), _ = one
-        if name in ("scan", "delete_range"):
-            return self.within(first, *rest)
-        if name in ("check", "preview_many"):
-            return [each.seen.key if name == "check" else each[1] for each in first]
-        return first if name == "get_many" else [rest[0] if callable(first) else first]
-
-    def within(self, start, end):
-        return [key for key in self.keys if start <= key < end]
-
-
-class TableClients:
+class TableClients(Requests):
     """Each public method is a workload, or a check."""
 
     def __init__(self, clients):
+        super().__init__(clients.world.random("tables"))
         self._clients, self._world = clients, clients.world
-        self._random, self._numbers = clients.world.random("tables"), count(1)
-        self._serials = count()
         self._tables, self._clock, self._clearing = [], 0.0, []
-        self._expiring, self._edits = self._random.choice((0, 2, 4)), self._random.choice((1, 2, 6))
         self._next_table()
 
     def _next_table(self):
@@ -81,9 +46,6 @@ class TableClients:
         """Distinct times, since a client can call again in the instant of a reply."""
         self._clock = max(self._world.now, self._clock + 1e-9)
         return self._clock
-
-    def _chance(self, probability):
-        return self._random.random() < probability
 
     # --- recording --------------------------------------------------------------------------------
 
@@ -155,84 +117,6 @@ class TableClients:
             self._next_table()
         return len(open_) > OPEN_MAX
 
-    # --- arguments --------------------------------------------------------------------------------
-
-    def _value(self, number):
-        return b"%d" % (number * VALUES + next(self._serials) * ADDED_MAX % VALUES)
-
-    def _key(self):
-        return self._random.choice(self.table.focus if self._chance(0.6) else self.table.keys)
-
-    def _keys(self, least, most):
-        return self._random.choices(self.table.keys, k=self._random.randint(least, most))
-
-    def _span(self):
-        bounds = [*self.table.keys, self.table.end]
-        first = last = bounds.index(self._key())
-        first = max(0, first - self._random.choice((0, 0, 1, 1, 4)))
-        last = min(len(NAMES), last + self._random.choice((0, 1, 1, 1, 2, 5, 5)))
-        return bounds[first], bounds[last]
-
-    def _order(self):
-        return {"reverse": self._chance(0.4), "limit": self._random.choice((None, None, 1, 2))}
-
-    def _ttl(self, number):
-        """Keys of one request mostly expire together, and often before they are written again."""
-        return TTLS[number % len(TTLS)] if number % 7 < self._expiring and self._chance(0.8) else None
-
-    def _look(self, key):
-        pick = self._random.choice
-        return look, key, pick(FIELDS), pick((None, None, *FIELDS)), pick((None, 1)), self._chance(0.5)
-
-    def _edit(self, key, number):
-        pick, changes = self._random.choice, []
-        for _ in range(2):
-            changes += [("put", pick(FIELDS), self._value(number)) for _ in range(2)]
-            changes += [("delete", pick(FIELDS)), ("value", self._value(number))]
-        changes += [("tag", pick((0, 7))), ("clear",), ("abort", self._chance(0.5))]
-        changes = self._random.sample(changes, self._random.randint(1, 3))
-        changes[:0] = [("clear",)] * self._chance(0.1)
-        ttl = self._ttl(number)
-        return edit, key, changes + [("ttl", ceil(1000 * (ttl or 0)))] * bool(ttl or self._chance(0.05))
-
-    def _write(self, key, number, call):
-        value = self._value(number)
-        return self._random.choice(
-            [
-                step("put", key, value, ttl=self._ttl(number)),
-                step("insert", key, value, ttl=self._ttl(number)),
-                step("add", key, self._random.randint(0, 3)),
-                step("delete", key),
-                *[step(call, *self._edit(key, number))] * self._edits,
-            ]
-        )
-
-    def _read(self):
-        (start, end), key = self._span(), self._key()
-        return self._random.choice(
-            [
-                (step("get", key), [key]),
-                (step("get_many", keys := self._keys(1, 4)), keys),
-                (step("query", *self._look(key)), [key]),
-                (step("scan", start, end, **self._order()), self.table.within(start, end)),
-            ]
-        )
-
-    def _watches(self, probability):
-        recent = self.table.watches[-4:]
-        return (
-            self._random.choices(recent, k=self._random.randint(1, 2)) * bool(self._chance(probability))
-            if recent
-            else []
-        )
-
-    def _token(self, number, anchor):
-        """Sometimes a key that is in use, here or with another anchor."""
-        used = [op.token[0] for op in self.table.history[-30:] if op.token]
-        if used and self._chance(0.1):
-            return self._random.choice(used), anchor
-        return (b"request %d" % number, anchor) if self._chance(0.35) else None
-
     # --- writes -----------------------------------------------------------------------------------
 
     async def _send(self, db, how, number, steps, keys, watches, token, send):
@@ -297,10 +181,6 @@ class TableClients:
         watches = [] if one.name == "call" else watches or self._watches(0.3)
         await self._send(db, one.name, number, [one], [key], watches, token, partial(_alone, one))
 
-    def _calls(self, keys, number):
-        calls = [self._edit(key, number) if self._chance(0.8) else self._look(key) for key in keys]
-        return calls, (b"request %d" % number, keys[0]) if self._chance(0.35) else None
-
     async def write_batch(self, db, watches=None):
         number, keys = next(self._numbers), self._keys(2, 3)
         calls, token = self._calls(keys, number)
@@ -322,35 +202,6 @@ class TableClients:
             return results
 
         return body
-
-    def _program(self, number, watches):
-        """A transaction's steps and keys. A buffered call comes last, since reads cannot follow it."""
-        steps, keys, edited = [], [], set()
-        for _ in range(self._random.randint(1, 4)):
-            span, some = self._span(), self._keys(1, 3)
-            one, used = self._random.choice(
-                [
-                    *[(self._write(some[0], number, "preview"), some[:1])] * 5,
-                    *[self._read()] * 4,
-                    (step("put_many", [(key, self._value(number)) for key in some]), some),
-                    (step("preview_many", self._calls(some, number)[0]), some),
-                    (step("delete_range", *span), self.table.within(*span)),
-                ]
-            )
-            if one.name.startswith("preview"):
-                edited.update(used)
-            elif one.name in ("get", "get_many", "scan", "delete_range") and edited & {*used}:
-                continue  # only a preview can read what a function has written
-            steps.append(one._replace(name="preview") if one.name == "query" and used[0] in keys else one)
-            keys += used
-        if watches:
-            steps.insert(self._random.randint(0, len(steps)), step("check", watches))
-            keys += [each.seen.key for each in watches]
-        if self._chance(0.4):
-            keys.append(key := self._key())
-            steps.append(step("call", *self._edit(key, number)))
-            steps += [step("preview", *self._look(key))] * self._chance(0.2)
-        return steps, keys
 
     async def write_transaction(self, db, watches=None):
         steps, keys = self._program(number := next(self._numbers), watches or self._watches(0.1))
@@ -403,33 +254,24 @@ class TableClients:
 
     async def write_pipeline(self, db):
         """Requests that share a key take effect in order, and a chained one after all unfinished ones."""
-        table, pipeline, ops, keys = self.table, db.pipeline(), [], self._keys(2, 3)
+        table, pipeline, own_keys, keys = self.table, db.pipeline(), {}, self._keys(2, 3)
         gap_s, chains = self._random.choice((0, 0, 0.002)), self._chance(0.5)
 
-        async def collect(op, replies, is_batch):
-            async def results():
-                if isinstance(reply := await replies.receive(), Exception):
-                    raise reply
-                return [None] * (len(op.steps) - 1) + [reply if is_batch else None]
-
+        async def collect(op, waiter):
             with suppress(MultiraftError):
-                await self._atomic(table, op, results)
+                await self._atomic(table, op, partial(waiter.results, op))
 
         async with trio.open_nursery() as nursery:
             for _ in range(5):
-                used = self._random.sample(keys, 2 if self._chance(0.2) else 1)
-                send, replies = trio.open_memory_channel(1)
-                waiter = SimpleNamespace(resolve=send.send_nowait, fail=send.send_nowait)
+                used, waiter = self._random.sample(keys, 2 if self._chance(0.2) else 1), _Waiter()
                 op, submit = self._pipelined(table, used, waiter)
-                op.after = [each for each in ops if each.keys & op.keys]
+                op.after = [each for each in own_keys if own_keys[each] & op.keys]
+                unfinished, own_keys[op] = [each for each in own_keys if each.outcome is None], op.keys
                 if chains and op.keys == {used[0]} and pipeline.chain(used[0]):
-                    op.after = [each for each in ops if each.outcome is None]
-                    op.keys = op.keys.union(*(each.keys for each in op.after))
-                    self._clients.outcomes["chained"] += 1
-                ops.append(op)
+                    op.after, op.keys = unfinished, op.keys.union(*(each.keys for each in unfinished))
                 is_paused = chains and self._chance(0.3) and pipeline.pause()
                 submit.on(pipeline)
-                nursery.start_soon(collect, op, replies, submit.name == "batch")
+                nursery.start_soon(collect, op, waiter)
                 try:
                     if gap_s:
                         db.flush()
@@ -440,37 +282,27 @@ class TableClients:
         self._written(table, keys)
 
     def _pipelined(self, table, keys, waiter):
-        number, token, watches = next(self._numbers), None, []
+        """Return an operation, and the step that submits it."""
+        number = next(self._numbers)
         pairs = [(key, self._value(number) if self._chance(0.8) else None) for key in keys]
+        begin = partial(self._begin, "pipeline", number=number, table=table)
         if self._chance(0.5):
             calls, watches = self._calls(keys, number)[0], self._watches(0.1) * (table is self.table)
-            one, submit = step("batch", calls), step("batch", calls, waiter, watch=[w.seen for w in watches])
-        elif len(keys) == 1 and self._chance(0.7):
-            one, submit = step("put", *pairs[0]), step("put", *pairs[0], waiter)
-        else:
-            token = (b"request %d" % number, keys[0]) if self._chance(0.5) else None
-            one, submit = step("put_many", pairs), step("put_many", pairs, waiter)
-            submit.options["idempotency_key"] = token and token[0]
+            seen = [each.seen for each in watches]
+            op = begin([step("check", watches), step("batch", calls)], [*keys, *(each.key for each in seen)])
+            return op, step("batch", calls, waiter, watch=seen)
+        if len(keys) == 1 and self._chance(0.7):
+            return begin([step("put", *pairs[0])], keys), step("put", *pairs[0], waiter)
+        name = b"request %d" % number if self._chance(0.5) else None
+        begin = partial(begin, [step("put_many", pairs)], keys, token=name and (name, keys[0]))
 
         async def again(db):
-            send, replies = trio.open_memory_channel(1)
+            op = begin()
+            db.pipeline().put_many(pairs, waiter := _Waiter(), idempotency_key=name)
+            await self._atomic(table, op, partial(waiter.results, op))
 
-            async def results():
-                if isinstance(reply := await replies.receive(), Exception):
-                    raise reply
-                return [None]
-
-            waiter = SimpleNamespace(resolve=send.send_nowait, fail=send.send_nowait)
-            op = self._begin("pipeline", [one], keys, number, table, token=token)
-            db.pipeline().put_many(pairs, waiter, idempotency_key=token[0])
-            await self._atomic(table, op, results)
-
-        table.repeats += [again] * bool(token)
-        steps, keys_ = (
-            [*[step("check", watches)] * bool(watches), one],
-            [*keys, *(w.seen.key for w in watches)],
-        )
-        return self._begin("pipeline", steps, keys_, number, table, token=token), submit
+        table.repeats += [again] * bool(name)
+        return begin(), step("put_many", pairs, waiter, idempotency_key=name)
 
     # --- reads ------------------------------------------------------------------------------------
 
@@ -489,11 +321,8 @@ class TableClients:
         self._observed(table, one.name, called, [one], [await one.on(db)], keys)
 
     async def read_transaction(self, db):
-        table, called, reads = (
-            self.table,
-            self._now(),
-            [self._read() for _ in range(self._random.randint(1, 3))],
-        )
+        table, called = self.table, self._now()
+        reads = [self._read() for _ in range(self._random.randint(1, 3))]
         steps, keys = [one for one, _ in reads], [key for _, keys in reads for key in keys]
         self._observed(table, "transact", called, steps, await db.transact(self._body(steps), 0), keys)
 
@@ -585,6 +414,17 @@ class TableClients:
             writers = {0, *(op.number for op in table.history if not op.is_read)}
             if dirty := [each for each in table.stale_reads if int(each or 0) // VALUES not in writers]:
                 raise Violation(f"applied despite an error: stale reads found {dirty}")
+
+
+class _Waiter:
+    def __init__(self):
+        send, self._replies = trio.open_memory_channel(1)
+        self.resolve = self.fail = send.send_nowait
+
+    async def results(self, op):
+        if isinstance(reply := await self._replies.receive(), Exception):
+            raise reply
+        return [None, reply] if op.steps[-1].name == "batch" else [None]
 
 
 async def _alone(one, db, **options):
