@@ -250,6 +250,8 @@ def simulate_database(seed, *, sink=None, lines=60, workloads=None, **changes):
         if "append" not in workloads and seed % 7 < 3:
             faults = tuple(each for each in plan.faults if each in ("crash", "snapshot", "clock_steps"))
             plan = attrs.evolve(plan, **SOLO | {"faults": faults, "fault_every_s": 4.0})
+        elif "append" not in workloads:  # these clients are busier
+            plan = attrs.evolve(plan, fault_s=plan.fault_s * 0.75)
     with pytest.MonkeyPatch.context() as patch:
         fleet = DatabaseFleet(attrs.evolve(plan, **changes), sink, patch, workloads)
         return run_fleet(fleet, lines)
