@@ -123,8 +123,10 @@ async def test_an_old_state_that_others_carry_by_now_stays_outside(
 
 
 @pytest.mark.slow
-async def test_no_entry_comes_to_a_host_that_does_not_know_it(tmp_path: Path) -> None:
+async def test_no_entry_comes_to_a_host_that_does_not_know_it(tmp_path: Path, monkeypatch) -> None:
     """Who founds the directory, and that keys are cleared. Hosts of an earlier version would stop at that."""
+    # A periodic look before `_speak` would find both hosts current, and that is never taken back.
+    monkeypatch.setattr("multiraft.ranges.requests.peers.REFRESH_S", 600)
     addresses = free_addresses(3)
     members = members_of(addresses[:2])
     settings = [config(tmp_path / str(place), listen=each) for place, each in enumerate(addresses)]

@@ -112,7 +112,7 @@ async def test_a_wiped_host_that_joins_at_its_old_address_gets_its_copies_back(t
 
         async def well() -> bool:
             found = [(await client.get(f"http://{host.http}/admin/health")).json() for host in hosts]
-            return [(each["verdict"], each["groups"]) for each in found] == [("healthy", 5)] * 3
+            return [(each.get("verdict"), each.get("groups")) for each in found] == [("healthy", 5)] * 3
 
         await until(well)
 
@@ -329,6 +329,7 @@ async def test_a_dead_host_keeps_no_new_one_out_and_its_copies_are_made_anew(tmp
         # It comes back, and takes part: the directory was founded without it.
         await until(partial(stands, *began, new))
         began[1].start("--peers", peers, "--groups", "4")
+        await until(partial(has, client, began[1], KEYS[0], "before"))  # `is_heard` can be true too early
 
         async def is_heard() -> bool:
             found = (await client.get(f"http://{began[0].http}/admin/cluster")).json()["hosts"]

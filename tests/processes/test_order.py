@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from multiraft.cli.ports import free_ports
+from tests.kv.redis.servers import wait_for
 from tests.processes.joined import command, processes, until, write
 from tests.processes.launcher import ServeHost
 from tests.processes.test_planned import status
@@ -52,6 +53,8 @@ async def test_a_group_moves_to_and_fro_under_pipelined_writes(tmp_path: Path) -
         for host, port in zip(others, ports[1:], strict=True):
             host.start("--join", first.address, "--redis", f"127.0.0.1:{port}")
         await until(lambda: has_hosts(client, first, 3))
+        for host, port in zip(hosts, ports, strict=True):  # a host is in the table before it listens there
+            await trio.to_thread.run_sync(wait_for, port, lambda host=host: not host.runs)
         await command("cluster", "set", "paused=true", "copies=1", "--host", first.http)
         group = (await status(client, first))["groups"][0]["id"]
         done, counts = trio.Event(), dict[int, int]()

@@ -79,7 +79,12 @@ def _hang(lab, files, named):
     (lab.folder / "hang").touch()
     for number in range(4):  # more than a memtable
         other.put(f"large{number}", os.urandom(500_000))
-    until(lambda: hung.look("groups/1")["role"] == "follower", 60, "the stalled host keeps leading")
+
+    def follows():
+        other.put("small", b"")  # RocksDB flushes a full memtable only at the next write
+        return hung.look("groups/1")["role"] == "follower"
+
+    until(follows, 60, "the stalled host keeps leading")
     _wait_for(hung, "/ready", named)
     _wait_for(hung, "/metrics", "multiraft_storage_stalled 1.0")
     _wait_for(other, "/metrics", "multiraft_peers_stalled 1.0")

@@ -54,6 +54,7 @@ def requests_that_never_end(lab: Lab) -> str:
         stop.set()
         for thread in threads:
             thread.join()
+    _serves(host, 0)  # behind the connections that still wait to be accepted
     _takes_snapshots(host)
     return "keys were written all the while"
 
