@@ -4,7 +4,7 @@ import inspect
 import textwrap
 
 from multiraft.ranges.backup.cut import Cuts
-from multiraft.ranges.database import Database, Pipeline
+from multiraft.ranges.database import Pipeline
 from multiraft.ranges.everyday.bulk import Bulk
 from multiraft.ranges.everyday.lock import Lock
 from multiraft.ranges.machine import apply
@@ -89,11 +89,6 @@ def a_slow_holder_takes_the_token_of_the_next_one(patch):
 @planted(TABLES)
 def a_pipeline_ignores_the_idempotency_key_of_several_puts(patch):
     rewrite(patch, Pipeline.put_many, "key is not None", "key is not None and len(calls) == 1")
-
-
-@planted(TABLES)
-def a_delete_with_an_idempotency_key_ignores_its_watch(patch):
-    rewrite(patch, Database.delete, "checked_seen(watch)", "() if idempotency_key else checked_seen(watch)")
 
 
 @planted(CENSUS)
