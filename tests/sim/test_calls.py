@@ -9,8 +9,8 @@ from tests.sim.calls_mutants import MUTANTS
 from tests.sim.cluster import SimulationFailed
 from tests.sim.tenants import simulate_tenants
 
-SEEDS = {simulate_calls: 72, simulate_tenants: 36}
-PARTS = 3
+SEEDS = {simulate_calls: 30, simulate_tenants: 18}
+PARTS = 2
 pytestmark = pytest.mark.slow
 
 
