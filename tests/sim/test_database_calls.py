@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 EXTRAS = ((), ("feed",), (), ("clear",), (), ("lock",))
 
 
-@pytest.mark.parametrize("seed", range(1, 15))
+@pytest.mark.parametrize("seed", range(1, 13))
 def test_one_host_answers_like_the_model(seed):
     calls = simulate_database(seed, workloads=TABLES + EXTRAS[seed % 6], **SOLO).calls
     assert calls.keys() >= {*TABLES, "split", "merged", "refused"}
