@@ -20,11 +20,11 @@ import trio
 from multiraft import OutcomeUnknown, errors, stamps
 from multiraft.client import Client, ConditionFailed
 from multiraft.kv.serve import open_kv
-from multiraft.ranges import Abort, connect
+from multiraft.ranges import Abort, FunctionFailed, TransactionTooLarge, connect, function
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client import link
 from tests.kv.hosts import RANGES, config
-from tests.ranges.hosts import add, until
+from tests.ranges.hosts import add, misbehave, until
 from tests.ranges.simulated_cluster import DEFINITE, UNKNOWN, outcome_of
 
 pytestmark = pytest.mark.slow
@@ -147,9 +147,17 @@ async def attempt(served, client, write, script, when, rest=None):
     return proxy.spoiled and ending
 
 
+@function("take_one")
+def take_one(item, how):
+    if item.value == b"0":
+        misbehave(item, how)
+    else:
+        add(item, -1)
+
+
 @pytest.fixture
 async def served(tmp_path):
-    async with open_kv(config(tmp_path), ranges=RANGES, functions=[add]) as served:
+    async with open_kv(config(tmp_path), ranges=RANGES, functions=[add, take_one]) as served:
         await until(lambda: served.db.node.not_ready() is None)
         yield served
 
@@ -384,6 +392,8 @@ WITHDRAWALS = {
     "call": (connected, lambda db, a, _z, **once: db.call(add, a, -1, **once)),
     "batch": (connected, lambda db, a, z, **once: db.batch([(add, z, -1), (add, a, -1)], **once)),
     "transaction": (connected, withdraw_in_a_transaction),
+    "failed function": (connected, lambda db, a, _z, **once: db.call(take_one, a, "text", **once)),
+    "too large": (connected, lambda db, a, _z, **once: db.call(take_one, a, "large", **once)),
     "first condition": (store, lambda db, a, _z, **once: db.batch([(a, b"4")], expect={a: b"5"}, **once)),
     "condition": (
         partial(store, has_written=True),
@@ -398,7 +408,7 @@ async def test_a_copy_of_a_refused_write_is_refused_and_its_key_stays_free(serve
     (client, withdraw), proxy = WITHDRAWALS[kind], Proxy(served, "never")
     once, a = {"idempotency_key": "payment"} if has_key else {}, proxy.keys[0]
     async with proxy.running() as address, client([address]) as db:
-        with pytest.raises((Abort, ConditionFailed)):
+        with pytest.raises((Abort, ConditionFailed, FunctionFailed, TransactionTooLarge)):
             await withdraw(db, *proxy.keys, **once)
         await served.db.put_many(dict.fromkeys(proxy.keys, b"5"))
         for request in [*proxy.delivered]:

@@ -24,8 +24,10 @@ from multiraft import (
 from multiraft.cluster import tailing
 from multiraft.cluster.control import provisioning
 from multiraft.cluster.machine.machines import pack
+from multiraft.cluster.machine.standing import leads
 from multiraft.cluster.routing.routes import CALL
 from multiraft.groups.group import Group
+from multiraft.host.host import Host
 from multiraft.membership.merges import Merges
 from multiraft.storage.memory import MemoryFiles
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start, take
@@ -64,15 +66,26 @@ async def test_ranges_are_created_once_and_dropped_everywhere(fleet):
     assert await d.node.propose(b"k", b"k:4") == 1
 
 
+@pytest.mark.parametrize("joins", [False, True])
 @simulated
-async def test_a_returning_host_discards_before_it_makes_the_new_range(fleet):
-    a, _, c = await start(fleet, 3, snapshot_keep_entries=0)
+async def test_a_returning_host_discards_before_it_makes_the_new_range(fleet, monkeypatch, joins):
+    async def slowly(*arguments):
+        await trio.sleep(2)
+        await drop_replica(*arguments)
+
+    a, b, c = await start(fleet, 3, snapshot_keep_entries=0)
+    drop_replica = Host.drop_replica
     old = await a.node.create_range(b"k", b"m")
     await c.node.propose(b"k", b"k:old")
     c.stop(power_lost=True)
     await a.node.drop_range(b"k")
     new = await a.node.create_range(b"k", b"m")
     await trio.sleep(3)
+    if joins:  # it is no longer an initial member
+        await a.node.move(new, [a.address, b.address])
+        await until(lambda: len(a.node.router.table.groups[new].members) == 2)
+        await a.node.move(new, [a.address, b.address, c.address])
+    monkeypatch.setattr(Host, "drop_replica", slowly)
     await revive(c)
     assert await c.node.query(b"k", b"k") == []
     await until(lambda: new in c.node.host.groups)
@@ -97,6 +110,44 @@ async def test_replicas_with_an_old_table_do_not_serve_a_dropped_range(fleet, mo
             with pytest.raises(NoLeader):
                 await host.node.query(b"k", b"k")
     await until(lambda: all(("discard", group) in host.calls for host in hosts))  # without the caller
+
+
+REQUESTS = {
+    "propose": lambda node: node.propose(b"k", b"k:1"),
+    "propose_many": lambda node: node.propose_many([(b"k", b"k:1"), (b"k", b"k:2")]),
+    "keyed": lambda node: node.propose(b"k", b"k:1", idempotency_key="new"),
+    "repeat": lambda node: node.propose(b"k", b"k:0", idempotency_key="old"),
+    "query": lambda node: node.query(b"k", b"k"),
+    "scan": lambda node: anext(node.scan(b"k", b"m", b"k")),
+    "entries": lambda node: anext(node.entries(b"k")),
+}
+
+
+@simulated
+async def test_a_replica_that_has_missed_the_drop_answers_no_request(fleet, monkeypatch):
+    """It hears of the seal only through the request, and the table still has the range."""
+
+    async def unreachable(*_):
+        raise NoLeader
+
+    async def ask(name):
+        with suppress(MultiraftError):
+            answers[name] = await REQUESTS[name](behind.node)
+
+    hosts, answers = await start(fleet, 3), {}
+    group = await hosts[0].node.create_range(b"k", b"m")
+    await hosts[0].node.propose(b"k", b"k:0", idempotency_key="old")
+    await trio.sleep(1)
+    leader, *_, behind = sorted(hosts, key=lambda each: not leads(each.node.host.group(group)))
+    monkeypatch.setattr(provisioning, "propose", unreachable)
+    fleet.network.block([(leader, behind)])
+    await leader.node.host.group(group).seal()
+    assert not behind.node.host.group(group).membership.sealed
+    fleet.world.after(0.1, fleet.network.heal)
+    async with trio.open_nursery() as nursery:
+        for name in REQUESTS:
+            nursery.start_soon(ask, name)
+    assert answers == {}
 
 
 @simulated

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import attrs
 import pytest
 
-from multiraft.errors import MembershipRejected
+from multiraft.errors import GroupMerged, MembershipRejected
 from multiraft.events import MergeAborted
 from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Step, Verb
@@ -15,10 +15,11 @@ from multiraft.groups.unions import LEFT_IS_BEHIND, MANY_MERGES, Freeze, Gone, T
 from multiraft.interfaces import StateMachine
 from multiraft.membership import merges
 from multiraft.membership.merges import Merges
+from multiraft.messages import MessageType
 from tests.host.machines import Journal
 from tests.host.test_forced_merges import LEFT, RIGHT, TERM, Taking, frozen_pair, go_on, hear
 from tests.host.test_recovery import data_of
-from tests.scheduler.bench_host import BenchHost
+from tests.scheduler.bench_host import Answer, BenchHost
 from tests.sim.merge_mutants import frozen_groups_are_captured
 from tests.sim.mutants import replaced
 
@@ -184,6 +185,44 @@ def test_a_union_waits_until_a_learner_has_the_freeze() -> None:
     assert left.raft.last_index == last + 1
     host.acknowledge(left, 2)
     assert [union.group for union in left.membership.unions] == [RIGHT]
+
+
+@pytest.mark.parametrize("united", [False, True])
+@pytest.mark.parametrize("stage", ["queued", "asked", "confirmed"])
+def test_no_read_passes_a_freeze_however_far_it_has_got(stage: str, united: bool) -> None:
+    """On a follower that lags: other hosts may have merged, and acknowledged writes in the left group."""
+    host, read = BenchHost(machines=lambda _: Taking()), Answer()
+    left, right = host.create(LEFT, hosts=3), host.create(RIGHT, hosts=3)
+    index = hear(host, right, Freeze(LEFT, left.generation, 0, (1, 2, 3)), committed=False)
+
+    def ask() -> None:
+        right.reads.queued.append(read)
+        host.scheduler.mark_dirty(right)
+        host.settle()
+
+    def confirm() -> None:
+        for asked in host.wires.messages(MessageType.READ_INDEX):
+            fields = {"runs": asked.runs, "context": asked.context}
+            host.hear(right, 2, MessageType.READ_INDEX_RESP, term=TERM, index=index, **fields)
+        host.settle()
+
+    if stage != "queued":
+        ask()
+    if stage == "confirmed":
+        confirm()
+    host.hear(right, 2, MessageType.HEARTBEAT, term=TERM, commit=index)
+    host.settle()
+    if stage == "queued":
+        ask()
+    confirm()
+    assert (right.status().frozen, read.told) == (LEFT, False)
+    if united:
+        hear(host, left, Unite(RIGHT, right.generation, index, TERM, None))
+        assert isinstance(read.error, GroupMerged)
+    else:
+        index = hear(host, right, Thaw())
+        confirm()
+        assert (read.told, read.error) == (True, None)
 
 
 def test_a_frozen_group_is_not_captured() -> None:

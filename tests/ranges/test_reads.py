@@ -45,6 +45,13 @@ async def found(how, db):
             return (await db.watch(KEY)).version > 0
         case "scan":
             return KEY in [key async for key, _ in db.scan(b"l", KEY + b"\0")]
+        case "reverse scan":
+            return KEY in [key async for key, _ in db.scan(b"l", b"n", reverse=True)]
+        case "tx.scan in reverse":
+            return bool(await db.transact(lambda tx: tx.scan(KEY, b"n", reverse=True)))
+        case "snapshot" | "snapshot of two ranges":
+            async with db.snapshot(KEY if how == "snapshot" else b"a", b"n") as view:
+                return await view.get(KEY) is not None
         case "scan with others":
             await db.put(b"z", b"")
             return KEY in dict((await db.scan_page(KEY, None)).items)
@@ -71,7 +78,8 @@ async def found(how, db):
 
 
 BY_CLOCK = ["get", "query", "batch", "two ranges", "watch", "scan", "list_keys", "tx.query", "tx.scan"]
-READS = [*BY_CLOCK, "check", "count", "changes"]
+BY_CLOCK += ["reverse scan", "tx.scan in reverse"]
+READS = [*BY_CLOCK, "check", "count", "changes", "snapshot", "snapshot of two ranges"]
 
 
 async def start(fleet, count):

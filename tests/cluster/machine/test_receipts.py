@@ -31,6 +31,38 @@ def test_results_depend_neither_on_batches_nor_on_snapshots_although_clocks_step
     assert 60 < len(machine.machine.items[b"k"]) < 250
 
 
+class StoringLists(Lists):
+    """Stores its receipts itself, as a durable machine does."""
+
+    def __init__(self):
+        super().__init__()
+        self.receipts = {}
+
+    def apply(self, entries):
+        results = super().apply(entries)
+        for entry, result in zip(entries, results, strict=True):
+            if receipt := entry.receipt(result):
+                kept = {k: v for k, v in self.receipts.items() if v.expires_ms > receipt.time_ms}
+                self.receipts = kept | {receipt.id: receipt}
+        return results
+
+    def find_receipt(self, receipt_id):
+        return self.receipts[receipt_id].data if receipt_id in self.receipts else None
+
+
+@pytest.mark.parametrize("kind", [Lists, StoringLists])
+def test_a_repeat_is_recognized_wherever_the_batches_end(kind):
+    source = random.Random(1)
+    entries = [keyed(at, b"%d" % source.randrange(6), at // 4) for at in range(300)]
+    entries[::7] = [Entry(each.index, 1, pack(b"k", b"k:plain")) for each in entries[::7]]
+    single = Guarded(Lists())
+    expected = [result for entry in entries for result in single.apply([entry])]
+    for size in (1, 2, 3, 10, 300):
+        machine = Guarded(kind())
+        results = [each for at in range(0, 300, size) for each in machine.apply(entries[at : at + size])]
+        assert (results, machine.machine.items) == (expected, single.machine.items), size
+
+
 def test_a_result_that_cannot_be_encoded_fails_the_call_and_not_the_group():
     machine = Guarded(Lists())
     machine.machine.apply = lambda _: [object()]

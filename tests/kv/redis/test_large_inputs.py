@@ -1,5 +1,7 @@
 """Commands with a small reply work on more input than one read can return. The limits are scaled down."""
 
+from contextlib import nullcontext
+
 import attrs
 import pytest
 import redis
@@ -53,11 +55,16 @@ async def test_a_multi_may_read_more_than_it_replies(tmp_path, monkeypatch, writ
         monkeypatch.setattr(module, "RESULT_BYTES_MAX", LIMIT)
     monkeypatch.setattr(multi, "REPLY_BYTES_MAX", LIMIT)
 
-    def run(client, *words):
-        pipeline = client.pipeline()
+    def run(client, *words, pipeline=None):
+        pipeline = pipeline or client.pipeline()
         for key in KEYS:
             pipeline.execute_command(words[0], key, *words[1:])
         return pipeline.incr("count").execute()[:-1] if writes else pipeline.execute()
+
+    async def after_a_write(*arguments, run_transaction=multi._run_transaction):
+        """Another client writes between the batch that was too large and its second run."""
+        await served.db.put(b"written", b"")
+        return await run_transaction(*arguments)
 
     def check(client):
         for key in KEYS:
@@ -68,6 +75,14 @@ async def test_a_multi_may_read_more_than_it_replies(tmp_path, monkeypatch, writ
         with pytest.raises(redis.ResponseError):
             run(client, "HGET", "photo")
         assert client.get("count") == (b"3" if writes else None)
+        monkeypatch.setattr(multi, "_run_transaction", after_a_write)
+        for key in ("written", "left alone"):
+            with client.pipeline() as pipeline:
+                pipeline.watch(key)
+                pipeline.multi()
+                with pytest.raises(redis.WatchError) if key == "written" else nullcontext():
+                    run(client, "HEXISTS", "photo", pipeline=pipeline)
+        assert client.get("count") == (b"4" if writes else None)
 
     port = RedisPort(address="127.0.0.1:0")
     host = attrs.evolve(config(tmp_path), max_proposal_bytes=20_000)  # so that results do not fit the log
