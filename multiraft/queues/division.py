@@ -86,8 +86,12 @@ class Merger(Turn):
 
     def carry_out(self, batch: Callable[[], AbstractContextManager[object]]) -> None:
         """A blocking machine gets its new keys only here, behind the queries that were waiting."""
-        if (keys := self.group.membership.key_range) is not None:
-            self.group.machine.key_range = keys
+        if self.group.machine.blocking and (keys := self.group.membership.key_range) is not None:
+            try:
+                self.group.machine.key_range = keys
+            except Exception as error:  # a property that stores them
+                self.error = error
+                return
         super().carry_out(batch)
 
     def _act(self) -> None:

@@ -8,7 +8,7 @@ import attrs
 import pytest
 import trio
 
-from multiraft import HostConfig, KeyRange, Member, StateMachine, open_host
+from multiraft import HostConfig, KeyRange, Member, StateMachine, StateMachineFailed, open_host
 from tests.sim.cluster import Cluster
 from tests.sim.plan import draw_plan
 
@@ -153,6 +153,27 @@ async def test_a_query_that_is_ahead_of_a_merge_sees_the_keys_before_it(tmp_path
         nursery.start_soon(left.merge, 2)
         await until(lambda: host.taken_into(2))
         gate.set()
+
+
+@pytest.mark.parametrize("threads", [1, 3])
+async def test_a_merge_fails_if_the_machine_cannot_store_its_new_keys(tmp_path, threads):
+    class Storing(Watched):
+        def __setattr__(self, name, value):
+            if name == "key_range" and value == KeyRange():
+                raise OSError("no space")
+            super().__setattr__(name, value)
+
+        def check_merge(self, right):
+            pass
+
+        def merge(self, *_):
+            pass
+
+    ranges = {1: KeyRange(end=b"m"), 2: KeyRange(b"m")}
+    async with open_host(config(tmp_path, threads), lambda _: Storing()) as host:
+        await host.create_groups(dict.fromkeys(ranges, (Member(1, host.address),)), key_ranges=ranges)
+        with pytest.raises(StateMachineFailed, match="no space"):
+            await host.group(1).merge(2)
 
 
 async def test_machines_of_a_shared_store_stay_on_one_thread(tmp_path):
