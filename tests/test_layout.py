@@ -10,6 +10,7 @@ from __future__ import annotations
 import ast
 import importlib
 import importlib.metadata
+import pickle
 import re
 import subprocess
 import sys
@@ -115,3 +116,20 @@ def test_imported_libraries_are_declared_and_declared_ones_are_imported():
     providers = {module: names(installed.get(module, [module])) for module in modules}
     assert [module for module in modules if not providers[module] & declared] == []
     assert required.difference(*providers.values()) == set()
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "cluster.config.ClusterConfig",
+        "cluster.partition.Ranges",
+        "cluster.site.Site",
+        "ranges.remote.client.connect",
+        "ranges.remote.server.serve_clients",
+        "ranges.requests.scans.Page",
+    ],
+)
+def test_pickles_of_earlier_releases_find_what_has_moved(path):
+    module, _, name = f"multiraft.{path}".rpartition(".")
+    public = getattr(importlib.import_module(f"multiraft.{path.split('.')[0]}"), name)
+    assert pickle.loads(f"c{module}\n{name}\n.".encode()) is public

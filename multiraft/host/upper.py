@@ -73,3 +73,6 @@ class UpperField(Generic[T]):
 
     def __set__(self, host: Any, value: T) -> None:
         setattr(host.upper, self._name, value)
+
+    def __delete__(self, host: Any) -> None:
+        delattr(host.upper, self._name)  # `mock.patch.object` does this before it restores the value
