@@ -110,8 +110,13 @@ class Operators:
     async def _call(self, host, _):
         self._count += 1
         body = b"%d" % self._count
+        request = (self._random.choice(self._cluster.hosts).address, "echo", body)
+        if self._count % 10 == 0:
+            await self._stop_answering(host)
+            return
         try:
-            reply = await host.node.call(self._random.choice(self._cluster.hosts).address, "echo", body)
+            started = host.node.start_call(*request) if self._count % 2 else None
+            reply = await (started or host.node.call(*request))
         except OutcomeUnknown:
             return
         except HostUnreachable:
@@ -119,3 +124,11 @@ class Operators:
             reply = None
         if reply != (body if body in self._handled else None):
             raise Violation(f"call {body} ended with {reply}")
+
+    async def _stop_answering(self, host):
+        """The first half of a shutdown. Calls from other hosts show if it refuses what it has handled."""
+        scheduler = host.scheduler
+        try:
+            await host.node.stop_answering()
+        finally:
+            self._world.after(0.0, lambda: host.scheduler is scheduler and host.serves and host.close(0.0))
