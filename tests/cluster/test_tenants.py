@@ -388,9 +388,11 @@ async def test_compaction_is_an_error_with_a_place_to_resume(fleet):
 async def test_splits_and_merges_end_the_stream(fleet):
     a, *_, d = await start(fleet, 4)
     left = await a.node.create_range(b"a", b"z")
+    await a.node.host.group(left).propose(pack(b"0", b"0:misrouted"))
     await a.node.propose(b"p", b"p:before")
     right = await a.node.split(b"m")
     await a.node.host.group(left).propose(pack(b"p", b"p:misrouted"))
+    await a.node.host.group(left).propose(pack(b"0", b"0:misrouted"))
     await a.node.propose_many([(b"b", b"b:after"), *[(b"p", b"p:after")] * 15])
     entries = d.node.entries(b"b")
     assert (await anext(entries)).data == b"p:before"

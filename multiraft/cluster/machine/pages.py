@@ -18,17 +18,17 @@ from multiraft.types import Entry, Index, KeyRange
 
 def _keys_after(group: Group, tail: Tail, index: Index) -> KeyRange:
     """Bounds the keys that the group owned after this index. Splits and merges only move the end."""
-    end = None
+    keys, end = key_range(group) or KeyRange(), None
     for at, mark in tail.marks.items():
         if isinstance(mark, Split):
             if at > index:
-                return KeyRange(end=end)
+                return KeyRange(keys.start, end)
             end = mark.at
         elif isinstance(mark, Unite) and mark.keys is not None:
             if at > index:
-                return KeyRange(end=mark.keys.start)
+                return KeyRange(keys.start, mark.keys.start)
             end = mark.keys.end
-    return key_range(group) or KeyRange()
+    return keys
 
 
 def _owned(entries: list[Entry], keys: KeyRange) -> Iterator[tuple[Entry, bytes, Token | None]]:
