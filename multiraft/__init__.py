@@ -12,10 +12,8 @@ import sys as _sys
 from typing import TYPE_CHECKING, Any
 
 from multiraft import compiled as _compiled
-from multiraft import moved as _moved
 
 _compiled.install()
-_sys.meta_path.append(_moved.MovedModules())
 
 _UNSUPPORTED = (
     ""

@@ -26,3 +26,6 @@ class MovedModules:
 
     def exec_module(self, module: ModuleType) -> None:
         sys.modules[module.__name__] = import_module(MOVED[module.__name__])
+
+
+sys.meta_path.append(MovedModules())
