@@ -96,7 +96,10 @@ class Hosts:
                 assert client.incr(key) == client.eval(SCRIPT, 1, key + "hash") == self.counts[key]
                 assert client.hgetall(key + "hash") == {b"n": b"%d" % self.counts[key]}
                 assert client.pipeline().set(key + "1", 1).getdel(key + "1").execute() == [True, b"1"]
-                client.set(key + "brief", 1, px=1)
+            # One time for all: 0.2 forgets to delete a key with a later one that is written during a sweep.
+            expiry_ms = int(time.time() * 1000) + 500
+            for key in PREFIXES:
+                client.set(key + "brief", 1, pxat=expiry_ms)
             eventually(lambda: not client.exists(*(each + "brief" for each in PREFIXES)))
             assert client.mget(each + "set" for each in PREFIXES) == [b"%d" % n] * len(PREFIXES)
             assert len({*client.scan_iter()}) == 3 * len(PREFIXES) + len(COUNTERS)
