@@ -23,7 +23,7 @@ PYTHON ?= $(shell \
   && echo python3 || echo /usr/bin/python3)
 ARGS ?=
 JOBS ?= 3
-TIMING_JOBS ?= $(or $(filter 0 1,$(JOBS)),4)
+TIMING_JOBS ?= $(or $(filter 0 1,$(JOBS)),3)
 BIN := .venv/bin
 STAMP := .venv/.installed
 BENCH_STAMP := .venv/.installed-bench
