@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 async def test_a_host_that_is_cut_off_says_so_at_once(tmp_path: Path) -> None:
     """Each request would else wait for `leader_wait_s`, in place of going to another host. A request that
     comes when others are heard again waits for the leader that they elect."""
-    configs = three_hosts(tmp_path, leader_wait_s=8.0)
+    configs = three_hosts(tmp_path, leader_wait_s=2.0)
     members = [Member(number, config.listen) for number, config in enumerate(configs, 1)]
     async with open_one(configs[0], members=members) as (served, client):
         async with AsyncExitStack() as others:
@@ -27,10 +27,10 @@ async def test_a_host_that_is_cut_off_says_so_at_once(tmp_path: Path) -> None:
             assert (await client.put("/kv/a", content=b"1")).status_code == 204
             await catch_up(served.host)
         groups = served.host.groups.values()
-        with trio.fail_after(60):
+        with trio.fail_after(20):
             while not all(group.cut_off for group in groups):  # noqa: ASYNC110 - several groups have no one event
                 await trio.sleep(0.01)
-        with trio.fail_after(6):  # less than one `leader_wait_s`
+        with trio.fail_after(1.5):
             refused = [await client.get("/kv/a"), await client.put("/kv/a", content=b"2")]
             assert [(each.status_code, each.json()["error"]) for each in refused] == [(503, "no_leader")] * 2
             assert (await client.get("/kv/a?consistency=stale")).content == b"1"
