@@ -269,6 +269,11 @@ class RecoveryCalls(GroupCalls):
             StorageFailed, HostClosed: The host has stopped.
         """
         await self._settled([group_id])
+        # It reopens from its durable state, and could not repeat a merge whose other group has ended.
+        with trio.move_on_after(self.config.leader_wait_s):
+            while self._registry.is_taking_in(group_id):
+                self._scheduler.check_call()
+                await trio.sleep(self.config.tick_interval_s)
         self._scheduler.check_call()
         group = self.group(group_id)
         if group.log.damage:

@@ -196,6 +196,10 @@ class Registry:
         """Whether a group of that id is being made or removed."""
         return group_id in self._changing
 
+    def is_taking_in(self, group_id: GroupId) -> bool:
+        """See `Unions.is_taking_in`."""
+        return self._unions.is_taking_in(group_id)
+
     def release(self, group_id: GroupId) -> None:
         """The group is here now, or not any more."""
         self._changing.pop(group_id, None)

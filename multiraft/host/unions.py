@@ -69,6 +69,10 @@ class Unions(Endings):
     def under_way(self, group_id: GroupId) -> bool:
         return group_id in self._ending
 
+    def is_taking_in(self, group_id: GroupId) -> bool:
+        """Whether a group that ended in this one is still here, as this one's state is not durable yet."""
+        return any(each.into == group_id for each in self._ending.values())
+
     def tick(self) -> None:
         for each in [*self._ending.values()]:
             each.look()

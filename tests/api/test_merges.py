@@ -198,3 +198,13 @@ async def test_a_group_that_was_taken_in_and_discarded_is_not_restored_at_a_star
     ) as host:
         assert await host.group(7).query(None) == {"zoe": 1}
     assert not machines[8].balances
+
+
+async def test_a_group_is_forced_before_its_merged_state_is_durable(tmp_path: Path) -> None:
+    config = host_config(tmp_path, "a", listen=f"127.0.0.1:{free_ports(1)[0]}")
+    async with open_host(config, lambda _: Accounts()) as host:
+        left, right = await host.create_group(7), await host.create_group(8)
+        await right.propose(change(zoe=1))
+        await left.merge(right.id)
+        forced = await host.force_new_group(7)
+        assert await forced.propose(change(zoe=1)) == {"zoe": 2}
