@@ -36,12 +36,14 @@ class Tail:
     Attributes:
         waiting: Woken when the group applies entries or stops.
         marks: The splits and steps of merges in the log, by index. Current after `refresh`.
+        ends: Where the keys ended before each split that this process applied. The entry does not say.
     """
 
     def __init__(self, group: Group) -> None:
         self._group = group
         self.waiting = trio.lowlevel.ParkingLot()
         self.marks: dict[Index, Mark] = {}
+        self.ends: dict[Index, bytes] = {}
         self._scanned = 0
 
     @staticmethod
@@ -49,6 +51,11 @@ class Tail:
         if group.tail is None:
             group.tail = Tail(group)
         return group.tail
+
+    def reshaped(self, index: Index, end: bytes) -> None:
+        """The group's keys reached to `end` until the entry at `index`."""
+        first = self._group.raft.log.first_index
+        self.ends = {at: each for at, each in self.ends.items() if at >= first} | {index: end}
 
     async def wait(self, after: Index) -> None:
         """Return when an entry after this index is applied."""

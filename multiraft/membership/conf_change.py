@@ -12,6 +12,7 @@ from multiraft.groups.forced import Forced
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.members import Change, Membership
+from multiraft.groups.tail import Tail
 from multiraft.groups.unions import Unite
 from multiraft.liveness.steps import Steps
 from multiraft.membership.removal import Removals
@@ -109,7 +110,9 @@ class ConfChanges:
     ) -> None:
         """The group has these members now. `complete`: no joint configuration is in force."""
         leader, version = group.leader, group.membership.version
-        group.membership = membership
+        keys, group.membership = group.membership.key_range, membership
+        if keys is not None and keys.end is not None and keys != membership.key_range:
+            Tail.of(group).reshaped(membership.version, keys.end)
         if tell_machine and membership.key_range is not None:
             group.machine.key_range = (
                 membership.key_range

@@ -412,6 +412,26 @@ async def test_splits_and_merges_end_the_stream(fleet):
         await anext(raw)
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+@simulated
+async def test_a_late_proposal_stays_out_between_a_compacted_split_and_the_next(fleet, restarts):
+    (a,) = await start(fleet, 1, snapshot_keep_entries=2)
+    group = a.node.host.group(left := await a.node.create_range(b"a", b"z"))
+    await a.node.split(b"m")
+    await trio.sleep(2)
+    after = group.applied
+    await group.propose(pack(b"p", b"p:misrouted"))
+    await a.node.propose(b"g", b"g:1")
+    await group.snapshot()
+    await trio.sleep(1)
+    await reshape(a.node.split, b"f")
+    if restarts:
+        a.stop(power_lost=False)
+        await revive(a)
+    assert a.node.host.group(left).raft.first_index == after + 1
+    assert (await anext(a.node.entries(b"a", after))).data == b"g:1"
+
+
 @simulated
 async def test_proposals_that_an_aborted_merge_put_back_appear_once(fleet, monkeypatch):
     monkeypatch.setattr(Merges, "_hold", lambda *_: None)  # so proposals follow the freeze

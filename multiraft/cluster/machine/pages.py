@@ -22,7 +22,7 @@ def _keys_after(group: Group, tail: Tail, index: Index) -> KeyRange:
     for at, mark in tail.marks.items():
         if isinstance(mark, Split):
             if at > index:
-                return KeyRange(keys.start, end)
+                return KeyRange(keys.start, tail.ends.get(at, end))
             end = mark.at
         elif isinstance(mark, Unite) and mark.keys is not None:
             if at > index:
