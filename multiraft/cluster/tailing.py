@@ -16,6 +16,7 @@ from multiraft.cluster.machine.pages import read_page
 from multiraft.cluster.machine.standing import key_range, present
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import is_stranded
+from multiraft.cluster.routing.wire import NOT_HERE
 from multiraft.errors import EntriesCompacted, HostClosed, MembershipRejected, NoLeader, RangeChanged
 from multiraft.groups.group import Group
 from multiraft.groups.tail import EntryReader, Tail
@@ -114,8 +115,10 @@ class Tailing:
                 return NOT_MINE
             await tail.refresh()
             _check_position(group, tail, request)
-            if request.wait and request.group is not None and not group.membership.sealed:
-                await self._wait(tail, request)
+            may_wait = request.wait and request.group is not None and not group.membership.sealed
+            if may_wait and not await self._wait(group, tail, request):
+                # A new poll finds the range: this one may have used up the router's time for that.
+                return PAGE, group.id, request.after, []
             rows, reached = await read_page(group, tail, request.after)
         except EntriesCompacted as error:
             reachable = [each.address for each in present(group) if not self._host.is_silent(each.address)]
@@ -124,16 +127,20 @@ class Tailing:
             return CHANGED, group.id, error.index, str(error)
         return NOT_MINE if group.membership.sealed else (PAGE, group.id, reached, rows)
 
-    async def _wait(self, tail: Tail, request: _Request) -> None:
+    async def _wait(self, group: Group, tail: Tail, request: _Request) -> bool:
+        """Returns False if the replica has stopped serving meanwhile."""
         with trio.move_on_after(POLL_S) as scope:
             if request.origin != self._host.address:
                 if self._closed or len(self._waiting) >= POLLS_MAX:
-                    return
+                    return True
                 self._waiting[scope] = None
             try:
                 await tail.wait(request.after)
+            except NOT_HERE:
+                return False
             finally:
                 self._waiting.pop(scope, None)
+        return not group.membership.sealed
 
 
 def _check_position(group: Group, tail: Tail, request: _Request) -> None:

@@ -32,7 +32,7 @@ from multiraft.membership.merges import Merges
 from multiraft.storage.memory import MemoryFiles
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start, take
 from tests.ranges.hosts import reshape, until
-from tests.ranges.simulated_cluster import intercept, simulated
+from tests.ranges.simulated_cluster import intercept, outcome_of, simulated
 
 # --- create and drop ---------------------------------------------------------------------------------------
 
@@ -367,6 +367,28 @@ async def test_waiting_readers_let_the_group_quiesce(fleet, monkeypatch, polls, 
         await trio.sleep(within_s)
         assert seen == [b"k"] * 4
         await a.node.drop_range(b"k")
+
+
+@pytest.mark.parametrize("change", ["move", "drop"])
+@simulated
+async def test_a_poll_that_was_held_longer_than_leader_wait_s_follows_its_range(fleet, monkeypatch, change):
+    async def read():
+        seen.append(await outcome_of(anext(c.node.entries(b"k"))))
+
+    monkeypatch.setattr(tailing, "POLL_S", 60)
+    a, b, c = await start(fleet, 3)
+    await a.node.configure(copies=1)
+    group, seen = await a.node.create_range(b"k", b"m"), []
+    await fleet.place(group, a)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(read)
+        await trio.sleep(10)
+        if change == "drop":
+            await b.node.drop_range(b"k")
+        else:
+            await fleet.place(group, b)
+            await b.node.propose(b"k", b"k:1")
+    assert type(seen[0]) is (NoSuchRange if change == "drop" else tailing.RangeEntry)
 
 
 @simulated

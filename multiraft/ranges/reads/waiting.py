@@ -9,11 +9,13 @@ from typing import Final
 import attrs
 import trio
 
-from multiraft.errors import MultiraftError, fresh
+from multiraft.cluster.routing.wire import NOT_HERE
+from multiraft.errors import MultiraftError, SnapshotUnavailable, fresh
 from multiraft.groups.group import Group
 from multiraft.host.unexpected import failure
 from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.reads.long_polls import LongPolls
+from multiraft.ranges.requests.replica import NotHere
 from multiraft.ranges.requests.request import Seen
 from multiraft.ranges.requests.sender import Sender
 
@@ -84,4 +86,7 @@ class Waiting:
             written = trio.Event()
             with machine().keys.state.written.listening(key, written.set):
                 await self._long_polls.hold(group, written, seconds, is_remote)
-        return [machine().keys.version(key) != version]
+        try:
+            return [machine().keys.version(key) != version]
+        except (NotHere, SnapshotUnavailable, *NOT_HERE):
+            return [False]  # a new poll finds the key: this one may have used up the router's time for that
