@@ -9,6 +9,7 @@ import pytest
 from multiraft.cluster.model.table import Table
 from multiraft.ranges.feeds import cursors
 from multiraft.ranges.feeds.pages import PageReader, find_problem
+from multiraft.ranges.machine.execution import validate
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model import commands as c
 from multiraft.ranges.model.functions import by_name
@@ -21,9 +22,11 @@ from multiraft.ranges.model.outcomes import (
     FORGOTTEN,
     REPLAYED,
     TOO_LARGE,
+    Rejected,
 )
 from multiraft.ranges.model.tokens import make_token
 from multiraft.ranges.model.values import Refused, dumps, loads
+from multiraft.ranges.reads.scans import page_of
 from multiraft.ranges.state.shared import open_directory
 from multiraft.types import Entry, KeyRange
 from tests.ranges.hosts import FUNCTIONS
@@ -182,3 +185,49 @@ def test_retained_spans_are_limited_and_a_settled_request_changes_none(machines)
     assert machine.keys.history is None
     assert apply(machine, *map(retain, range(257)))[0][0] == TOO_LARGE
     assert apply(machine, retain(255)) == [b"255!"]
+
+
+@pytest.mark.parametrize("how", ["deleted", "expired", "swept"])
+def test_a_key_that_came_and_went_fails_each_validation_without_locks(machines, how):
+    machine = machines(1)
+    apply(machine, write(b"1", (".put", b"z", b"")))
+    mark = machine.keys.mark
+    checks = [(b"b", -1 - mark), (b"b", 0, mark), (b"a", b"c", mark, 0)]
+    validate(machine.keys, checks, lock_free=True)
+    apply(machine, write(b"2", ("lease", b"b", b"", 10)))
+    went = {
+        "deleted": write(b"3", (".put", b"b", None)),
+        "expired": write(b"3", ("add", b"z", 1), now=2000),
+        "swept": entry(c.SWEEP, 2000, [b"b"]),
+    }
+    apply(machine, went[how])
+    assert machine.keys.version(b"b") == 0
+    for check in checks:
+        with pytest.raises(Rejected):
+            validate(machine.keys, [check], lock_free=True)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("tag", [None, 0, 7])
+def test_no_scan_omits_a_key_that_has_expired_only_by_the_readers_clock(machines, reverse, tag):
+    """A reader with a slower clock would find it again."""
+    machine = machines(1)
+    apply(machine, write(b"1", ("lease", b"b", b"", 10)))
+    with pytest.raises(Rejected):
+        page_of(machine.keys.pinned(), b"a", None, 9, 999, tag, 2000, reverse)
+    apply(machine, entry(c.SWEEP, 2000, [b"b"]))
+    assert page_of(machine.keys.pinned(), b"a", None, 9, 999, tag, 0, reverse).items == []
+
+
+def test_no_split_or_merge_revives_an_expired_key(machines):
+    left, right = machines(1), machines(2)
+    apply(left, write(b"1", ("lease", b"b", b"", 10), ("lease", b"x", b"", 10), ("lease", b"y", b"", 5000)))
+    apply(left, write(b"2", ("add", b"a", 1), now=2000))
+    left.key_range, right.key_range = KeyRange(b"", b"m"), KeyRange(b"m")
+    left.split(Entry(left.seen + 1, 1, b"m"), right)
+    assert [left.keys.version(b"b"), right.keys.version(b"x")] == [0, 0]
+    assert right.keys.version(b"y")
+    apply(right, cbor2.dumps([c.FORMAT, c.SWEEP, b"x", 9000, [b"x"]]))
+    left.key_range = KeyRange()
+    left.merge(Entry(left.seen + 1, 1, b""), right)
+    assert left.keys.version(b"y") == 0
