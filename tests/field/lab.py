@@ -104,13 +104,43 @@ class Host(ServeHost):
         until(once, seconds, lambda: f"{self.name} is not ready: {self.ask('GET', '/ready')}")
 
     def lead(self, groups: int) -> None:
-        """Have it lead the first `groups` groups, and so hear all their members."""
+        """Have it lead the first `groups` groups, and wait until every member has acknowledged an entry.
+
+        By then all their hosts have the groups and have recorded this start, and it has recorded them.
+        """
         for group in range(1, groups + 1):
-            members = self.look(f"groups/{group}/members")["members"]
-            mine = next(each["id"] for each in members if each["address"] == self.listen)
-            done, said = self.call(f"groups/{group}/transfer", to=mine)
-            if not done:
-                raise Wrong(f"{self.name} does not get to lead: {said}")
+            self._lead(group)
+
+    def _lead(self, group: int) -> None:
+        last: list[object] = []
+
+        def once() -> bool:
+            # A transfer times out if an election comes between, or if this host still lags.
+            done, said = self.call(f"groups/{group}/transfer", to=self.look(f"groups/{group}")["member_id"])
+            found = self.look(f"groups/{group}")
+            last[:] = said, found
+            leads = done and found["role"] == "leader"
+            return leads and all(each["match"] for each in found["progress"].values())
+
+        until(once, PATIENCE_S, lambda: f"{self.name} does not lead all members of group {group}: {last}")
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Within this block none of its threads runs, so its files do not change."""
+
+        def has_stopped() -> bool:
+            threads = Path(f"/proc/{self.child.pid}/task").glob("*/status")
+            try:
+                return all("State:\tT" in each.read_text() for each in threads)
+            except (FileNotFoundError, ProcessLookupError):  # a thread has just ended
+                return False
+
+        self.pause()
+        try:
+            until(has_stopped, PATIENCE_S, f"SIGSTOP does not stop {self.name}")
+            yield
+        finally:
+            self.go_on()
 
     def look(self, path: str, seconds: float = PATIENCE_S) -> Any:
         """What the admin API says at `/admin/<path>`, as soon as it answers."""
@@ -129,6 +159,27 @@ class Host(ServeHost):
         headers = {"Content-Type": "application/json"}
         status, said = self.ask("POST", f"/admin/{path}", body, headers, timeout + 5)
         return 200 <= status < 300, said.decode(errors="replace")[:500]
+
+
+def all_vote(hosts: Sequence[Host], group: int) -> bool:
+    """Whether each host lists the replicas of these hosts as the group's voters, and no other member."""
+    answers = [host.ask("GET", f"/admin/groups/{group}", timeout=5) for host in hosts]
+    if any(status != 200 for status, _ in answers):
+        return False
+    found = [json.loads(body) for _, body in answers]
+    # By id: the member of a lost data directory has the same address as the one that replaces it.
+    voters = {each["member_id"]: "voter" for each in found}
+    return all({member["id"]: member["role"] for member in each["members"]} == voters for each in found)
+
+
+def wait_leader(hosts: Sequence[Host], group: int) -> None:
+    """Until all of `hosts` name the same one of them as the group's leader."""
+
+    def named() -> set[str | None]:
+        return {(host.look(f"groups/{group}")["leader"] or {}).get("address") for host in hosts}
+
+    agreed = [{host.address} for host in hosts]
+    until(lambda: named() in agreed, PATIENCE_S, lambda: f"the leaders of group {group} are {named()}")
 
 
 class Lab:

@@ -178,6 +178,15 @@ async def until(check: Callable[[], Awaitable[T]], patience_s: float = PATIENCE_
     raise AssertionError(f"not within {patience_s:g} s; last seen: {last}")
 
 
+async def wait_logged(host: ServeHost, text: str) -> None:
+    """Until its log has `text`. A thread writes the lines, so they can come after a reply."""
+
+    async def logged() -> bool:
+        return text in host.log
+
+    await until(logged)
+
+
 async def command(*arguments: object) -> int:
     """The exit status of a command line, run here: a process of its own would take a second to start."""
     return await trio.to_thread.run_sync(main.run, [str(each) for each in arguments])

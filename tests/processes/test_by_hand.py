@@ -110,7 +110,13 @@ async def test_hosts_that_began_together_get_settings_without_a_further_host(
         assert "`multiraft cluster init` to create one" in await refused("cluster", "pause", "--host", a.http)
         assert (await command("cluster", "init", "--host", a.http))["begun"]
         found = await command("cluster", "pause", "--host", a.http)
-        assert (found["settings"]["paused"], len(found["hosts"]), found["total"]) == (True, 2, 1)
+        assert (found["settings"]["paused"], found["total"]) == (True, 1)
+
+        async def lists_both() -> bool:
+            """Each host registers itself, and `init` does not wait for that."""
+            return len((await command("cluster", "status", "--host", a.http))["hosts"]) == 2
+
+        await until(lists_both)
 
 
 async def test_no_group_loses_copies_to_follow_one_with_a_member_on_no_known_host() -> None:

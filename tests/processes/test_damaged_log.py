@@ -21,6 +21,7 @@ from tests.processes.fleet import (
     members_of,
     predefined,
     until,
+    wait_logged,
     wait_ready,
 )
 
@@ -131,7 +132,7 @@ async def test_torn_damaged_repaired_and_salvaged(tmp_path: Path, capsys: pytest
         assert (await wal(capsys, "verify", third))[0] == 0
         third.start()
         await wait_ready(third)
-        assert "cut a torn tail" in third.log
+        await wait_logged(third, "cut a torn tail")
         await put(third, "key", "after a torn tail")
 
         # Damage is refused with its place, and repaired by hand.

@@ -38,6 +38,10 @@ class Disk:
         assert isinstance(found, int)
         return found
 
+    async def is_holding(self) -> bool:
+        """Whether the writer thread has reached a sync, where it stays until `let_go`."""
+        return await self.waiting() > 0
+
 
 async def status(host: HostProcess) -> dict[str, Any]:
     found = await host.call("status", group=GROUP)

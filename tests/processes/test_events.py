@@ -121,6 +121,7 @@ async def test_leaders_and_peers_that_are_lost_and_back_are_told(tmp_path: Path)
             assert len(heard.all("PeerDown", address=others[1].address)) == 1, "not for each lane and try"
             await wait_leader(hosts)
             now = await listening.group()
+            await heard.wait("LeaderChanged", group=GROUP, term=now["term"])
             assert heard.all("LeaderChanged")[-1]["term"] == now["term"], (
                 "the last one told is the present one"
             )

@@ -106,6 +106,7 @@ async def test_a_wiped_host_that_joins_at_its_old_address_gets_its_copies_back(t
             host.start("--peers", peers, "--groups", "4")
         for key in KEYS:
             await write(client, hosts[0], key, "before")
+        await wait_bootstrapped(client, hosts)
         hosts[2].kill()
         shutil.rmtree(tmp_path / "host2")
         hosts[2].start("--join", hosts[0].address)
@@ -312,6 +313,7 @@ async def test_a_dead_host_keeps_no_new_one_out_and_its_copies_are_made_anew(tmp
             host.start("--peers", peers, "--groups", "4")
         for key in KEYS:
             await write(client, began[0], key, "before")
+        await wait_bootstrapped(client, began)
         began[1].kill()
         new.start("--join", began[0].address)
         for key in KEYS:
@@ -396,10 +398,16 @@ async def has(client: httpx.AsyncClient, host: ServeHost, key: str, value: str) 
     return (await client.get(f"http://{host.http}/kv/{key}")).text == value
 
 
+async def wait_bootstrapped(client: httpx.AsyncClient, hosts: list[ServeHost]) -> None:
+    """Until each has its groups. A write needs only a majority, and a host bootstraps only while all run."""
+    for host in hosts:
+        await until(partial(has, client, host, KEYS[0], "before"))
+
+
 async def is_deleted(host: ServeHost, group: int) -> bool:
     """For good. A host that is killed in the middle of that has the copy again, and deletes it once more."""
     said = host.log
-    return said.rfind(f"group removed group={group}\n") >= said.rfind(f"from the group group={group} ")
+    return said.rfind(f"group removed group={group}\n") > said.rfind(f"from the group group={group} ")
 
 
 async def gone(client: httpx.AsyncClient, host: ServeHost, group: int) -> bool:

@@ -16,6 +16,7 @@ import trio
 from multiraft.cli.ports import free_ports
 from multiraft.cluster.control import reconciler
 from multiraft.cluster.machine.machines import DIRECTORY
+from tests.kv.redis.servers import wait_for
 from tests.processes.joined import command, processes, until, write
 from tests.processes.launcher import ServeHost
 
@@ -161,6 +162,7 @@ async def test_a_table_that_is_wrong_costs_no_error_and_nothing_is_done_twice(tm
         await until(partial(answers, client, astray, EARLY))
         found = (await client.get(f"http://{astray.http}/admin/cluster")).json()["groups"]
         assert [group["id"] for group in found] == [2, 1], "its table is wrong"
+        await trio.to_thread.run_sync(wait_for, port, lambda: not astray.runs)  # it opens after HTTP
         await trio.to_thread.run_sync(count, port)
 
 

@@ -20,6 +20,7 @@ from tests.processes.fleet import (
     predefined,
     until,
     wait_leader,
+    wait_logged,
     wait_ready,
 )
 
@@ -126,7 +127,7 @@ async def test_one_of_three_goes_on_and_the_dead_are_told_when_they_are_back(
 
         await come_back(dead)
         told = await warned(dead, "generation")
-        assert "generation" in told.log
+        await wait_logged(told, "generation")
         await warned([last, *new], "is ignored")
         expected[0] = "of the new generation"
         for host in (last, *new):
@@ -216,11 +217,7 @@ async def test_a_wiped_host_is_refused_with_advice_and_joins_under_a_new_id(
             await wiped.put("key0", "by one that forgot")
         with pytest.raises(Refused):
             await wiped.value("key0")
-
-        async def logged() -> bool:
-            return "remove the member from the group" in wiped.log
-
-        assert await until(logged)
+        await wait_logged(wiped, "remove the member from the group")
         assert await values(others[0]) == expected, "the others go on without it"
 
         # The advice, step by step.

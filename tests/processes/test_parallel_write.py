@@ -37,6 +37,8 @@ async def test_followers_append_and_answer_while_the_leaders_own_sync_is_under_w
             await disks[2].hold()
             async with proposing(leader) as acknowledged:
                 await until(answered_by_one)
+                await until(disks[0].is_holding)
+                await until(disks[2].is_holding)
                 assert await disks[0].waiting() == 1, "the leader's own sync is still under way"
                 assert await match(leader) == index - 1, "so it does not count itself"
                 assert await match(second) == index - 1, "written is not synced"
@@ -59,5 +61,6 @@ async def test_a_followers_write_needs_nothing_of_the_leaders_disk(tmp_path: Pat
             await disks[0].hold()
             async with proposing(hosts[1]):
                 pass
+            await until(disks[0].is_holding)
             assert await disks[0].waiting() == 1
             await disks[0].let_go()

@@ -132,7 +132,8 @@ async def test_a_damaged_snapshot_is_refused_before_it_is_installed(tmp_path: Pa
             await late.start(**SETTINGS)
             assert (await joins(hosts, late))[0] == 16 * MIB // BLOCK_BYTES
             assert damaged == 1
-            assert "incoming snapshot rejected" in late.log
+            while "incoming snapshot rejected" not in late.log:  # noqa: ASYNC110 - another process
+                await trio.sleep(0.01)
             assert (await late.call("status", group=GROUP))["failed"] is None
     large = [each.bytes_in for each in proxy.connections if each.bytes_in > MIB]
     assert len(large) == 2, "sent a second time, whole"

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import shutil
 
-from tests.field.lab import Host, Lab, Wrong, until
+from multiraft.types import DIRECTORY
+from tests.field.lab import Host, Lab, Wrong, all_vote, until
 from tests.field.mishaps.identity import KEY, VALUE, not_denied, reason, serves
 from tests.field.registry import mishap
 
 
 def joined(lab: Lab) -> list[Host]:
-    """The first host, and two that have joined it. All have the key."""
+    """The first host, and two that have joined it. All have the key, and any two are a quorum."""
     hosts = lab.hosts(3)
     first, *others = hosts
     first.start()
@@ -24,11 +25,8 @@ def joined(lab: Lab) -> list[Host]:
 
 
 def _all_have_it(hosts: list[Host]) -> None:
-    def all_vote() -> bool:
-        members = [host.look("groups/1/members")["members"] for host in hosts]
-        return all(sum(each["role"] == "voter" for each in found) == len(hosts) for found in members)
-
-    until(all_vote, 60, "the new hosts get no copy that votes")
+    until(lambda: all_vote(hosts, 1), 60, "the new hosts get no copy that votes")
+    until(lambda: all_vote(hosts, DIRECTORY), 60, "the new hosts get no vote in the directory group")
     hosts[0].put(KEY, VALUE)
     until(lambda: all(each.get(KEY, "stale") == VALUE for each in hosts), 30, "a copy lags behind")
 
@@ -103,8 +101,11 @@ def another_store_at_the_address(lab: Lab) -> str:
     own.put("own", b"2")
     for host in others:
         serves(host)
-    if not any("came back with a different data directory" in host.log for host in others):
-        raise Wrong("the cluster does not say who is there")
+    until(
+        lambda: any("came back with a different data directory" in host.log for host in others),
+        30,
+        "the cluster does not say who is there",
+    )
     return "both serve their own keys, and their logs say what is wrong"
 
 

@@ -74,9 +74,15 @@ def volume_that_is_not_mounted(lab: Lab) -> str:
     host.data_dir.mkdir()
     host.start("--groups", 1)
     _answer(host)
-    warned = [line for line in host.log.splitlines() if "is new" in line]
-    if len(warned) != 2 or not all(str(host.data_dir) in line for line in warned):
-        raise Wrong(f"an empty folder looks like any other: {host.child.said(5)}")
+
+    def warned() -> list[bool]:
+        return [str(host.data_dir) in line for line in host.log.splitlines() if "is new" in line]
+
+    until(
+        lambda: warned() == [True, True],
+        30,
+        lambda: f"an empty folder looks like any other: {host.child.said(5)}",
+    )
     return "both first starts in an empty folder named it"
 
 
@@ -229,6 +235,7 @@ def copied_to_make_another_host(lab: Lab) -> str:
     shutil.copytree(hosts[0].data_dir, copy.data_dir)
     hosts[0].start("--groups", 1, peers=hosts)
     hosts[0].put("key", b"2")
+    hosts[0].lead(groups=1)  # a host that met the copy first would refuse the original
     copy.start("--groups", 1, peers=[*hosts, copy])
     _stops_as_copy(copy)
     for host in hosts:
@@ -244,7 +251,9 @@ def copied_while_it_ran(lab: Lab) -> str:
     for host in hosts:
         host.start("--groups", 1, peers=hosts)
     hosts[0].put("key", b"1")
-    shutil.copytree(hosts[0].data_dir, copy.data_dir)
+    hosts[0].lead(groups=1)  # a host that met the copy first would refuse the original
+    with hosts[0].paused():  # like a volume snapshot: files of different moments are refused as damaged
+        shutil.copytree(hosts[0].data_dir, copy.data_dir)
     copy.start("--groups", 1, peers=[*hosts, copy])
     _stops_as_copy(copy)
     for host in hosts:
@@ -263,6 +272,7 @@ def host_put_back_from_a_backup(lab: Lab) -> str:
     shutil.copytree(hosts[1].data_dir, lab.folder / "backup")
     hosts[1].start("--groups", 1, peers=hosts)
     hosts[1].put("key", b"2")
+    hosts[1].lead(groups=1)  # the third host can tell the backup only if it has met this start
     until(lambda: hosts[2].get("key", "stale") == b"2", 25, "the third host does not follow")
     hosts[2].stop()
     hosts[1].put("key", b"3")  # on the disks of the first two

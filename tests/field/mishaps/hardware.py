@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.field.lab import Wrong, until
+from tests.field.lab import Wrong, all_vote, until
 from tests.field.registry import mishap
 
 HANGING_SYNC = r"""
@@ -41,9 +41,15 @@ def _wait_for(host, path, text):
 
 
 def _expect_status(lab, host, code, text):
-    status = lab.command("status", "--host", host.http)
-    if status.wait() != code or text not in status.said():
-        raise Wrong(f"status of {host.name} exits with {status.status}: {status.said()}")
+    """The verdict names the worst problem, which is another one during an election."""
+    last = []
+
+    def says_so():
+        status = lab.command("status", "--host", host.http)
+        last[:] = status.wait(), status.said()
+        return last[0] == code and text in last[1]
+
+    until(says_so, 60, lambda: f"status of {host.name} exits with {last[0]}: {last[1]}")
 
 
 @mishap()
@@ -122,8 +128,7 @@ def _damage_and_repair(lab, listed):
         groups = damaged.look("groups")["groups"]
         if len(groups) < len(first.look("groups")["groups"]):
             return False
-        members = [first.look(f"groups/{group['id']}/members")["members"] for group in groups]
-        return all([member["role"] for member in each] == ["voter"] * 3 for each in members) and all(
+        return all(all_vote(hosts, group["id"]) for group in groups) and all(
             damaged.get(key, "stale") == value for key, value in values.items()
         )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import time
 
-from tests.field.lab import Host, Lab, Wrong, until
+from tests.field.lab import Host, Lab, Wrong, until, wait_leader
 from tests.field.registry import mishap
 
 KEY, VALUE = "key", b"acknowledged"
@@ -158,8 +158,9 @@ def removed_host_comes_back(lab: Lab) -> str:
     serve(hosts)
     for host in hosts:
         host.put(KEY, b"old")
-    left, _, gone = hosts
+    left, other, gone = hosts
     gone.stop()
+    wait_leader([left, other], 1)
     remove = lab.command("members", "remove", 1, gone.listen, "--host", left.http)
     if remove.wait(40):
         raise Wrong(f"it cannot be removed: {remove.said(3)}")

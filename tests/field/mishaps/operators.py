@@ -11,7 +11,8 @@ from typing import Final
 
 import pytest
 
-from tests.field.lab import Host, Lab, Wrong, until
+from multiraft.types import DIRECTORY
+from tests.field.lab import Host, Lab, Wrong, until, wait_leader
 from tests.field.mishaps.first_host import joined
 from tests.field.mishaps.identity import KEY, VALUE, not_denied, reason, serves
 from tests.field.registry import mishap
@@ -27,9 +28,11 @@ def first_host_gets_a_disk_after_it_was_given_up(lab: Lab) -> str:
     """Its copies were made anew long ago, and its old command begins anew. Right: it waits, and says why."""
     hosts = joined(lab)
     first, *others = hosts
-    _tell(lab, others[0], "cluster", "set", "gone_after_s=3", "copies=2")
     first.kill()
     shutil.rmtree(first.data_dir)
+    wait_leader(others, DIRECTORY)
+    # Not before the kill: the group might shrink to the first host and one other, and lose its quorum.
+    _tell(lab, others[0], "cluster", "set", "gone_after_s=3", "copies=2")
 
     def is_gone() -> bool:
         found = others[0].look("cluster")["hosts"]
@@ -51,6 +54,7 @@ def forgotten_host_comes_back(lab: Lab) -> str:
     hosts = joined(lab)
     first, *others = hosts
     first.kill()
+    wait_leader(others, DIRECTORY)
     _tell(lab, others[0], "cluster", "set", "copies=2")
     _tell(lab, others[0], "cluster", "remove", first.listen)
     others[0].put(KEY, b"newer")

@@ -73,6 +73,8 @@ def client_that_does_not_read(lab: Lab) -> str:
         client.sendall(b"GET /kv HTTP/1.1\r\nHost: localhost\r\n\r\n" * 8)
         time.sleep(1)
         host.signal(signal.SIGTERM)
+        # Two signals that are pending together count as one.
+        until(lambda: "stopping signal=SIGTERM" in host.log, 60, "the first signal is not heard")
         time.sleep(0.5)
         took = _ends(host, signal.SIGTERM, AT_ONCE_S)
     return f"the second signal ended it after {took:.1f} s"
