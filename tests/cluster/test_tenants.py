@@ -467,12 +467,17 @@ async def test_proposals_that_an_aborted_merge_put_back_appear_once(fleet, monke
         with pytest.raises(MembershipRejected):
             await a.node.merge(b"m")
 
+    async def follow():
+        live.extend(await take(a.node.entries(b"m"), 20))
+
+    live = []
     async with trio.open_nursery() as nursery:
+        nursery.start_soon(follow)
         nursery.start_soon(merge)
         for number in range(20):
             nursery.start_soon(a.node.propose, b"m", b"m:%d" % number)
             await trio.sleep(0.001)
-    assert await take(a.node.entries(b"m"), 20) == await a.node.query(b"m", b"m")
+    assert await take(a.node.entries(b"m"), 20) == live == await a.node.query(b"m", b"m")
     freeze, thaw = right.tail.marks
     assert thaw > freeze + 1
 

@@ -6,11 +6,11 @@ from itertools import permutations, product
 import pytest
 import trio
 
-from multiraft.ranges import LockLost, function
+from multiraft.ranges import LockLost
 from multiraft.ranges.backup.protocol import SNAPSHOT_CALL
 from multiraft.ranges.everyday.lock import LEASE
 from multiraft.ranges.reads import waiting
-from tests.ranges.hosts import add, listed, push, reshape
+from tests.ranges.hosts import add, reshape
 from tests.ranges.simulated_cluster import intercept, simulated
 from tests.ranges.test_everyday import pairs, spread
 
@@ -77,27 +77,6 @@ async def test_a_repeat_has_the_results_in_the_order_of_the_calls(fleet):
         calls = [(add, key, 100**at) for at, key in enumerate(keys)]
         first, *repeats = [await host.server.batch(calls, idempotency_key=repr(keys)) for host in hosts]
         assert repeats == [first, first], keys
-
-
-@function("refill")
-def refill(item, value):
-    item.delete()
-    item.fields.put(value, value)
-
-
-@simulated
-async def test_a_replaced_item_loses_its_fields_also_when_transactions_commit_together(fleet):
-    async def replace(tx, value):
-        await tx.get(b"h")
-        await tx.preview(refill, b"a", value)
-        await tx.add(b"q")
-
-    db = (await spread(fleet, refill))[0].server
-    await db.call(push, b"a", b"old")
-    async with trio.open_nursery() as nursery:
-        for number in range(30):
-            nursery.start_soon(db.transact, replace, b"%d" % number)
-    assert len(await db.query(listed, b"a")) == 1
 
 
 @simulated

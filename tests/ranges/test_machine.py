@@ -12,7 +12,9 @@ from multiraft.ranges.feeds.pages import PageReader, find_problem
 from multiraft.ranges.machine.execution import validate
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model import commands as c
+from multiraft.ranges.model.effects import pack
 from multiraft.ranges.model.functions import by_name
+from multiraft.ranges.model.item import Effect
 from multiraft.ranges.model.outcomes import (
     APPLIED,
     BARRED,
@@ -231,3 +233,12 @@ def test_no_split_or_merge_revives_an_expired_key(machines):
     left.key_range = KeyRange()
     left.merge(Entry(left.seen + 1, 1, b""), right)
     assert left.keys.version(b"y") == 0
+
+
+@pytest.mark.parametrize("replaced", [False, True])
+@pytest.mark.parametrize("fields", [{}, {b"new": b"new"}])
+def test_an_effect_keeps_the_old_fields_unless_it_replaces_the_item(machines, replaced, fields):
+    machine, kept = machines(1), [] if replaced else [b"old"]
+    effect = pack(Effect(b"a", b"value", 0, 0, len(kept) + len(fields), replaced, fields))
+    apply(machine, write(b"1", ("push", b"a", b"old")), write(b"2", (".effect", b"a", False, *effect[1:])))
+    assert apply(machine, write(b"3", ("listed", b"a"))) == [dumps([[*kept, *fields.values()]])]

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 import trio
 import trio.testing
 
 from multiraft.cluster.machine.machines import NOT_MINE, guarded, pack
 from multiraft.cluster.routing.verbs import PROGRAM_VERBS
-from multiraft.errors import GroupMerged, GroupNotFound, MultiraftError, OutcomeUnknown
+from multiraft.errors import GroupMerged, GroupNotFound, MultiraftError, OutcomeUnknown, SnapshotUnavailable
 from multiraft.groups.proposals import RUN_BYTES_MAX
 from multiraft.messages import MessageType
 from tests.host.machines import BlockingJournal, Journal
+from tests.ranges.simulated_cluster import outcome_of
 from tests.scheduler.bench_host import Answer, BenchHost
 
 
@@ -57,6 +60,29 @@ async def test_proposals_that_were_applied_before_their_group_ended_are_not_sent
         assert outcome is GroupMerged
 
 
+@pytest.mark.parametrize("owned", [*product([True, False], repeat=3)])
+async def test_only_the_proposals_behind_the_last_applied_one_are_sent_elsewhere(owned):
+    class Reshaped(Journal):
+        def apply(self, entries):
+            return [1 if next(answers) else NOT_MINE for _ in entries]
+
+    async def propose():
+        found.append(await outcome_of(PROGRAM_VERBS["propose_many"](group, [b"k", 3 * [b""]])))
+
+    host, answers, found = BenchHost(machines=lambda _: Reshaped()), iter(owned), []
+    host.elect(group := host.create(hosts=3))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(propose)
+        await trio.testing.wait_all_tasks_blocked()
+        host.settle()
+        host.hear(group, 2, MessageType.APP_RESP, term=group.raft.term, index=group.raft.last_index)
+        host.settle()
+    if [*owned] == sorted(owned, reverse=True):
+        assert found == [[1] * sum(owned) or NOT_MINE]
+    else:
+        assert type(found[0]) is OutcomeUnknown
+
+
 async def test_a_stale_query_goes_elsewhere_while_the_state_is_replaced() -> None:
     host = BenchHost()
     group = host.create(hosts=3)
@@ -65,6 +91,10 @@ async def test_a_stale_query_goes_elsewhere_while_the_state_is_replaced() -> Non
         host.passes()
         host.writer.sync()
     assert await PROGRAM_VERBS["query"](group, [b"k", None, True]) is NOT_MINE
+    with pytest.raises(SnapshotUnavailable):
+        group.stale_query(None)
+    with pytest.raises(SnapshotUnavailable):
+        await group.local_query(None)
 
 
 def test_no_query_runs_between_a_restore_and_the_news_of_its_keys() -> None:
