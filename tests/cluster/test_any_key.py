@@ -390,7 +390,9 @@ async def test_a_removed_copy_stays_while_a_voter_may_need_it(tmp_path: Path) ->
                 looked_at = found[1].reconciler
                 looked_at._busy.add(1)  # it does not look at the group before the third host is closed
                 await found[0].move(1, [1, 3, 4])
+                deadline = trio.current_time() + 60
                 while place(found[1], 1)[0] != (1, 3, 4):
+                    assert trio.current_time() < deadline
                     # If an election makes the second host lead, the move waits for its blocked reconciler.
                     with suppress(MultiraftError):
                         if (await group.wait_leader()).id != group.member_id:

@@ -62,12 +62,16 @@ class Hosts:
         self.folder, self.counts = folder, Counter()
         self.all = [ServeHost(folder, f"data{n}", redis=True) for n in range(4)]
         self.http = [host.http for host in self.all]
+        self.of_0_2 = set()
 
     def start(self, n, source=""):
         place = ["--groups", 4] if n < 3 else ["--join", self.all[0].address]
         self.start_release(n, source, *place)
 
     def start_release(self, n, source, *flags, **env):
+        self.of_0_2.discard(n)
+        if source and not (source / "multiraft" / "ranges").exists():
+            self.of_0_2.add(n)
         if source:  # the history has no binaries
             env |= {"MULTIRAFT_BUILD": "python", "PYTHONPATH": str(source)}
         self.all[n].start(*flags, peers=self.all[:3] if n < 3 else None, cwd=self.folder, env=env)
@@ -96,10 +100,10 @@ class Hosts:
                 assert client.incr(key) == client.eval(SCRIPT, 1, key + "hash") == self.counts[key]
                 assert client.hgetall(key + "hash") == {b"n": b"%d" % self.counts[key]}
                 assert client.pipeline().set(key + "1", 1).getdel(key + "1").execute() == [True, b"1"]
-            # One time for all: 0.2 forgets to delete a key with a later one that is written during a sweep.
-            expiry_ms = int(time.time() * 1000) + 500
+            # 0.2 forgets to delete a key with a later expiry that is written during a sweep.
+            expiry = {"pxat": int(time.time() * 1000) + 500} if self.of_0_2 else {"px": 1}
             for key in PREFIXES:
-                client.set(key + "brief", 1, pxat=expiry_ms)
+                client.set(key + "brief", 1, **expiry)
             eventually(lambda: not client.exists(*(each + "brief" for each in PREFIXES)))
             assert client.mget(each + "set" for each in PREFIXES) == [b"%d" % n] * len(PREFIXES)
             assert len({*client.scan_iter()}) == 3 * len(PREFIXES) + len(COUNTERS)

@@ -76,7 +76,7 @@ async def restored(cluster, _random, victim, _others):
         shutil.copytree(victim.folder / "data", copy / "data")
         cluster.heal()
         await victim.wait_ready()
-        await victim.require("configure", {})  # the others have seen a start that the copy lacks
+        await victim.insist("configure", {})  # the others have seen a start that the copy lacks
         await trio.sleep(1)
         victim.kill()
         victim.copy = copy
@@ -96,7 +96,7 @@ async def drain(_cluster, _random, victim, others):
         await others[0].ask("reshape", "drain", victim.address)
     finally:
         with trio.CancelScope(shield=True):
-            await others[0].require("reshape", "resume", victim.address)
+            await others[0].insist("reshape", "resume", victim.address)
 
 
 async def halves(cluster, _random, victim, others):

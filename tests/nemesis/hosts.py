@@ -126,6 +126,17 @@ class Host:
             raise Violation(f"{name} failed on {self} in a healthy cluster: {result}")
         return result
 
+    async def insist(self, name, *arguments):
+        """For a step of a fault that can be repeated, and may meet an election."""
+        result = "no answer"
+        with trio.move_on_after(TIMEOUT_S):
+            while True:
+                outcome, result = await self.ask(name, *arguments)
+                if outcome is Outcome.DONE:
+                    return
+                await trio.sleep(0.1)
+        raise Violation(f"{name} has failed on {self} for {TIMEOUT_S} s: {result}")
+
 
 class Cluster:
     def __init__(self, folder, size, fields, host_fields, nursery):
