@@ -263,19 +263,20 @@ class RecoveryCalls(GroupCalls):
         Raises:
             GroupNotFound: The group is not on this host.
             NotMember: This host was still joining and has no data.
-            GroupFailed: The log is damaged, or ends by merging a group that has since continued.
+            GroupFailed: The log is damaged, or ends by merging a group that has since continued, or a
+                merge is not durable here within `leader_wait_s`. Nothing was changed.
             MembershipRejected: The group belongs to a cluster and has a leader.
             SnapshotInvalid, StateMachineFailed: Its state cannot be rebuilt. It is unchanged and stopped.
             StorageFailed, HostClosed: The host has stopped.
         """
+        await self._merge_is_durable(group_id)
         await self._settled([group_id])
-        # It reopens from its durable state, and could not repeat a merge whose other group has ended.
-        with trio.move_on_after(self.config.leader_wait_s):
-            while self._registry.is_taking_in(group_id):
-                self._scheduler.check_call()
-                await trio.sleep(self.config.tick_interval_s)
         self._scheduler.check_call()
         group = self.group(group_id)
+        if self._registry.is_taking_in(group_id):
+            # It reopens from its durable state, and could not repeat a merge whose other group has ended.
+            remedy = "Repeat the call later" if group.failed is None else "Restart the host first"
+            raise GroupFailed(f"group {group_id} has a merge that is not durable here yet. {remedy}")
         if group.log.damage:
             raise GroupFailed(
                 f"group {group_id}: {group.log.damage}: too little is left to recover from. Remove the "
@@ -302,6 +303,14 @@ class RecoveryCalls(GroupCalls):
             last_index=new.meta.forced_at - 1,
         )
         return await _leading(new)
+
+    async def _merge_is_durable(self, group_id: GroupId) -> None:
+        """Wait up to `leader_wait_s` for that. A stopped group makes no progress."""
+        group = self.groups.get(group_id) if isinstance(group_id, int) else None
+        with trio.move_on_after(self.config.leader_wait_s):
+            while group is not None and group.failed is None and self._registry.is_taking_in(group_id):
+                self._scheduler.check_call()
+                await trio.sleep(self.config.tick_interval_s)
 
 
 def _path_of(snapshot: object) -> str:

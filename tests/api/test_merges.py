@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from functools import partial
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import trio
 
 from multiraft import (
     Group,
+    GroupFailed,
     GroupMerged,
     GroupUnited,
     Member,
@@ -208,3 +210,28 @@ async def test_a_group_is_forced_before_its_merged_state_is_durable(tmp_path: Pa
         await left.merge(right.id)
         forced = await host.force_new_group(7)
         assert await forced.propose(change(zoe=1)) == {"zoe": 2}
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+async def test_a_group_is_not_forced_while_its_merged_state_cannot_be_made_durable(tmp_path, is_stopped):
+    def held_up(real):
+        chunks = real()
+        return (chunk for chunk in chunks if released.wait(PATIENCE_S))
+
+    config = host_config(tmp_path, "a", listen=f"127.0.0.1:{free_ports(1)[0]}")
+    released = threading.Event()
+    async with open_host(config, lambda _: Accounts()) as host:
+        left, right = await host.create_group(7), await host.create_group(8)
+        await right.propose(change(zoe=1))
+        vars(left.machine)["snapshot"] = partial(held_up, left.machine.snapshot)
+        await left.merge(right.id)
+        if is_stopped:
+            left.stop(StateMachineFailed("injected"))
+        host.config = attrs.evolve(host.config, leader_wait_s=0.1)
+        with pytest.raises(GroupFailed, match="Restart the host" if is_stopped else "Repeat the call"):
+            await host.force_new_group(7)
+        assert host.group(7) is left
+        released.set()
+    async with open_host(config, lambda _: Accounts()) as host:
+        assert await host.group(7).query(None) == {"zoe": 1}
+        assert await (await host.force_new_group(7)).query(None) == {"zoe": 1}
