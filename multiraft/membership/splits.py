@@ -37,7 +37,7 @@ from multiraft.messages import ConfChange
 from multiraft.peers.questions import Questions
 from multiraft.queues.log_batch import LogBatch
 from multiraft.raft.core import RaftRole
-from multiraft.types import GroupId, Index, MemberId
+from multiraft.types import GroupId, Index, MemberId, Role
 
 SPLITS_PROTOCOL: Final = 2
 """The first version of the protocol whose hosts know what a split is."""
@@ -237,7 +237,7 @@ class Splits:
             new = self._host.groups.get(half.group)
             if new is None or new.removed is not None or not new.log.snapshot_point.index:
                 continue  # it left this host, or was made blank
-            if new.raft.committed <= half.index:
+            if new.raft.committed <= half.index and not _is_deadlocked(group, new):
                 return True
         return False
 
@@ -293,6 +293,25 @@ class Splits:
             return True
         self._founders.ask(group, half)
         return False
+
+
+def _is_deadlocked(parent: Group, new: Group) -> bool:
+    """Whether a disk is lost, and the new half has no quorum without members that wait for a snapshot of
+    its parent, of which there is no earlier one. `holds` would then wait for ever, for a copy that is gone.
+    """
+    raft = parent.raft
+    if raft.role is not RaftRole.LEADER or parent.snapshot_file is not None:
+        return False
+    voters = {id_ for id_, each in new.membership.members.items() if each.role is Role.VOTER}
+    lost = {
+        id_
+        for id_, peer in parent.routes.items()
+        if id_ in voters and peer.host_id and peer.host_id != parent.hosts.get(id_, peer.host_id)
+    }
+    behind = {
+        id_ for id_, each in raft.progress.items() if each.recent_active and each.next < raft.first_index
+    }
+    return bool(lost and behind & voters) and 2 * len(voters - lost - behind) <= len(voters)
 
 
 def _refusal(group: Group, split: Split) -> str | None:

@@ -177,6 +177,34 @@ def one_lost_disk_loses_no_half() -> None:
             _writes(stage, host, group_id, 40 * stage.election_s)
 
 
+def a_lost_disk_leaves_no_half_waiting_for_its_parent() -> None:
+    """C needs a snapshot, and the machines keep no files. B commits the split, and is gone before it votes.
+
+    While B may return, its copy of the half is protected. Once its disk is known to be lost, C is needed.
+    """
+    stage = Stage(**SHORT_LOG, durable="batch")
+    a, b, c = stage.cast()
+    _require(stage.group(a).machine.snapshot_on_demand, "there are files only on demand")
+    stage.cut_off(c)
+    for _ in range(20):
+        stage.write(a)
+    stage.until(lambda: stage.group(a).raft.first_index > 10)
+    stage.run(2 * stage.election_s)
+    before = b.journal.durable[1].last
+    _split(stage, a)
+    stage.until(lambda: b.journal.durable[1].last > before)
+    stage.hold((a, b))
+    stage.until(lambda: _has(a))
+    b.stop(power_lost=True)
+    stage.let_go((a, b), (a, c), (c, a))
+    stage.run(10 * stage.election_s)
+    _require(stage.group(c).applied < before, "C gets no snapshot from behind the split")
+    stage.cluster.replace_by_spare(b).restart()
+    for group_id in (1, NEW):
+        for host in (a, c):
+            _writes(stage, host, group_id, 40 * stage.election_s)
+
+
 @contextmanager
 def _never_arrives(group_id: int) -> Iterator[None]:
     """Snapshots of the group are on their way for longer than the scene lasts."""
