@@ -9,6 +9,8 @@ from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import (
+    AppendAcks,
+    Appends,
     BeatAcks,
     Beats,
     ConfChange,
@@ -18,6 +20,7 @@ from multiraft.messages import (
     Lane,
     Message,
     MessageType,
+    Pulse,
     Run,
     Snapshot,
 )
@@ -124,6 +127,60 @@ def test_nor_by_beats_and_their_answers() -> None:
     host.settle()
     assert group.raft.term == 2
     assert refused(host) == [("h2:1", 2, WIPED)]
+
+
+def open_session(host: BenchHost) -> None:
+    """With the host of member 2."""
+    peer = Hello("c", 2, 1, "h2:1")
+    host.scheduler.peer_up(peer, Lane.LIVENESS)
+    host.scheduler.receive(peer, Lane.LIVENESS, [(0, 0, Pulse(1, 0, 0, 0, 0, False, []))])
+    host.settle()
+    half = max(item[2].half for _, _, item in host.wires.sent if type(item[2]) is Pulse)
+    host.scheduler.receive(peer, Lane.LIVENESS, [(0, 0, Pulse(1, half, 0, 0, 0, False, []))])
+
+
+def packed(kind: str, group: int, generation: int, to: int, term: int) -> tuple[int, int, object]:
+    """What member 2 says about entry 3, in a form that bypasses `Steps.hear` in the steady state."""
+    head = [group, generation, to, 2, term]
+    if kind == "commit":
+        return group, generation, Message(MessageType.COMMIT, to, 2, term, commit=3)
+    forms = {
+        "append": Appends([(*head, term, 3, 3, Run.of([b"y"], first=4, term=term))]),
+        "beat": Beats([*head, 3]),
+        "ack": AppendAcks([*head, 3]),
+    }
+    return 0, 0, forms[kind]
+
+
+@pytest.mark.parametrize("flaw", [None, "host", "generation", "recipient", "term"])
+@pytest.mark.parametrize("kind", ["append", "beat", "commit", "ack"])
+def test_the_fast_paths_commit_nothing_on_a_message_that_the_full_rules_drop(
+    kind: str, flaw: str | None
+) -> None:
+    host = BenchHost()
+    if kind == "ack":
+        group = host.create(7, hosts=3)
+        host.elect(group)
+        host.acknowledge(group, 2)
+        host.propose(group, b"x")
+    else:
+        group = met(host)
+        open_session(host)
+        run = Run.of([b"w", b"x"], first=2, term=2)
+        host.hear(group, 2, MessageType.APP, term=2, log_term=1, index=1, commit=2, runs=[run])
+    host.settle()
+    assert (group.raft.committed, group.raft.last_index) == (2, 3)
+    assert kind == "ack" or group.attached_term == 2, "the fast path for commits needs an attachment"
+    item = packed(
+        kind,
+        group.id,
+        group.generation + (flaw == "generation"),
+        3 if flaw == "recipient" else 1,
+        group.raft.term - (flaw == "term"),
+    )
+    host.scheduler.receive(Hello("c", WIPED if flaw == "host" else 2, 1, "h2:1"), Lane.BULK, [item])
+    host.settle()
+    assert group.raft.committed == (2 if flaw else 3)
 
 
 def test_nor_by_a_snapshot() -> None:

@@ -485,12 +485,25 @@ def test_while_a_transfer_is_pending_there_is_no_lease() -> None:
     assert needs_a_round(leader)
 
 
-def test_once_timeout_now_is_sent_there_is_no_lease_for_the_rest_of_the_term() -> None:
+@pytest.mark.parametrize("then_to", [None, 1, 3], ids=["timeout", "back to the leader", "another target"])
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_once_timeout_now_is_sent_there_is_no_lease_for_the_rest_of_the_term(
+    is_behind: bool, then_to: int | None
+) -> None:
     """Aborting the transfer does not call the message back."""
     leader = lease_leader()
+    leader.core.propose(Run.of([b"x"]))
+    leader.process()
     renew(leader)
+    if not is_behind:
+        acknowledge(leader, 2)
     leader.core.transfer_leadership(2)
+    if is_behind:
+        assert not only(leader.process(), MessageType.TIMEOUT_NOW)
+        acknowledge(leader, 2)
     assert only(leader.process(), MessageType.TIMEOUT_NOW)
+    if then_to is not None:
+        leader.core.transfer_leadership(then_to)
     for _ in range(ELECTION_TICKS):
         renew(leader)
     assert leader.core.lead_transferee == 0

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from random import Random
 from typing import Any
 
 import attrs
 
+from multiraft.errors import StorageFailed
 from multiraft.messages import Hello
 from multiraft.transport.starts import AWAY_S, BESIDE_S, KnownStarts
 from tests.transport.helpers import LIVENESS, Recorder, beat, hello, open_lane, serve
@@ -83,3 +85,25 @@ async def test_a_start_is_on_disk_before_it_counts() -> None:
         assert refusal is not None
         assert refusal.final, "whoever restarts remembers whom it met"
     assert await again.admit(started(newest, 55), lambda: "") is None
+
+
+async def test_every_later_start_of_every_host_is_remembered_across_a_restart() -> None:
+    """A start that could not be saved is saved when it connects again."""
+
+    def save(rows: Mapping[str, Any]) -> None:
+        if is_full:
+            raise StorageFailed("injected")
+        saved.append(rows)
+
+    random, saved = Random(1), [{}]
+    known = KnownStarts({}, save)
+    newest = {host_id: attrs.evolve(ORIGINAL, host_id=host_id) for host_id in (7, 8)}
+    for number in range(100, 140):
+        before = newest[random.choice([7, 8])]
+        start = newest[before.host_id] = started(before, number)
+        for is_full in (random.random() < 0.3, False):  # noqa: B007 - `save` reads it
+            assert await known.admit(start, lambda: "") is None
+        for copy in (before, started(before, 99, "b:1")):
+            assert KnownStarts(saved[-1]).refusal(copy) is not None, number
+        if random.random() < 0.2:
+            known = KnownStarts(saved[-1], save)
