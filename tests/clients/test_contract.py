@@ -3,6 +3,8 @@
 from contextlib import ExitStack, suppress
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from functools import partial
+from itertools import product
 from uuid import UUID
 
 import anyio
@@ -22,6 +24,7 @@ from multiraft.ranges import (
     function,
 )
 from tests.clients.forms import FUNCTIONS, InThreads, config, draw, echo, server
+from tests.public_calls import public_calls
 from tests.ranges.hosts import add, lease, listed, misbehave, push
 
 pytestmark = [pytest.mark.slow, pytest.mark.timing]
@@ -69,6 +72,10 @@ def contract(check):
         loop.call(check, db)
 
     return test
+
+
+def calls_with(keyword):
+    return {each for each in public_calls([ranges.Database]) if each.endswith(f"({keyword}=)")}
 
 
 @contract
@@ -127,6 +134,29 @@ async def test_watch_and_wait(db):
 
 
 @contract
+async def test_every_write_checks_its_watch_with_any_other_option(db):
+    writes = [
+        ("put", [b"a", b"2"], {}),
+        ("put", [b"a", b"2"], {"ttl": 900}),
+        ("insert", [b"b", b"2"], {}),
+        ("insert", [b"b", b"2"], {"ttl": 900}),
+        ("delete", [b"a"], {}),
+        ("add", [b"a"], {}),
+        ("batch", [[(add, b"a", 1)]], {}),
+        ("batch", [[(echo, b"a", 1)]], {}),
+        ("batch", [[]], {}),
+    ]
+    assert {f"Database.{name}(watch=)" for name, *_ in writes} == calls_with("watch")
+    changed = [await db.watch(b"a"), await db.watch(b"z")]  # in the write's range, and in another
+    await db.batch([(add, b"a", 1), (add, b"z", 1)])
+    for number, ((name, args, options), seen, is_keyed) in enumerate(product(writes, changed, (False, True))):
+        key = f"watch {number}" if is_keyed else None
+        with pytest.raises(WatchConflict):
+            await getattr(db, name)(*args, **options, watch=[seen], idempotency_key=key)
+    assert await db.get_many([b"a", b"b"]) == [b"1", None]
+
+
+@contract
 async def test_a_watched_key_comes_and_goes(db):
     async def check(tx):
         await tx.check([seen])
@@ -165,6 +195,32 @@ async def test_idempotency_keys(db):
     with pytest.raises(IdempotencyError):
         await db.transact(other, object(), {b"a": 1, b"z": 5}, idempotency_key="pay")
     assert await db.get(b"a") == b"2"
+
+
+@contract
+async def test_no_write_is_applied_again_with_its_idempotency_key(db):
+    async def body(tx):
+        tx.put(b"a", b"1")
+
+    writes = [
+        ("put", [b"a", b"1"], {}),
+        ("put", [b"a", b"1"], {"ttl": 900}),
+        ("put", [b"a", b"1"], {"watch": [await db.watch(b"h")]}),
+        ("insert", [b"b", b"1"], {}),
+        ("delete", [b"a"], {}),
+        ("add", [b"a"], {}),
+        ("call", [add, b"a", 1], {}),
+        ("batch", [[(add, b"a", 1)]], {}),
+        ("batch", [[(add, b"a", 1), (add, b"z", 1)]], {}),
+        ("transact", [body], {}),
+    ]
+    assert {f"Database.{name}(idempotency_key=)" for name, *_ in writes} == calls_with("idempotency_key")
+    for number, (name, args, options) in enumerate(writes):
+        write = partial(getattr(db, name), *args, **options, idempotency_key=f"repeat {number}")
+        first = await write()
+        await db.put(b"a", b"7")
+        await db.delete(b"b")
+        assert (await write(), await db.get_many([b"a", b"b"])) == (first, [b"7", None]), (name, options)
 
 
 @contract

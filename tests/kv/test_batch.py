@@ -1,6 +1,7 @@
 """Atomic batches and idempotency keys, over HTTP and through `Client`, on a host with three ranges."""
 
 from contextlib import asynccontextmanager, suppress
+from itertools import product
 
 import pytest
 import trio
@@ -13,6 +14,7 @@ from multiraft.kv.types import hashes
 from tests.kv.hosts import config
 from tests.kv.test_http import failure, ready
 from tests.kv.test_single import dial
+from tests.kv.test_unknown_outcomes import http1_beside
 
 pytestmark = pytest.mark.slow
 
@@ -46,6 +48,19 @@ async def test_every_write_with_an_idempotency_key_is_applied_once_across_splits
             answer = await http.delete("/kv/a", headers=[("Idempotency-Key", each) for each in keys])
             assert failure(answer) == (400, "bad_request", "no")
         assert await store.get(b"a") == b"later"
+
+
+async def test_the_reader_of_single_keys_applies_a_write_with_an_idempotency_key_once(tmp_path):
+    """Plain HTTP/1.1 requests do not reach the HTTP server, which serves those above."""
+    async with ready(tmp_path) as (served, http2), http1_beside(http2) as http1:
+        cases = product([("PUT", b"1"), ("PUT", b""), ("DELETE", None)], [http1, http2], [http1, http2])
+        for number, ((method, value), *clients) in enumerate(cases):
+            await served.db.put(b"a", b"earlier")
+            for client, expected in zip(clients, (value, b"later"), strict=True):
+                headers = {"Idempotency-Key": str(number)}
+                answer = await client.request(method, "/kv/a", content=value, headers=headers)
+                assert (answer.status_code, await served.db.get(b"a")) == (204, expected), (method, number)
+                await served.db.put(b"a", b"later")
 
 
 async def test_conditional_transfers_keep_their_total(tmp_path):

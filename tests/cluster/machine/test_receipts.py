@@ -1,13 +1,14 @@
 """Receipts and vacant keys without a host, and their stored formats."""
 
 import random
+from itertools import product
 
 import cbor2
 import pytest
 
 from multiraft import ConfigError, Entry, HostConfig, KeyRange, Member
 from multiraft.cluster import ClusterConfig
-from multiraft.cluster.machine.machines import Guarded, pack
+from multiraft.cluster.machine.machines import NOT_MINE, Guarded, pack
 from multiraft.cluster.model.allocation import Allocation
 from multiraft.cluster.model.table import GroupRow, Refusal, Table
 from multiraft.groups.members import Change, Membership
@@ -61,6 +62,26 @@ def test_a_repeat_is_recognized_wherever_the_batches_end(kind):
         machine = Guarded(kind())
         results = [each for at in range(0, 300, size) for each in machine.apply(entries[at : at + size])]
         assert (results, machine.machine.items) == (expected, single.machine.items), size
+
+
+@pytest.mark.parametrize("kind", [Lists, StoringLists])
+def test_no_kind_of_request_reaches_a_key_outside_the_range(kind):
+    """Its sender may have used the routing table from before a split."""
+
+    def entry(index, key, has_id):
+        data = key + b":1"
+        return Entry(
+            index, 1, cbor2.dumps([2, key, data, b"%d" % index, 0, 5, 0]) if has_id else pack(key, data)
+        )
+
+    keys = [b"a", b"b", b"c"]
+    for batch in product(product(keys, (False, True)), repeat=3):
+        machine = Guarded(kind())
+        machine.key_range = KeyRange(b"b", b"c")
+        results = machine.apply([entry(index, *each) for index, each in enumerate(batch, 1)])
+        assert [each is NOT_MINE for each in results] == [key != b"b" for key, _ in batch]
+        assert machine.machine.items.keys() <= {b"b"}
+        assert [machine.query((key, key)) is NOT_MINE for key in keys] == [True, False, True]
 
 
 def test_a_result_that_cannot_be_encoded_fails_the_call_and_not_the_group():
