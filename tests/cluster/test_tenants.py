@@ -217,6 +217,20 @@ async def test_drops_follow_unreported_splits_and_merges(fleet, force):
     assert [len(host.node.host.groups) for host in fleet.hosts] == [1, 1, 1]
 
 
+@pytest.mark.parametrize("is_refilled", [False, True])
+@simulated
+async def test_a_range_is_not_created_again_by_a_row_from_before_its_split(fleet, is_refilled):
+    a, *_ = await start(fleet, 3)
+    left = await a.node.create_range(b"a", b"z")
+    await a.node.split(b"m")
+    await a.node.drop_range(b"m")
+    if is_refilled:
+        await a.node.create_range(b"m", b"z")
+    assert a.node.router.table.groups[left].key_range.end == b"z"
+    with pytest.raises(MembershipRejected, match="overlaps"):
+        await a.node.create_range(b"a", b"z")
+
+
 @simulated
 async def test_a_forced_drop_spares_keys_whose_merge_is_not_reported_yet(fleet):
     a, *_ = await start(fleet, 3)

@@ -439,7 +439,7 @@ class Table:
     def create(self, id_: GroupId, keys: KeyRange, hosts: Sequence[int]) -> GroupId:
         """Add a range, or return the one that has exactly these keys. Raises: Refusal."""
         same = self.find(keys.start)
-        if same is not None and same.key_range == keys:
+        if same is not None and same.key_range == keys and not self._has_lost_keys(same):
             return same.id
         if id_ in self.groups or id_ in self.united or id_ in self.allocation.dropped:
             raise Refusal("the range was created, and has since been changed or dropped")
@@ -463,6 +463,13 @@ class Table:
         self._order = sorted([*self._ordered(), (keys.start, id_)])  # `find` has cached the order before
         self.divisions += 1
         return id_
+
+    def _has_lost_keys(self, row: GroupRow) -> bool:
+        """Whether the row predates a split, whose other half is listed or was dropped."""
+        order, keys = self._ordered(), row.key_range
+        after = bisect_right(order, keys.start, key=lambda each: each[0])
+        is_cut = after < len(order) and order[after][0] in keys
+        return is_cut or any(each.meets(keys) for each in self.allocation.vacant)
 
     def drop(self, id_: GroupId, keys: KeyRange) -> list[GroupId]:
         """Free a range's final keys. Returns its group, and those whose merge into it was not reported."""
