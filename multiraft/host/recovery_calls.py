@@ -273,7 +273,8 @@ class RecoveryCalls(GroupCalls):
         await self._settled([group_id])
         self._scheduler.check_call()
         group = self.group(group_id)
-        if self._registry.is_taking_in(group_id):
+        merged_at = max((each.index for each in group.membership.unions), default=0)
+        if self._registry.is_taking_in(group_id) and group.snapshot_index < merged_at:
             # It reopens from its durable state, and could not repeat a merge whose other group has ended.
             remedy = "Repeat the call later" if group.failed is None else "Restart the host first"
             raise GroupFailed(f"group {group_id} has a merge that is not durable here yet. {remedy}")

@@ -70,7 +70,7 @@ class Unions(Endings):
         return group_id in self._ending
 
     def is_taking_in(self, group_id: GroupId) -> bool:
-        """Whether a group that ended in this one is still here, as this one's state is not durable yet."""
+        """Whether a group that ended in this one is not deleted yet."""
         return any(each.into == group_id for each in self._ending.values())
 
     def tick(self) -> None:

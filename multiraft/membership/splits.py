@@ -37,7 +37,7 @@ from multiraft.messages import ConfChange
 from multiraft.peers.questions import Questions
 from multiraft.queues.log_batch import LogBatch
 from multiraft.raft.core import RaftRole
-from multiraft.types import GroupId, Index, MemberId, Role
+from multiraft.types import GroupId, Index, MemberId
 
 SPLITS_PROTOCOL: Final = 2
 """The first version of the protocol whose hosts know what a split is."""
@@ -114,6 +114,8 @@ class Splits:
         self._young: dict[Group, _Young] = {}
         self._settling: dict[Group, Index] = {}
         """By group led here: where its last change is that only forgets halves."""
+        self._reserved: dict[Group, Index] = {}
+        """Where the state was last captured before a split."""
 
     def watch(self, group: Group) -> None:
         """The group's members, or what it remembers of its halves, may have changed."""
@@ -126,7 +128,7 @@ class Splits:
     def forget(self, group: Group) -> None:
         """The group stopped."""
         self.merges.forget(group)
-        for table in (self._divided, self._young, self._settling):
+        for table in (self._divided, self._young, self._settling, self._reserved):
             table.pop(group, None)
         for young in [each for each, found in self._young.items() if found.parent is group]:
             del self._young[young]
@@ -214,6 +216,23 @@ class Splits:
             for id_, progress in new.raft.progress.items()
         )
 
+    def wants_reserve(self, group: Group, index: Index) -> bool:
+        """Whether to capture the state at `index`, before a split. True once at most.
+
+        A voter that is away may need a snapshot while `holds` allows none, and the new group may need its
+        vote. Other machines have a file from before the split.
+        """
+        raft = group.raft
+        if not group.machine.snapshot_on_demand or self._reserved.get(group) == index:
+            return False
+        is_away = any(not peer.connected for id_, peer in group.routes.items() if id_ != raft.id)
+        lags = raft.role is RaftRole.LEADER and any(
+            each.match < raft.first_index - 1 for each in raft.progress.values()
+        )
+        if is_away or lags:
+            self._reserved[group] = index
+        return is_away or lags
+
     # --- after it ------------------------------------------------------------------------------
 
     def born(self, parent: Group, new: Group) -> None:
@@ -237,7 +256,7 @@ class Splits:
             new = self._host.groups.get(half.group)
             if new is None or new.removed is not None or not new.log.snapshot_point.index:
                 continue  # it left this host, or was made blank
-            if new.raft.committed <= half.index and not _is_deadlocked(group, new):
+            if new.raft.committed <= half.index:
                 return True
         return False
 
@@ -293,25 +312,6 @@ class Splits:
             return True
         self._founders.ask(group, half)
         return False
-
-
-def _is_deadlocked(parent: Group, new: Group) -> bool:
-    """Whether a disk is lost, and the new half has no quorum without members that wait for a snapshot of
-    its parent, of which there is no earlier one. `holds` would then wait for ever, for a copy that is gone.
-    """
-    raft = parent.raft
-    if raft.role is not RaftRole.LEADER or parent.snapshot_file is not None:
-        return False
-    voters = {id_ for id_, each in new.membership.members.items() if each.role is Role.VOTER}
-    lost = {
-        id_
-        for id_, peer in parent.routes.items()
-        if id_ in voters and peer.host_id and peer.host_id != parent.hosts.get(id_, peer.host_id)
-    }
-    behind = {
-        id_ for id_, each in raft.progress.items() if each.recent_active and each.next < raft.first_index
-    }
-    return bool(lost and behind & voters) and 2 * len(voters - lost - behind) <= len(voters)
 
 
 def _refusal(group: Group, split: Split) -> str | None:

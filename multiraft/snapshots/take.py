@@ -102,11 +102,13 @@ class Snapshots:
         """Paths of received files that are not installed yet."""
         self._transferred: dict[Group, set[str]] = {}
         """Paths of a durable machine's files that exist only for a transfer. They go once outdated."""
+        self._reserves: dict[Group, tuple[Work, int]] = {}
+        """States from before splits, and the ticks at which they were captured."""
         self.taken = 0
 
     @property
     def busy(self) -> bool:
-        return bool(self._writing) or bool(self._queue)
+        return bool(self._writing or self._queue or self._reserves)
 
     def interval_ended(self, group: Group) -> None:
         """Take an automatic snapshot, unless it would write more than the log it replaces (thesis §5.1.2).
@@ -167,14 +169,14 @@ class Snapshots:
 
     def captured(self, work: Work) -> None:
         """The applier captured a state: write it, in the snapshot worker."""
-        group, capture, chunks = work.group, work.capture, work.chunks
+        group, capture = work.group, work.capture
         assert capture is not None
-        assert chunks is not None
-        durable = group.machine.snapshot_on_demand
-        unsynced = durable and not self._host.pool.takes(group.machine)  # see `Work.take_state`
-        if durable and group not in self._files_wanted:
+        if work.is_reserve:
+            self._reserves[group] = work, self._host.ticks
+            return
+        if group.machine.snapshot_on_demand and group not in self._files_wanted:
             stands = group.machine.applied_index  # now: what is applied meanwhile need not become durable
-            sync = group.machine.sync if unsynced else lambda: None
+            sync = group.machine.sync if self._is_unsynced(group) else lambda: None
             self._executor.submit(sync, partial(self._synced, group, capture, stands))
             return
         self._files_wanted.discard(group)
@@ -185,6 +187,30 @@ class Snapshots:
             return
         self._take_waiters(group)
         _count_anew(group)
+        self._write(work)
+
+    def _is_unsynced(self, group: Group) -> bool:
+        """See `Work.take_state`."""
+        return group.machine.snapshot_on_demand and not self._host.pool.takes(group.machine)
+
+    def _use_reserves(self) -> None:
+        """Write one if its new group has committed nothing for an election timeout, and drop it if it has."""
+        oldest = self._host.ticks - self._host.config.election_ticks
+        for group, (work, since) in [*self._reserves.items()]:
+            if group.applied <= work.last:
+                continue
+            if not self._splits.holds(group):
+                del self._reserves[group]
+            elif since <= oldest and group not in self._writing and len(self._writing) < WRITES_MAX:
+                del self._reserves[group]
+                self._writing.add(group)
+                self._write(work)
+
+    def _write(self, work: Work) -> None:
+        group, capture, chunks = work.group, work.capture, work.chunks
+        assert capture is not None
+        assert chunks is not None
+        unsynced = self._is_unsynced(group)
 
         def write() -> SnapshotFile:
             if unsynced:
@@ -205,6 +231,7 @@ class Snapshots:
         self._writing = {group for group in self._writing if group.failed is None}
         self._files_wanted = {group for group in self._files_wanted if group.failed is None}
         self._make_way()
+        self._use_reserves()
         # A group that waits behind its own slow call must not keep others from their snapshots.
         slow = sum("slow" in each.warnings and self._host.pool.takes(each.machine) for each in self._writing)
         while self._queue and len(self._writing) < WRITES_MAX + slow:
@@ -271,6 +298,7 @@ class Snapshots:
         """The group stopped: nothing is captured or installed in it any more."""
         self._pinned.pop(group, None)
         self._transferred.pop(group, None)
+        self._reserves.pop(group, None)
         self._queue.pop(group, None)
 
     def install(self, group: Group, file: SnapshotFile, done: Callable[[], None]) -> None:

@@ -134,8 +134,10 @@ class Host:
                 outcome, result = await self.ask(name, *arguments)
                 if outcome is Outcome.DONE:
                     return
+                if outcome is Outcome.FAILED and not result.startswith(("NoLeader", "ProposalDropped")):
+                    break
                 await trio.sleep(0.1)
-        raise Violation(f"{name} has failed on {self} for {TIMEOUT_S} s: {result}")
+        raise Violation(f"{name} failed on {self}: {result}")
 
 
 class Cluster:

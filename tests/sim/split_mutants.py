@@ -16,7 +16,6 @@ from multiraft.groups.meta import GroupMeta
 from multiraft.host.halves import Halves, _Birth
 from multiraft.liveness import elections
 from multiraft.liveness.elections import Elections
-from multiraft.membership import splits
 from multiraft.membership.founders import Founders
 from multiraft.membership.splits import Splits
 from multiraft.messages import Hello, HostMessage, Message, MessageType, Snapshot
@@ -34,8 +33,7 @@ SHOWN_BY |= {
     "who_left_a_new_half_is_made_again": "a_member_that_left_is_not_made_again",
     "snapshots_overtake_new_halves": "one_lost_disk_loses_no_half",
     "snapshots_from_before_a_split_are_not_sent": "one_lost_disk_loses_no_half",
-    "halves_wait_for_a_lost_disk": "a_lost_disk_leaves_no_half_waiting_for_its_parent",
-    "a_silent_host_counts_as_a_lost_disk": "a_lost_disk_leaves_no_half_waiting_for_its_parent",
+    "no_state_is_kept_from_before_a_split": "a_half_gets_the_vote_of_a_member_that_needs_a_snapshot",
     "missed_splits_leave_no_member": "one_lost_disk_loses_no_half",
     "a_new_half_is_in_the_log_before_its_state": "power_fails_while_a_group_divides",
     "founders_of_halves_are_not_asked": "a_half_that_moved_away_is_forgotten",
@@ -101,16 +99,9 @@ def snapshots_overtake_new_halves() -> Iterator[None]:
 
 
 @planted
-def halves_wait_for_a_lost_disk() -> Iterator[None]:
-    """No snapshot is taken from behind a split, though the half cannot commit without one."""
-    with replaced(splits, "_is_deadlocked", lambda *_: False):
-        yield
-
-
-@planted
-def a_silent_host_counts_as_a_lost_disk() -> Iterator[None]:
-    """One is taken as soon as there is no earlier one."""
-    with replaced(splits, "_is_deadlocked", lambda parent, _: parent.snapshot_file is None):
+def no_state_is_kept_from_before_a_split() -> Iterator[None]:
+    """A machine without files has nothing for a member that lags."""
+    with replaced(Splits, "wants_reserve", lambda *_: False):
         yield
 
 

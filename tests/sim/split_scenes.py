@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
+from itertools import product
 from typing import Any
 
 from multiraft.groups.members import Step, Verb
@@ -177,32 +179,35 @@ def one_lost_disk_loses_no_half() -> None:
             _writes(stage, host, group_id, 40 * stage.election_s)
 
 
-def a_lost_disk_leaves_no_half_waiting_for_its_parent() -> None:
-    """C needs a snapshot, and the machines keep no files. B commits the split, and is gone before it votes.
-
-    While B may return, its copy of the half is protected. Once its disk is known to be lost, C is needed.
-    """
-    stage = Stage(**SHORT_LOG, durable="batch")
-    a, b, c = stage.cast()
-    _require(stage.group(a).machine.snapshot_on_demand, "there are files only on demand")
-    stage.cut_off(c)
-    for _ in range(20):
-        stage.write(a)
-    stage.until(lambda: stage.group(a).raft.first_index > 10)
-    stage.run(2 * stage.election_s)
-    before = b.journal.durable[1].last
-    _split(stage, a)
-    stage.until(lambda: b.journal.durable[1].last > before)
-    stage.hold((a, b))
-    stage.until(lambda: _has(a))
-    b.stop(power_lost=True)
-    stage.let_go((a, b), (a, c), (c, a))
-    stage.run(10 * stage.election_s)
-    _require(stage.group(c).applied < before, "C gets no snapshot from behind the split")
-    stage.cluster.replace_by_spare(b).restart()
-    for group_id in (1, NEW):
-        for host in (a, c):
+def a_half_gets_the_vote_of_a_member_that_needs_a_snapshot() -> None:
+    """C is far behind, and the machines keep no files. A and B commit the split, and one of them is gone."""
+    for survivor in (0, 1):
+        stage = Stage(**SHORT_LOG, durable="batch")
+        a, b, c = hosts = stage.cast()
+        _require(stage.group(a).machine.snapshot_on_demand, "there are files only on demand")
+        c.stop(power_lost=False)
+        for _ in range(20):
+            stage.write(a)
+        stage.run(2 * stage.election_s)
+        _require(all(stage.group(each).raft.first_index > 10 for each in (a, b)), "the logs are compacted")
+        kept, lost = hosts[survivor], hosts[1 - survivor]
+        lost.work_stuck_until = stage.world.now + 1000
+        _split(stage, a)
+        stage.until(partial(_has, kept))
+        lost.stop(power_lost=True)
+        c.restart()
+        for group_id, host in product((1, NEW), (kept, c)):
             _writes(stage, host, group_id, 40 * stage.election_s)
+
+
+def a_state_from_before_a_split_is_not_written_if_the_half_commits() -> None:
+    stage = Stage(**SHORT_LOG, durable="batch")
+    a, _, c = stage.cast()
+    c.stop(power_lost=False)
+    stage.run(2 * stage.election_s)
+    _writes(stage, a, _divide(stage, a))
+    stage.run(3 * stage.election_s)
+    _require(stage.group(a).snapshot_file is None and not a.scheduler._snapshots.busy, "it is dropped")
 
 
 @contextmanager

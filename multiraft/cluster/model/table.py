@@ -11,6 +11,7 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence, Set
 from functools import cached_property
+from itertools import islice, takewhile
 from typing import Any, Final, cast
 
 import attrs
@@ -465,11 +466,12 @@ class Table:
         return id_
 
     def _has_lost_keys(self, row: GroupRow) -> bool:
-        """Whether the row predates a split, whose other half is listed or was dropped."""
+        """Whether the row predates a split, whose other half was dropped and perhaps created again."""
         order, keys = self._ordered(), row.key_range
-        after = bisect_right(order, keys.start, key=lambda each: each[0])
-        is_cut = after < len(order) and order[after][0] in keys
-        return is_cut or any(each.meets(keys) for each in self.allocation.vacant)
+        after = islice(order, bisect_right(order, keys.start, key=lambda each: each[0]), None)
+        inside = takewhile(lambda each: each[0] in keys, after)
+        is_reused = any(group in self.allocation.created for _, group in inside)
+        return is_reused or any(each.meets(keys) for each in self.allocation.vacant)
 
     def drop(self, id_: GroupId, keys: KeyRange) -> list[GroupId]:
         """Free a range's final keys. Returns its group, and those whose merge into it was not reported."""
