@@ -163,6 +163,7 @@ class BenchHost:
             transport=self.wires,
             apply_executor=self.apply_executor,
             snapshot_executor=self.snapshot_executor,
+            pool_executor=self.apply_executor if self.config.machine_threads > 1 else None,
             machines=(lambda _: Journal()) if machines is None else machines,
             hello=self.hello,
             runner=self,
