@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import attrs
 import pytest
@@ -16,6 +17,7 @@ from multiraft.interfaces import StateMachine
 from multiraft.membership import merges
 from multiraft.membership.merges import Merges
 from multiraft.messages import MessageType
+from multiraft.types import KeyRange, Member, Role
 from tests.host.machines import Journal
 from tests.host.test_forced_merges import LEFT, RIGHT, TERM, Taking, frozen_pair, go_on, hear
 from tests.host.test_recovery import data_of
@@ -68,6 +70,27 @@ def test_hosts_of_an_earlier_version_prevent_merges() -> None:
 )
 def test_the_left_group_has_to_be_at_the_version_that_was_asked_for(version: int, reason: str) -> None:
     assert refusal(version=version) == reason
+
+
+@pytest.mark.parametrize(
+    "state",
+    [
+        {"sealed": True},
+        {"frozen": Freeze(6, 1, 0, (1, 2, 3))},
+        {"key_range": KeyRange(b"a", b"m")},
+        {"members": {id_: Member(id_, f"h{id_}:1") for id_ in (1, 2)}},
+        {
+            "members": {
+                id_: Member(id_, f"h{id_}:1", Role.VOTER if id_ < 3 else Role.LEARNER) for id_ in (1, 2, 3)
+            }
+        },
+    ],
+)
+def test_no_group_is_frozen_for_one_that_cannot_take_it(state: dict[str, Any]) -> None:
+    def change(left: Group, _: Group) -> None:
+        left.membership = attrs.evolve(left.membership, **state)
+
+    assert refusal(change) is not None
 
 
 def led_pairs(count: int) -> tuple[BenchHost, list[tuple[Group, Change]]]:
