@@ -7,11 +7,12 @@ import random
 import pytest
 
 from multiraft.errors import CorruptRecord
-from multiraft.messages import HardState
+from multiraft.messages import EntryKind, HardState, Run
 from multiraft.storage.collector import COPIES_MAX
 from multiraft.storage.memory import MemoryFiles
-from multiraft.storage.store import Store
+from multiraft.storage.store import Store, repair_store
 from tests.storage.helpers import (
+    DATA,
     SEGMENT,
     WAL,
     Workload,
@@ -317,3 +318,45 @@ def test_entries_are_copied_beside_appends_but_not_beside_what_overwrites_them()
     found = observed(reopen(files).groups())
     assert found[2].entries == [(1, 1, b"a"), (2, 1, b"b"), (3, 1, b"behind")]
     assert found[3].entries == [(1, 2, b"instead")]
+
+
+@pytest.mark.parametrize("cache_bytes", [0, 1 << 20])
+def test_every_copy_of_a_run_keeps_its_proposer_its_kind_and_its_cuts(cache_bytes: int) -> None:
+    """A run without its proposer reaches no state machine, and an overwritten end must not come back."""
+
+    def check() -> None:
+        log = store.groups()[1]
+        found = [(each.payloads, each.kind, each.origin, each.sequence) for each in log.runs(2, 4, 1000)]
+        assert found == [([b"b"], 0, 7, 51), ([b"c"], change, 8, 60), ([b"d"], 0, 9, 70)]
+        assert (log.last_index(), log.changed_at(), log.hard_state) == (4, 3, HardState(2, 3, 1))
+
+    files, change = MemoryFiles(), EntryKind.CONF_CHANGE_V2
+    store = reopen(files, total_bytes=0, cache_bytes=cache_bytes)
+    created(store)
+    runs = [
+        Run.of([b"a", b"b", b"old", b"old", b"old"], first=1, term=1, origin=7, sequence=50),
+        Run.of([b"c"], change, first=3, term=2, origin=8, sequence=60),
+        Run.of([b"d"], first=4, term=2, origin=9, sequence=70),
+    ]
+    write(store, lambda b: b.append(1, runs))
+    write(store, lambda b: b.hard_state(1, HardState(2, 3, 1)))
+    write(store, lambda b: b.compact(1, point(1), 1))
+    for _ in range(2):  # the second time a copy is copied
+        first = segments(files)[0]
+        created(store, 2)
+        fill(store, 2, 1, 70)
+        write(store, lambda b: b.remove(2))
+        settle(store)
+        assert first not in segments(files)
+        check()
+        store.close()
+        store = reopen(files, total_bytes=0, cache_bytes=cache_bytes)
+        check()
+    created(store, 2)
+    write(store, lambda b: b.append(2, [run_of(1, [b"damaged"])]))
+    store.close()
+    path = f"{WAL}/{segments(files)[-1]}"
+    files.damage(path, files.read_file(path).index(b"damaged"), b"D")
+    assert repair_store(files, DATA, random.Random(1).randrange).damages
+    store = reopen(files)
+    check()
