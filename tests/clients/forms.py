@@ -25,7 +25,12 @@ def draw(item):
     return [hosts.push(item, value := os.urandom(8)), value]
 
 
-FUNCTIONS = [*hosts.FUNCTIONS, echo, draw]
+@function("ms_left", read_only=True)
+def ms_left(item):
+    return item.expires_ms - item.now_ms
+
+
+FUNCTIONS = [*hosts.FUNCTIONS, echo, draw, ms_left]
 
 
 def config(folder):

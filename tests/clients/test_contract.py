@@ -11,7 +11,7 @@ import anyio
 import pytest
 from anyio.from_thread import start_blocking_portal
 
-from multiraft import aio, ranges, sync
+from multiraft import OutcomeUnknown, aio, ranges, sync
 from multiraft.ranges import (
     Abort,
     FunctionFailed,
@@ -23,7 +23,9 @@ from multiraft.ranges import (
     WatchConflict,
     function,
 )
-from tests.clients.forms import FUNCTIONS, InThreads, config, draw, echo, server
+from multiraft.ranges.everyday import bulk
+from multiraft.ranges.everyday.lock import LEASE
+from tests.clients.forms import FUNCTIONS, InThreads, config, draw, echo, ms_left, server
 from tests.public_calls import public_calls
 from tests.ranges.hosts import add, lease, listed, misbehave, push
 
@@ -224,6 +226,23 @@ async def test_no_write_is_applied_again_with_its_idempotency_key(db):
 
 
 @contract
+async def test_every_write_with_a_ttl_expires(db):
+    async def body(tx):
+        tx.put(b"c", b"", ttl=900)
+        await tx.insert(b"d", b"", ttl=900)
+
+    await db.put(b"a", b"", ttl=900)
+    await db.insert(b"b", b"", ttl=900)
+    await db.transact(body)
+    async with db.lock(b"e", ttl=900), db.snapshot(b"a", b"f") as view:
+        for key in (b"a", b"b", b"c", b"d", b"e" + LEASE):
+            assert 600_000 < await view.query(ms_left, key) <= 900_000, key
+        for key in (b"0", b"f"):
+            with pytest.raises(ValueError, match="outside"):
+                await view.get(key)
+
+
+@contract
 async def test_scans_cross_pages_and_ranges(db):
     pairs = [(b"a%04d" % n, b"") for n in range(1100)] + [(b"z%d" % n, bytes(600_000)) for n in range(3)]
 
@@ -381,6 +400,14 @@ async def test_bulk_writes_and_snapshots(db):
         assert [each async for each in view.scan(reverse=True, limit=1015)] == pairs[:-1016:-1]
         assert (await view.get(b"z0007"), await view.query(echo, b"a", 7)) == (b"7", 7)
     assert [each async for each in db.scan(limit=20)] == pairs[:1]
+
+
+@contract
+async def test_a_bulk_write_that_fails_in_a_later_window_is_unknown(db):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(bulk, "WINDOW_KEYS", 1)
+        with pytest.raises(OutcomeUnknown, match="only some"):
+            await db.put_many([(b"a", b""), (b"b", bytes(11 << 20))])
 
 
 @contract

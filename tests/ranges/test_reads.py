@@ -41,6 +41,20 @@ async def found(how, db):
             return await db.query(exists, KEY)
         case "batch" | "two ranges":
             return (await db.batch([(exists, b"z" if how == "batch" else b"a"), (exists, KEY)]))[1]
+        case "get_many" | "get_many of two ranges":
+            return (await db.get_many([KEY] if how == "get_many" else [KEY, b"a"]))[0] is not None
+        case "call":
+            return await db.call(exists, KEY)
+        case "tx.get":
+            return await db.transact(lambda tx: tx.get(KEY)) is not None
+        case "tx.get_many":
+            return (await db.transact(lambda tx: tx.get_many([KEY, b"a"])))[0] is not None
+        case "tx.preview":
+            return await db.transact(lambda tx: tx.preview(exists, KEY))
+        case "tx.check":
+            return isinstance(
+                await outcome_of(db.transact(lambda tx: tx.check([Seen(KEY, 0)]))), WatchConflict
+            )
         case "watch":
             return (await db.watch(KEY)).version > 0
         case "scan":
@@ -78,7 +92,8 @@ async def found(how, db):
 
 
 BY_CLOCK = ["get", "query", "batch", "two ranges", "watch", "scan", "list_keys", "tx.query", "tx.scan"]
-BY_CLOCK += ["reverse scan", "tx.scan in reverse"]
+BY_CLOCK += ["reverse scan", "tx.scan in reverse", "get_many", "get_many of two ranges", "call"]
+BY_CLOCK += ["tx.get", "tx.get_many", "tx.preview", "tx.check"]
 READS = [*BY_CLOCK, "check", "count", "changes", "snapshot", "snapshot of two ranges"]
 
 
@@ -155,7 +170,7 @@ async def test_a_read_fails_with_its_barrier(fleet, monkeypatch, tmp_path):
     monkeypatch.setattr(Group, "start_barrier", lambda _, waiter: waiter.fail(NoLeader("injected")))
     for db in hosts:
         for how in READS:
-            if how != "check":
+            if not how.endswith("check"):
                 assert type(await outcome_of(found(how, db))) is NoLeader, how
         assert type(await outcome_of(db.wait([Seen(KEY, 0)]))) is NoLeader
         assert isinstance(await outcome_of(db.backup(tmp_path)), MultiraftError)

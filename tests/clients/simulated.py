@@ -1,0 +1,60 @@
+"""`connect` on a simulated cluster: the real client and service, without sockets."""
+
+import time
+
+from multiraft.admin.memory import MemoryBudget
+from multiraft.groups.later import Later
+from multiraft.ranges import Database
+from multiraft.ranges.model.values import dumps, loads
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.client.client import RemoteBackend, configure
+from multiraft.ranges.remote.client.driver import TrioDriver
+from multiraft.ranges.remote.client.failures import reported
+from multiraft.ranges.remote.client.hosts import Hosts
+from multiraft.ranges.remote.server.service import Service
+
+
+class Link:
+    """Each request goes through `await relay(send)`, which a test can replace. `db` is the client."""
+
+    def __init__(self, process, *, websocket):
+        db, named = process.server, {each.name: each for each in process.functions}
+        self._process, self._service = process, Service(db, named, lambda: None, MemoryBudget(), 1 << 24)
+        self.host, self.transactions, self.frames = process.address, 0, websocket or None
+        self.hello = {"current": True, "host": self.host}
+        self._remote = configure([self.host], timeout_s=3600)
+        self._remote.is_current = True
+        hosts = Hosts(self._remote, TrioDriver())
+        hosts.link = self._link
+        self.db = Database(RemoteBackend(self._remote, lambda: hosts))
+
+    def _link(self):
+        self._remote.clock_offset_us = 1000 * self._process.server.now_ms() - time.time_ns() // 1000
+        return self
+
+    async def relay(self, send):
+        return await send()
+
+    async def call(self, request):
+        described, result = loads(await self.relay(lambda: self._serve(request.body)))
+        if described is not None:
+            raise reported(self.host, described)
+        return result
+
+    async def _serve(self, body):
+        service, message, later = self._service, wire.decode_request(body)[0], Later()
+        try:
+            is_started = self.frames and service.submit_step(message, later, set())
+            return dumps([None, await (later if is_started else service.run(message))])
+        except wire.REPORTED as error:
+            return wire.encode_error(error)
+
+    def start(self, request):
+        if loads(request.body)[0] != "tx-hold":
+            self._process.tasks.start_soon(self._serve, request.body)
+
+    def failed(self):
+        pass
+
+    def abandon(self, _request):
+        pass
