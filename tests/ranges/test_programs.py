@@ -107,6 +107,16 @@ async def send(session, *words):
     return plain(reader.gets())
 
 
+def exchange_at_once(process, message):
+    """With a Lua process. Blocks, so that no virtual time passes while it works."""
+    data = marshal.dumps(message)
+    with socket.socket(fileno=os.dup(process._stream.socket.fileno())) as link:
+        link.setblocking(True)
+        link.sendall(len(data).to_bytes(sandbox.HEADER_BYTES) + data)
+        size = int.from_bytes(link.recv(sandbox.HEADER_BYTES, socket.MSG_WAITALL))
+        return marshal.loads(link.recv(size, socket.MSG_WAITALL))
+
+
 def delay_requests(fleet, monkeypatch, delay_s):
     """Hold back the reads and entries of transactions by `delay_s(key)`."""
 
@@ -151,14 +161,8 @@ class Program:
 
     def add_delays(self, monkeypatch):
         async def exchange(process, message):
-            """Blocks, so that no virtual time passes while the real process works."""
             await trio.sleep(self.delay_s())
-            data = marshal.dumps(message)
-            with socket.socket(fileno=os.dup(process._stream.socket.fileno())) as link:
-                link.setblocking(True)
-                link.sendall(len(data).to_bytes(sandbox.HEADER_BYTES) + data)
-                size = int.from_bytes(link.recv(sandbox.HEADER_BYTES, socket.MSG_WAITALL))
-                return marshal.loads(link.recv(size, socket.MSG_WAITALL))
+            return exchange_at_once(process, message)
 
         delay_requests(self.fleet, monkeypatch, lambda _: self.delay_s())
         monkeypatch.setattr(sandbox._Process, "exchange", exchange)

@@ -17,6 +17,7 @@ from tests.ranges.test_programs import send
 pytestmark = pytest.mark.slow
 
 BODIES = ["", "PING", "GET a", "MGET a z", "SET a 1", "MSET a 1 z 1", "COPY a z", "BLPOP q 0", "DBSIZE"]
+BODIES += ["PUBLISH c m", "UNWATCH", "SET a 1 EX never"]
 """One for each way in which EXEC runs its commands."""
 WATCHES = {
     "WATCH w": True,
@@ -28,6 +29,13 @@ WATCHES = {
     "DEL w, WATCH w, INCR w, DEL w, WATCH w": False,
     "WATCH w, INCR w, UNWATCH, WATCH w": True,
     "WATCH w, INCR w, MULTI, DISCARD": True,
+    "WATCH w, INCR w, MULTI, EXEC": True,
+    "WATCH w, INCR w, MULTI, GET, EXEC": True,
+    "WATCH w, INCR w, RESET": True,
+    "WATCH w, INCR w, EXEC": False,
+    "WATCH w, INCR w, DISCARD": False,
+    "WATCH w, INCR w, GET": False,
+    "WATCH w, FLUSHALL": False,
 }
 """Commands before MULTI, and whether EXEC succeeds after them."""
 POPS = {
@@ -54,12 +62,14 @@ async def run(session, commands):
     return [await send(session, *each.split()) for each in commands.split(",") if each.strip()][-1]
 
 
+@pytest.mark.parametrize("splits", [False, True])
 @simulated
-async def test_every_form_of_exec_checks_every_watch(fleet):
+async def test_every_form_of_exec_checks_every_watch(fleet, splits):
     session = Session(await start(fleet), 1)
+    session.server.split_transactions = splits
     for before, succeeds in WATCHES.items():
         for body in BODIES:
-            reply = await run(session, f"{before}, MULTI, {body}, EXEC")
+            reply = await run(session, f"SET w 0, {before}, MULTI, {body}, EXEC")
             assert type(reply) is (list if succeeds else type(None)), (before, body, reply)
 
 
