@@ -120,7 +120,7 @@ class StateMachine:
     snapshot_on_demand: bool = False
     """Set to True if everything applied before `sync` survives any crash. The log is then compacted after
     `sync` alone, and snapshots are taken only when needed. `sync` and `discard` run in a worker thread, and
-    `sync` may overlap `apply`.
+    `sync` may overlap `apply`. A split while a member is away calls `snapshot`, and seldom reads the result.
     """
 
     syncs_any_time: bool = False

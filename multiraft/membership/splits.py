@@ -220,7 +220,7 @@ class Splits:
         """Whether to capture the state at `index`, before a split. True once at most.
 
         A voter that is away may need a snapshot while `holds` allows none, and the new group may need its
-        vote. Other machines have a file from before the split.
+        vote. Other machines write files anyway.
         """
         raft = group.raft
         if not group.machine.snapshot_on_demand or self._reserved.get(group) == index:

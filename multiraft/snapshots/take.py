@@ -199,7 +199,9 @@ class Snapshots:
         for group, (work, since) in [*self._reserves.items()]:
             if group.applied <= work.last:
                 continue
-            if not self._splits.holds(group):
+            file = group.snapshot_file
+            is_outdated = group.snapshot_index > work.last or (file and file.snapshot.index >= work.last)
+            if is_outdated or not self._splits.holds(group):
                 del self._reserves[group]
             elif since <= oldest and group not in self._writing and len(self._writing) < WRITES_MAX:
                 del self._reserves[group]

@@ -14,6 +14,7 @@ from multiraft.messages import Lane, Message, MessageType
 from multiraft.testing.simulator.network import Network
 from tests.sim.address_scenes import SCENES
 from tests.sim.host import SimHost
+from tests.sim.machines import Chain
 from tests.sim.members import Unheard
 from tests.sim.mutants import replaced
 from tests.sim.scenes import _require
@@ -208,6 +209,30 @@ def a_state_from_before_a_split_is_not_written_if_the_half_commits() -> None:
     _writes(stage, a, _divide(stage, a))
     stage.run(3 * stage.election_s)
     _require(stage.group(a).snapshot_file is None and not a.scheduler._snapshots.busy, "it is dropped")
+
+
+def a_state_that_nobody_needs_yet_may_fail_to_be_captured() -> None:
+    stage = Stage(**SHORT_LOG, durable="batch")
+    a, _, c = stage.cast()
+    c.stop(power_lost=False)
+    stage.run(2 * stage.election_s)
+    with replaced(Chain, "snapshot", lambda _: 1 / 0):
+        _writes(stage, a, _divide(stage, a))
+        _writes(stage, a, 1)
+
+
+def a_programs_snapshot_from_just_before_a_split_is_not_written_again() -> None:
+    """It would become a file for a transfer, which is deleted once it is outdated."""
+    stage = Stage(**SHORT_LOG, durable="batch")
+    a, b, c = stage.cast()
+    c.stop(power_lost=False)
+    stage.run(2 * stage.election_s)
+    group = stage.group(a)
+    group.host.want_snapshot(group, Unheard())
+    stage.until(lambda: group.snapshot_file is not None)
+    b.work_stuck_until = stage.world.now + 5 * stage.election_s
+    _writes(stage, a, _divide(stage, a), 20 * stage.election_s)
+    _require(not a.scheduler._snapshots._transferred.get(group), "it stays the program's")
 
 
 @contextmanager
