@@ -19,6 +19,7 @@ from tests.sim.calls_clients import CallClients
 from tests.sim.calls_members import CallMembers
 from tests.sim.calls_operators import Operators
 from tests.sim.cluster import Cluster, SimulationFailed
+from tests.sim.ending import open_run
 from tests.sim.host import SimHost
 from tests.sim.invariants import Invariants
 from tests.sim.pieces import small_pieces
@@ -113,13 +114,12 @@ class CallCluster(Cluster):
         self.clients, self.members, self.operators = CallClients(self), CallMembers(self), Operators(self)
 
     async def live(self):
-        async with trio.open_nursery() as self.nursery:
+        async with open_run(self.world) as self.nursery:
             self.operators.start()
             for seconds in self._phases():
                 await run_until(self.world, self.world.now + seconds)
                 self._check_steps()
             self.members.check()
-            self.nursery.cancel_scope.cancel()
         return self._outcome()
 
 

@@ -29,6 +29,7 @@ from multiraft.types import Entry, GroupId, Member, MemberId
 from tests.sim import state_rules
 from tests.sim.cluster import Cluster, Outcome, SimulationFailed
 from tests.sim.consistency import start_cluster_check
+from tests.sim.ending import open_run
 from tests.sim.fleet_clients import FleetClients
 from tests.sim.fleet_faults import FleetFaults, Reaper, voters
 from tests.sim.fleet_host import FleetHost
@@ -194,7 +195,7 @@ class Fleet(Cluster):
 
     async def live(self) -> Outcome:
         self.world.log("sim", f"{self.plan}")
-        async with trio.open_nursery() as self.nursery:
+        async with open_run(self.world) as self.nursery:
             self._come()
             self.clients.start()
             self._faults.start()
@@ -205,7 +206,6 @@ class Fleet(Cluster):
             await self._pass(self.plan.fault_s)
             await self._settle()
             await self._need("the consistency check passes", start_cluster_check(self).is_set)
-            self.nursery.cancel_scope.cancel()
         return self._outcome()
 
     async def _settle(self) -> None:

@@ -3,10 +3,14 @@
 from collections import Counter
 
 import pytest
+import trio
 
+from multiraft.testing.simulator.tasks import run_tasks
+from multiraft.testing.simulator.world import World
 from tests.sim.calls import simulate_calls
 from tests.sim.calls_mutants import MUTANTS
 from tests.sim.cluster import SimulationFailed
+from tests.sim.ending import open_run
 from tests.sim.tenants import simulate_tenants
 
 SEEDS = {simulate_calls: 30, simulate_tenants: 18}
@@ -45,3 +49,16 @@ def test_a_planted_bug_is_caught(name):
     with bug(), pytest.raises(SimulationFailed) as failed:
         list(map(simulate, range(SEEDS[simulate])))
     assert says in str(failed.value.error)
+
+
+def test_a_run_ends_though_a_cleanup_waits_for_its_timeout():
+    async def clean_up():
+        with trio.move_on_after(5, shield=True):
+            await trio.sleep_forever()
+
+    async def live():
+        async with open_run(world) as nursery:
+            nursery.start_soon(clean_up)
+
+    run_tasks(world := World(1), live)
+    assert world.now == 5
