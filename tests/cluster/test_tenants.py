@@ -217,6 +217,22 @@ async def test_drops_follow_unreported_splits_and_merges(fleet, force):
     assert [len(host.node.host.groups) for host in fleet.hosts] == [1, 1, 1]
 
 
+@pytest.mark.parametrize("force", [False, True])
+@simulated
+async def test_a_drop_passes_over_the_dropped_predecessor_of_its_range(fleet, monkeypatch, force):
+    async def at_key(*arguments, **how):
+        return answers.pop() if answers else await real(*arguments, **how)
+
+    a, *_ = await start(fleet, 3)
+    router, old = a.node.router, await a.node.create_range(b"k", b"m")
+    real, answers = router.at_key, [router.table.groups[old].encoded()] * 2
+    await a.node.drop_range(b"k")
+    new = await a.node.create_range(b"k", b"m")
+    monkeypatch.setattr(router, "at_key", at_key)
+    await a.node.drop_range(b"k", force=force)
+    assert router.table.is_dropped(new)
+
+
 @pytest.mark.parametrize("is_refilled", [False, True])
 @simulated
 async def test_a_range_is_not_created_again_by_a_row_from_before_its_split(fleet, is_refilled):

@@ -173,10 +173,21 @@ class Provisioning:
 
     async def _seal_owner(self, start: bytes) -> GroupRow:
         """Find the group, then seal it by id: a retry by key could seal a range that was created since."""
-        row = GroupRow.decoded(await self._router.at_key(start, SEAL, (start, None), again=True))
+        row = await self._find_owner(start)
         with suppress(NoSuchRange):  # its replicas have completed the drop
             row = GroupRow.decoded(await self._router.at_group(row.id, SEAL, (start, row.id), again=True))
         return row
+
+    async def _find_owner(self, start: bytes) -> GroupRow:
+        """A host that lags may still answer for an earlier range of these keys, which is dropped."""
+        router, until = self._router, trio.current_time() + self._host.config.leader_wait_s
+        while True:
+            row = GroupRow.decoded(await router.at_key(start, SEAL, (start, None), again=True))
+            if not router.table.is_dropped(row.id):
+                return row
+            if trio.current_time() >= until:
+                raise NoLeader(f"only a dropped range answers for key {start!r}")
+            await trio.sleep(POLL_S_MAX)
 
     async def _seal_if_possible(self, row: GroupRow, start: bytes) -> GroupRow:
         """For a forced drop. The table's row may predate a split, whose other half must survive."""
