@@ -191,6 +191,7 @@ class _Opening:
             warn_of_hooks(group.machine for group in scheduler.groups.values())
             await run_in_thread(note_checked, data_dir)
         unknown = {*await run_in_thread(snapshots.groups)} - scheduler.groups.keys() - tombstones.groups()
+        unknown -= scheduler.merged.keys()  # those that ended at this start have no tombstone yet
         return Host(
             config,
             scheduler,

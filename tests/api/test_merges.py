@@ -235,3 +235,18 @@ async def test_a_group_is_not_forced_while_its_merged_state_cannot_be_made_durab
     async with open_host(config, lambda _: Accounts()) as host:
         assert await host.group(7).query(None) == {"zoe": 1}
         assert await (await host.force_new_group(7)).query(None) == {"zoe": 1}
+
+
+async def test_a_group_that_ends_at_a_start_is_not_taken_for_one_whose_log_is_lost(tmp_path, monkeypatch):
+    config = host_config(tmp_path, "a", listen=f"127.0.0.1:{free_ports(1)[0]}")
+    monkeypatch.setattr("multiraft.host.unions._Ending.delete", lambda _: None)  # so it gets no tombstone
+    async with open_host(config, lambda _: Accounts()) as host:
+        left, right = await host.create_group(7), await host.create_group(8)
+        await right.propose(change(zoe=1))
+        await right.snapshot()
+        await left.merge(right.id)
+        await left.snapshot()
+        await until(lambda: left.log.snapshot_point.index >= left.membership.unions[0].index)
+    async with open_host(config, lambda _: Accounts()) as host:
+        with pytest.raises(GroupMerged):
+            await host.create_group(8)

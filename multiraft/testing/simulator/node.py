@@ -101,6 +101,7 @@ class NodeProcess(Process):
         departed: object = self.departed
         tombstones = departed if isinstance(departed, Tombstones) else Tombstones(self.files, DATA_DIR)
         unknown = {*snapshots.groups()} - scheduler.groups.keys() - tombstones.groups()
+        unknown -= scheduler.merged.keys()
         return Host(
             self.config,
             scheduler,
