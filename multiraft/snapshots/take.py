@@ -42,7 +42,7 @@ from multiraft.queues.committed import Committed
 from multiraft.queues.log_batch import LogBatch
 from multiraft.queues.machine_access import MachineAccess
 from multiraft.raft.progress import ProgressState
-from multiraft.types import Index
+from multiraft.types import Index, Role
 
 INITIAL_INDEX = 1
 """Where a new group's log starts. The empty state there needs no file."""
@@ -194,16 +194,17 @@ class Snapshots:
         return group.machine.snapshot_on_demand and not self._host.pool.takes(group.machine)
 
     def _use_reserves(self) -> None:
-        """Write one if its new group has committed nothing for an election timeout, and drop it if it has."""
+        """Drop one once its new group has committed. Write it if that cannot happen, or takes long."""
         oldest = self._host.ticks - self._host.config.election_ticks
         for group, (work, since) in [*self._reserves.items()]:
             if group.applied <= work.last:
                 continue
             file = group.snapshot_file
             is_outdated = group.snapshot_index > work.last or (file and file.snapshot.index >= work.last)
+            is_due = since <= oldest or _lacks_quorum(group)
             if is_outdated or not self._splits.holds(group):
                 del self._reserves[group]
-            elif since <= oldest and group not in self._writing and len(self._writing) < WRITES_MAX:
+            elif is_due and group not in self._writing and len(self._writing) < WRITES_MAX:
                 del self._reserves[group]
                 self._writing.add(group)
                 self._write(work)
@@ -439,6 +440,12 @@ class Snapshots:
     def _pruned(self, _: None, error: BaseException | None) -> None:
         if error is not None:
             self._host.fail(StorageFailed(f"deleting old snapshots failed: {error}"))
+
+
+def _lacks_quorum(group: Group) -> bool:
+    voters = [id_ for id_, each in group.membership.members.items() if each.role is Role.VOTER]
+    peers = (group.routes.get(id_) for id_ in voters if id_ != group.member_id)
+    return 2 * sum(peer is None or not peer.connected for peer in peers) >= len(voters)
 
 
 def _tail_start(group: Group, point: Index, kept: int) -> Index:

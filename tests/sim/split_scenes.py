@@ -182,7 +182,7 @@ def one_lost_disk_loses_no_half() -> None:
 
 def a_half_gets_the_vote_of_a_member_that_needs_a_snapshot() -> None:
     """C is far behind, and the machines keep no files. A and B commit the split, and one of them is gone."""
-    for survivor in (0, 1):
+    for survivor, restarts in product((0, 1), (False, True)):
         stage = Stage(**SHORT_LOG, durable="batch")
         a, b, c = hosts = stage.cast()
         _require(stage.group(a).machine.snapshot_on_demand, "there are files only on demand")
@@ -196,6 +196,10 @@ def a_half_gets_the_vote_of_a_member_that_needs_a_snapshot() -> None:
         _split(stage, a)
         stage.until(partial(_has, kept))
         lost.stop(power_lost=True)
+        if restarts:
+            stage.run(stage.election_s / 2)
+            kept.stop(power_lost=True)
+            kept.restart()
         c.restart()
         for group_id, host in product((1, NEW), (kept, c)):
             _writes(stage, host, group_id, 40 * stage.election_s)
