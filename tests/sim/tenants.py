@@ -93,7 +93,8 @@ class TenantFleet(Fleet):
         self.operators.commands.append(command)
         # A forced drop goes by the table. A half that it did not list yet follows once it is reported.
         halves = (table.allocation.dropped - self.dropped).intersection(self.model.split_at)
-        self.dropped.update(each for each in halves if self.model.split_at[each] in self.model.forced)
+        freed = {key for key in self.model.forced if self.model.life(key) is None}
+        self.dropped.update(each for each in halves if self.model.split_at[each] in freed)
         match command:
             case ["create", group, *_] if result == group and group not in self.invariants.groups:
                 row = table.groups[group]

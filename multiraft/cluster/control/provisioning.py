@@ -285,6 +285,8 @@ async def _seal(group: Group, request: tuple[bytes, GroupId | None]) -> object:
     keys = key_range(group)
     if keys is None or start not in keys:
         return NOT_MINE
+    if group.membership.sealed and keys.start != start:
+        return NOT_MINE  # a range that was created since may start there
     _check_start(keys, start)
     if expected not in (None, group.id):
         return NOT_MINE
