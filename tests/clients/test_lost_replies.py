@@ -400,7 +400,7 @@ WITHDRAWALS = {
         lambda db, a, z, **once: db.batch([(a, b"4")], expect={z: b"5"}, **once),
     ),
 }
-REFUSALS = {"failed function": FunctionFailed, "too large": TransactionTooLarge}
+RAISED = {"failed function": FunctionFailed, "too large": TransactionTooLarge}
 
 
 @pytest.mark.parametrize("has_key", [False, True])
@@ -409,7 +409,7 @@ async def test_a_copy_of_a_refused_write_is_refused_and_its_key_stays_free(serve
     (client, withdraw), proxy = WITHDRAWALS[kind], Proxy(served, "never")
     once, a = {"idempotency_key": "payment"} if has_key else {}, proxy.keys[0]
     async with proxy.running() as address, client([address]) as db:
-        with pytest.raises(REFUSALS.get(kind, (Abort, ConditionFailed))):
+        with pytest.raises(RAISED.get(kind, (Abort, ConditionFailed))):
             await withdraw(db, *proxy.keys, **once)
         await served.db.put_many(dict.fromkeys(proxy.keys, b"5"))
         for request in [*proxy.delivered]:
