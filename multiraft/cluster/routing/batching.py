@@ -322,6 +322,9 @@ class Batcher:
 
     def _regroup(self, stream: Stream) -> bool:
         """Divide the stream of a range that has split, unless one request has keys on both sides."""
+        # One lookup can find the range of an earlier, unknown key, which must not get two streams.
+        for request in stream.queue:
+            self._ranges.find(request.key)
         routed = [(request, self._ranges.find(request.key)) for request in stream.queue]
         if any(request.span is not None and not range_.covers(*request.span) for request, range_ in routed):
             return False

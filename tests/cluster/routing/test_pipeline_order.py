@@ -131,3 +131,21 @@ def test_pending_requests_are_bounded(monkeypatch):
     first, second = (world.write(None, number, b"a") for number in range(2))
     world.serve()
     assert (first.outcomes, [*map(type, second.outcomes)]) == ([None], [ProposalDropped])
+
+
+def test_a_key_whose_range_is_found_through_another_key_gets_one_stream():
+    world, order = World(), Order()
+    for value, key in enumerate([b"f", b"g", b"f"]):
+        world.write(order, value, key)
+    world.batcher.flush()
+    (batch,) = world.batches
+    world.batches.clear()
+    world.split_or_merge(b"e")
+    world.map.update(world.look_up(b"a"))
+    real, world.look_up = world.look_up, lambda key: None if key == b"f" else real(key)
+    for request in batch.requests:
+        world.batcher.retry(request)
+    world.look_up = real
+    while world.batches or world.batcher.unsent:
+        world.serve(-1)
+    assert world.written[b"f"] == [0, 2]
