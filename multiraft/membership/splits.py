@@ -219,7 +219,7 @@ class Splits:
     def wants_reserve(self, group: Group, index: Index) -> bool:
         """Whether to capture the state at `index`, before a split. True once at most.
 
-        A voter that is away may need a snapshot while `holds` allows none, and the new group may need its
+        A member that is away may need a snapshot while `holds` allows none, and the new group may need its
         vote. Other machines write files anyway.
         """
         raft = group.raft

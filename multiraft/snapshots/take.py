@@ -6,7 +6,7 @@ durable may older files and log entries go. At every moment the log's snapshot p
 a durable file at or above it whose entries, up to the newest, are still in the log.
 
 Durable machines are their own file: `sync`, then the compaction record. A file is written only for members
-that need one, and for programs that ask.
+that need one or may soon (`Splits.wants_reserve`), and for programs that ask.
 """
 
 from __future__ import annotations

@@ -15,8 +15,6 @@ from multiraft.ranges.everyday import bulk
 from multiraft.ranges.model.limits import BYTES_MAX
 from multiraft.ranges.model.values import copied
 from multiraft.ranges.remote import wire
-from multiraft.ranges.requests.eager import in_task
-from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.contention import HOT_BATCHES
 from tests.clients.simulated import Link
@@ -24,6 +22,7 @@ from tests.ranges import test_reads
 from tests.ranges.hosts import FUNCTIONS, add, lease, push, reshape
 from tests.ranges.simulated_cluster import outcome_of, simulated
 from tests.ranges.test_everyday import pairs
+from tests.ranges.test_reads import resolve_late
 
 pytestmark = pytest.mark.slow
 each_way = pytest.mark.parametrize("way", ["embedded", "websocket"])
@@ -312,16 +311,6 @@ async def test_every_read_of_a_locking_transaction_holds_off_every_write(fleet, 
             await db.transact(body)
             await written
             assert await own.get(key) == value, (read, write, exists)
-
-
-def resolve_late(monkeypatch):
-    async def slowly(*arguments):
-        await in_task()
-        await trio.sleep(0.5)
-        await resolve(*arguments)
-
-    resolve = Proposer.resolve
-    monkeypatch.setattr(Proposer, "resolve", slowly)
 
 
 @simulated

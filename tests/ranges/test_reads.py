@@ -106,8 +106,7 @@ async def start(fleet, count):
     return [each.server for each in hosts]
 
 
-@simulated
-async def test_reads_wait_for_the_intents_of_an_acknowledged_write(fleet, monkeypatch):
+def resolve_late(monkeypatch):
     async def slowly(*arguments):
         await in_task()
         await trio.sleep(0.5)
@@ -115,6 +114,11 @@ async def test_reads_wait_for_the_intents_of_an_acknowledged_write(fleet, monkey
 
     resolve = Proposer.resolve
     monkeypatch.setattr(Proposer, "resolve", slowly)
+
+
+@simulated
+async def test_reads_wait_for_the_intents_of_an_acknowledged_write(fleet, monkeypatch):
+    resolve_late(monkeypatch)
     for db in await start(fleet, 2):
         for how in READS:
             assert not await found(how, db), how
