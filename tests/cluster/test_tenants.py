@@ -23,7 +23,7 @@ from multiraft import (
 )
 from multiraft.cluster import tailing
 from multiraft.cluster.control import provisioning
-from multiraft.cluster.machine.machines import NOT_MINE, pack
+from multiraft.cluster.machine.machines import pack
 from multiraft.cluster.machine.standing import leads
 from multiraft.cluster.routing.routes import CALL
 from multiraft.groups.group import Group
@@ -231,18 +231,6 @@ async def test_a_drop_passes_over_the_dropped_predecessor_of_its_range(fleet, mo
     monkeypatch.setattr(router, "at_key", at_key)
     await a.node.drop_range(b"k", force=force)
     assert router.table.is_dropped(new)
-
-
-@simulated
-async def test_a_sealed_range_refuses_no_drop_of_a_later_one_inside_it(fleet):
-    (a,) = await start(fleet, 1)
-    group = a.node.host.group(await a.node.create_range(b"a", b"m"))
-    seal = partial(a.node.router.verbs[provisioning.SEAL], group, (b"k", None))
-    with pytest.raises(MembershipRejected, match="no range starts at"):
-        await seal()
-    a.node.reconciler._busy.add(group.id)  # it stays, as on a host that lags
-    await group.seal()
-    assert await seal() is NOT_MINE
 
 
 @pytest.mark.parametrize("is_refilled", [False, True])

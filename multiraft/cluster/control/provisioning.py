@@ -184,6 +184,7 @@ class Provisioning:
         while True:
             row = GroupRow.decoded(await router.at_key(start, SEAL, (start, None), again=True))
             if not router.table.is_dropped(row.id):
+                _check_start(row.key_range, start)
                 return row
             if trio.current_time() >= until:
                 raise NoLeader(f"only a dropped range answers for key {start!r}")
@@ -285,9 +286,8 @@ async def _seal(group: Group, request: tuple[bytes, GroupId | None]) -> object:
     keys = key_range(group)
     if keys is None or start not in keys:
         return NOT_MINE
-    if group.membership.sealed and keys.start != start:
-        return NOT_MINE  # a range that was created since may start there
-    _check_start(keys, start)
+    if expected is not None:  # else the caller judges: this range may be dropped, and a later one start there
+        _check_start(keys, start)
     if expected not in (None, group.id):
         return NOT_MINE
     try:
