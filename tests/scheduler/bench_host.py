@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 from multiraft.agreement import HostSettings
@@ -16,7 +17,16 @@ from multiraft.groups.proposals import QueuedChange
 from multiraft.host.recovery import Recovery
 from multiraft.host.registry import Registry
 from multiraft.interfaces import MachineFactory, SnapshotOffer
-from multiraft.messages import Envelope, Hello, Lane, Message, MessageType, ProposalRefused, Snapshot
+from multiraft.messages import (
+    ConfState,
+    Envelope,
+    Hello,
+    Lane,
+    Message,
+    MessageType,
+    ProposalRefused,
+    Snapshot,
+)
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles
@@ -80,11 +90,14 @@ class Wires:
     def __init__(self) -> None:
         self.sent: list[tuple[str, Lane, Envelope]] = []
         self.transfers: list[Transfer] = []
+        self.is_full = False
 
     def connect(self, address: str) -> None:
         """Nobody answers."""
 
     def send(self, address: str, lane: Lane, items: Sequence[Envelope]) -> bool:
+        if self.is_full:
+            return False
         self.sent += [(address, lane, item) for item in items]
         return True
 
@@ -134,11 +147,12 @@ class BenchHost:
         machines: MachineFactory | None = None,
         *,
         number: int = 1,
+        epoch: int = 1,
         **settings: Any,
     ) -> None:
         self.files = MemoryFiles() if files is None else files
         self.number = number
-        self.hello = Hello("c", number, 1, f"h{number}:1")
+        self.hello = Hello("c", number, epoch, f"h{number}:1")
         self.config = HostConfig(data_dir="/data", listen=self.hello.address, **settings)
         self.time = 0.0
         self.look_s = 0.0
@@ -276,15 +290,23 @@ class BenchHost:
         self.settle()
         assert group.status().role == "leader"
 
-    def receive_snapshot(self, group: Group, index: Index, members: Membership | None = None) -> None:
+    def receive_snapshot(
+        self, group: Group, index: Index, members: Membership | None = None, joint: ConfState | None = None
+    ) -> None:
         """Member 2, which leads at term 2, has sent a snapshot; it is handled in the next pass.
 
-        `members`: default: those that the log begins with.
+        `members`: default: those that the log begins with. `joint`: their joint configuration, if any.
         """
+        self.transfer_snapshot(group, index, members, joint)()
+
+    def transfer_snapshot(
+        self, group: Group, index: Index, members: Membership | None = None, joint: ConfState | None = None
+    ) -> Callable[[], None]:
+        """As `receive_snapshot`, up to the whole file. Returns the call that announces it."""
         point = group.log.snapshot_point
         snapshot = Snapshot(index, 2, point.conf_state, point.data)
         if members is not None:
-            snapshot = Snapshot(index, 2, members.conf_state(), members.encode())
+            snapshot = Snapshot(index, 2, joint or members.conf_state(), members.encode())
         theirs = SnapshotFiles(MemoryFiles(), "/data")
         state = Journal()
         state.entries = [(index, b"x")]
@@ -297,7 +319,7 @@ class BenchHost:
         for chunk in theirs.raw(file, 0):
             sink.write(chunk)
         sink.finish()
-        self.scheduler.snapshot_received(hello, offer, sink)
+        return partial(self.scheduler.snapshot_received, hello, offer, sink)
 
     def power_cut(self) -> MemoryFiles:
         """What the disk holds after one; the host is not used any more."""

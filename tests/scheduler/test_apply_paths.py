@@ -49,7 +49,7 @@ def start(request):
     return start
 
 
-def send(host, group, *items, together=True, term=2):
+def send(host, group, *items, together=True, term=2, commits=True):
     """Member 2 appends and commits runs, changes or lists of proposals: in one pass, or in one each."""
     for item in items:
         run, log = item, group.raft.log
@@ -60,7 +60,7 @@ def send(host, group, *items, together=True, term=2):
         place = {"index": log.last_index, "log_term": log.last_term}
         host.hear(group, 2, MessageType.APP, term=term, runs=[run.placed(log.last_index + 1, term)], **place)
         host.settle()
-        if not together or item is items[-1]:
+        if commits and (not together or item is items[-1]):
             host.hear(group, 2, MessageType.HEARTBEAT, term=term, commit=log.last_index)
             host.settle()
 
