@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
+import pytest
+
 from multiraft.errors import (
     GroupMerged,
     HostClosed,
+    MemberRemoved,
     MembershipRejected,
     MultiraftError,
     NoLeader,
@@ -394,3 +399,35 @@ def test_who_was_cancelled_meanwhile_does_not_count() -> None:
     table.hand_out(1)
     assert waiters[2].told == [3]
     assert waiters[4].told == []
+
+
+@pytest.mark.parametrize("order", [*permutations((100, 101, 102))])
+@pytest.mark.parametrize("way", ["refused", "frozen"])
+def test_runs_are_proposed_again_in_their_first_order_and_before_their_member_leaves(order, way) -> None:
+    table = ProposalTable()
+    waiters = [proposed(table, 1, sequence) for sequence in (100, 101, 102)]
+    for sequence in order:
+        if way == "refused":
+            table.refused(sequence, LEADERSHIP_CHANGED)
+        else:
+            table.put_back(run(1, sequence))
+        assert not table.may_leave
+    assert [table.take_queued()[1] for _ in waiters] == waiters
+
+
+@pytest.mark.parametrize(("kind", "term"), [(EntryKind.CONF_CHANGE_V2, 2), (EntryKind.NORMAL, 1)])
+def test_only_a_proposal_to_the_same_leader_counts_as_passed_over(kind, term) -> None:
+    table, waiter = ProposalTable(), Recorder()
+    table.proposed(Run.of([b"a"], kind, origin=1, sequence=99), term, [waiter])
+    proposed(table, 1, term=2)
+    table.applied(run(1).placed(7, 2), ["b"])
+    assert waiter.told == []
+
+
+@pytest.mark.parametrize("error", [GroupMerged(7, 1), MemberRemoved("removed")])
+def test_only_what_was_certainly_not_applied_is_handed_back_for_another_group(error) -> None:
+    table = ProposalTable()
+    (refused,), (under_way,) = proposed(table, 1), proposed(table, 1, 101)
+    table.refused(100, LEADERSHIP_CHANGED)
+    table.fail_all(error, unknown="stopped")
+    assert [getattr(each.told[0], "proposal", None) for each in (refused, under_way)] == [b"0", None]

@@ -24,7 +24,7 @@ from multiraft.messages import (
     Run,
     Snapshot,
 )
-from multiraft.peers.bindings import FIRST_WORDS_MAX
+from multiraft.peers.bindings import FIRST_WORDS_MAX, TELL_AGAIN_TICKS
 from tests.scheduler.bench_host import BenchHost
 
 WIPED = 99
@@ -297,3 +297,25 @@ def test_whoever_is_refused_hears_it_when_there_is_a_link() -> None:
     host.scheduler.peer_up(Hello("multiraft", WIPED, 1, "h2:1"), Lane.BULK)
     host.settle()
     assert refused(host) == [("h2:1", 2, WIPED)] * 2
+
+
+def test_a_finished_binding_does_not_let_the_next_one_count_early() -> None:
+    host = BenchHost()
+    group = host.create(7, hosts=3)
+    for member in (2, 3):
+        host.hear(group, member, MessageType.HEARTBEAT, term=member, commit=1)
+        host.passes()
+    del host.writer.jobs[1:]
+    host.writer.sync()
+    host.hear(group, 3, MessageType.HEARTBEAT, term=3, commit=1)
+    host.passes()
+    assert (group.raft.term, group.hosts) == (2, {2: 2})
+
+
+def test_another_host_is_refused_again_if_it_keeps_speaking() -> None:
+    host = BenchHost()
+    group = met(host)
+    for told in (1, 2):
+        host.hear(group, 2, MessageType.HEARTBEAT, term=9, commit=1, host_id=WIPED)
+        host.tick(TELL_AGAIN_TICKS)
+        assert len(refused(host)) == told

@@ -100,3 +100,11 @@ def test_late_and_malformed_messages_are_ignored():
         network.nodes["h:0"].tell("h:1", topic, b"abc")
     assert network.outliers() == [{}, {}]
     assert network.errors() == [0, 0]
+
+
+def test_a_host_that_is_replaced_again_and_again_has_one_vote():
+    network = Network(0, 0, YEAR)
+    for host_id in range(10, 14):
+        hello = attrs.evolve(network.nodes["h:2"].hello, host_id=host_id, time_ms=(EPOCH + YEAR) * 1000)
+        network.nodes["h:0"].clocks.peer_up(hello)
+        assert network.errors() == [0, 0, 0]
