@@ -412,3 +412,27 @@ def test_a_transfer_does_not_go_on_with_a_file_whose_sync_failed() -> None:
         sink.finish()
     disk.fault = None
     assert store.sink(offer_of(file)).offset == 0
+
+
+def test_a_file_in_the_directory_of_another_group_is_not_listed() -> None:
+    files, store, file = written()
+    other = store.write(8, 3, file.snapshot, [b"other"])
+    files.rename(other.path, file.path)
+    assert store.files(7) == []
+
+
+def test_a_needed_file_stays_though_it_is_spent() -> None:
+    _, store, file = written()
+    store.prune(7, 0, needed=[file.path], spent=[file.path])
+    assert store.files(7) == [file]
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_no_power_cut_brings_back_a_removed_groups_file(is_shared: bool) -> None:
+    """A later group with this id would take it for its own."""
+    files, store, _ = written()
+    if is_shared:
+        files.open(f"{FOLDER}/notes", create=True).close()
+    store.remove(7)
+    files.crash(lambda _: 0)
+    assert on(files).files(7) == []

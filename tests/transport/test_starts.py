@@ -7,10 +7,11 @@ from random import Random
 from typing import Any
 
 import attrs
+import pytest
 
 from multiraft.errors import StorageFailed
 from multiraft.messages import Hello
-from multiraft.transport.starts import AWAY_S, BESIDE_S, KnownStarts
+from multiraft.transport.starts import AWAY_S, BESIDE_S, HOSTS_MAX, KnownStarts
 from tests.transport.helpers import LIVENESS, Recorder, beat, hello, open_lane, serve
 
 ORIGINAL = Hello("orders", 7, 3, "a:1", starts=(33, 22, 11))
@@ -107,3 +108,36 @@ async def test_every_later_start_of_every_host_is_remembered_across_a_restart() 
             assert KnownStarts(saved[-1]).refusal(copy) is not None, number
         if random.random() < 0.2:
             known = KnownStarts(saved[-1], save)
+
+
+@pytest.mark.parametrize("missed", range(4))
+def test_any_number_of_missed_starts_tells_a_copy_and_an_older_start(missed: int) -> None:
+    """The hello may list no more starts than reach back to the known one."""
+    known = KnownStarts()
+    original, copy = started(ORIGINAL, 44), started(ORIGINAL, 45)
+    assert known.refusal(original) is None
+    for number in range(missed):
+        original, copy = started(original, 100 + number), started(copy, 200 + number)
+    assert known.refusal(attrs.evolve(copy, starts=copy.starts[: missed + 1])) is not None
+    assert known.refusal(original) is None
+    assert known.refusal(attrs.evolve(original, epoch=original.epoch - 1, starts=original.starts[:1]))
+
+
+def test_each_start_beside_an_original_is_timed_by_itself() -> None:
+    known, late = KnownStarts(), 2 * BESIDE_S
+    first, second = started(ORIGINAL, 44, "b:1"), started(ORIGINAL, 45, "c:1")
+    ends = [
+        known.beside(start, "a:1", now) for start, now in ((first, 0), (second, late), (second, late + 9))
+    ]
+    assert [end and end.final for end in ends] == [False, False, False]
+    assert known.beside(second, "", late + 9 + AWAY_S / 2) is not None, "from when the original was last seen"
+    assert known.beside(started(ORIGINAL, 46), "", late + 9) is None, "the original itself may restart"
+    assert known.beside(second, "", late + 9 + AWAY_S / 2) is not None
+
+
+def test_a_host_that_keeps_connecting_is_never_forgotten() -> None:
+    known, newest = KnownStarts(), started(ORIGINAL, 44)
+    for host_id in range(100, 101 + HOSTS_MAX):
+        assert known.refusal(newest) is None
+        assert known.refusal(attrs.evolve(ORIGINAL, host_id=host_id)) is None
+        assert known.refusal(ORIGINAL) is not None
