@@ -1,0 +1,58 @@
+"""Removals of hosts and recoveries of ranges that would cost data are refused. On simulated hosts."""
+
+import pytest
+
+from multiraft import MembershipRejected
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import present
+from multiraft.cluster.model.table import HostState
+from tests.cluster.tenant_fleet import start
+from tests.ranges.hosts import until
+from tests.ranges.simulated_cluster import simulated
+
+pytestmark = pytest.mark.slow
+
+
+@simulated
+async def test_a_host_is_forgotten_only_once_it_has_neither_a_replica_nor_a_vote(fleet):
+    def in_directory():
+        return fourth.address in {each.address for each in present(cluster.host.group(DIRECTORY))}
+
+    first, *_, fourth = await start(fleet, 4)
+    cluster = first.node
+    group = await cluster.create_range(b"a", b"m")
+    await fleet.place(group, *fleet.hosts[1:])
+    for number, reason in ((1, "itself"), (4, "drain it first")):
+        with pytest.raises(MembershipRejected, match=reason):
+            await cluster.forget_host(number)
+    assert cluster.hosts[4].state is HostState.UP
+    fourth.stop(power_lost=True)
+    for _ in range(2):
+        assert not await cluster.forget_host(4)
+        assert (cluster.hosts[4].state, in_directory()) == (HostState.GONE, True)
+    await cluster.move(group, [1, 2, 3])
+    await until(lambda: not cluster.router.table.carried_by(4))
+    assert await cluster.left_on(2) == 2
+    assert await cluster.forget_host(4)
+    assert (4 in cluster.hosts, in_directory()) == (False, False)
+
+
+@simulated
+async def test_no_second_owner_of_a_range_is_forced_or_restored(fleet):
+    *others, spare = await start(fleet, 4)
+    group = await spare.node.create_range(b"a", b"m")
+    await fleet.place(group, *others)
+    await spare.node.propose(b"a", b"a:1")
+    for host in others:  # the leader and both followers
+        with pytest.raises(MembershipRejected):
+            await host.node.host.force_new_group(group)
+    path = (await others[0].node.host.group(group).snapshot()).path
+    source = others[0].files.open(path)
+    spare.files.make_folder("/export")
+    spare.files.open("/export/saved", create=True).write(0, source.read(0, source.size()))
+    for id_ in (group, 5):
+        with pytest.raises(MembershipRejected, match="both would answer"):
+            await spare.node.host.restore_group(id_, snapshot="/export/saved")
+    await spare.node.drop_range(b"a")
+    with pytest.raises(MembershipRejected, match="was dropped"):
+        await spare.node.host.restore_group(group, snapshot="/export/saved")
