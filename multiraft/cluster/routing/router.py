@@ -107,7 +107,9 @@ class Router(Routes):
     def _replaced(self, group: GroupId) -> int | None:
         """See `Host.replaced`, and `stamp` for what becomes of it."""
         row = self.table.groups.get(group)
-        return None if row is None else TAGS + row.stamp[0] % TAGS
+        if row is None:  # without an epoch, a group on vacant keys is deleted as part of a dropped range
+            return TAGS if self.table.allocation else None
+        return TAGS + row.stamp[0] % TAGS
 
     @property
     def settings(self) -> Settings:
