@@ -11,7 +11,7 @@ from a snapshot behind it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, cast
 
@@ -74,6 +74,7 @@ def point_of(
     member: MemberId,
     address: str,
     taken: Mapping[GroupId, KeyRange] = NOTHING_TAKEN,
+    vacant: Sequence[KeyRange] = (),
 ) -> Snapshot:
     """Where a group begins that is restored from a file at `source`: one member, all others removed.
 
@@ -83,10 +84,11 @@ def point_of(
         member: The one.
         address: Of its host.
         taken: Other groups of the host's cluster, and their keys.
+        vacant: Keys of that cluster that were dropped, or never created.
 
     Raises:
         SnapshotInvalid: The file's members cannot be read, or the new member is one of them.
-        MembershipRejected: Another group has some of its keys.
+        MembershipRejected: Another group has some of its keys, or it starts at a vacant one.
     """
     try:
         before = Membership.decode(source.data)
@@ -99,6 +101,11 @@ def point_of(
     if rival is not None:
         raise MembershipRejected(
             f"group {rival} of this cluster has keys that are in {path}: both would answer for them. Restore "
+            "the file on a host that is in no cluster"
+        )
+    if own is not None and any(own.start in keys for keys in vacant):
+        raise MembershipRejected(
+            f"this cluster has no range for the keys in {path}, and would delete the group. Restore "
             "the file on a host that is in no cluster"
         )
     after = Forced(member, address).after(before, source.index)

@@ -218,7 +218,7 @@ class RecoveryCalls(GroupCalls):
 
         Raises:
             GroupExists: The id is in use here.
-            MembershipRejected: The file's keys overlap a range of this host's cluster.
+            MembershipRejected: The file's keys overlap a range of this host's cluster, or are vacant there.
             SnapshotInvalid: The file is missing, damaged or not a snapshot.
             StateMachineFailed: The machine raised, or has leftover state. No group was created.
             ConfigError: The id, path or a limit is invalid.
@@ -233,7 +233,8 @@ class RecoveryCalls(GroupCalls):
         # No entry of that one counts. But the cluster has to know which of the two is the later.
         meta = GroupMeta(own, generation, dict(limits), former={} if replaced is None else {replaced: -1})
         taken = {} if self.keys_taken is None else await self.keys_taken(group_id)
-        point = partial(point_of, path=path, member=own, address=self.address, taken=taken)
+        vacant = () if self.upper.vacant is None else self.upper.vacant(group_id)
+        point = partial(point_of, path=path, member=own, address=self.address, taken=taken, vacant=vacant)
         write = partial(self._importer.write, path, group_id, generation, point)
         waiter = TaskWaiter()
         self._recovery.restore(group_id, meta, write, waiter)

@@ -5,7 +5,7 @@ A host opens before them and imports none of them. Each attaches itself here whe
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import attrs
@@ -19,6 +19,7 @@ T = TypeVar("T")
 WhyClosed = Callable[[], str | None]
 KeysTaken = Callable[[GroupId], Awaitable[Mapping[GroupId, KeyRange]]]
 Replaced = Callable[[GroupId], int | None]
+Vacant = Callable[[GroupId], Sequence[KeyRange]]
 
 
 @attrs.define
@@ -32,6 +33,8 @@ class UpperLayers:
     dismissed: str | None = None
     keys_taken: KeysTaken | None = None
     replaced: Replaced | None = None
+    vacant: Vacant | None = None
+    """Keys at which a restored group of this id cannot start."""
     database_statistics: Callable[[], Mapping[str, Any]] = dict
     """Further fields of `HostStatistics`."""
 
@@ -48,8 +51,8 @@ class UpperLayers:
     def attach_node(self, why_closed: WhyClosed) -> None:
         self.why_closed = why_closed
 
-    def attach_router(self, keys_taken: KeysTaken, replaced: Replaced) -> None:
-        self.keys_taken, self.replaced = keys_taken, replaced
+    def attach_router(self, keys_taken: KeysTaken, replaced: Replaced, vacant: Vacant) -> None:
+        self.keys_taken, self.replaced, self.vacant = keys_taken, replaced, vacant
 
     def attach_database(self, statistics: Callable[[], Mapping[str, Any]]) -> None:
         self.database_statistics = statistics

@@ -1,13 +1,12 @@
 """Removals of hosts and recoveries of ranges that would cost data are refused. On simulated hosts."""
 
 import pytest
-import trio
 
 from multiraft import MembershipRejected
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.model.table import HostState
-from tests.cluster.tenant_fleet import restart, start
+from tests.cluster.tenant_fleet import start
 from tests.ranges.hosts import until
 from tests.ranges.simulated_cluster import simulated
 
@@ -63,21 +62,17 @@ async def test_no_second_owner_of_a_range_is_forced_or_restored(fleet):
         await spare.node.host.restore_group(group, snapshot="/export/saved")
 
 
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("ranges", ["explicit", "auto"])
 @simulated
-async def test_a_dropped_range_is_restored_under_a_new_id_every_time(fleet, count):
-    a, *_ = hosts = await start(fleet, count)
+async def test_no_group_is_restored_that_the_cluster_would_delete(fleet, ranges):
+    (a,) = await start(fleet, 1, ranges)
+    if ranges != "explicit":
+        await a.node.drop_range(b"")
     group = await a.node.create_range(b"a", b"m")
-    await a.node.propose(b"a", b"a:1")
     export(a, (await a.node.host.group(group).snapshot()).path, a)
-    await a.node.configure(paused=False)
-    for id_ in (5, 6):
-        await a.node.drop_range(b"a")
-        await a.node.host.restore_group(id_, snapshot="/export/saved")
-        await trio.sleep(5)
-        assert await hosts[-1].node.propose(b"a", b"a:2") == 2
-        await until(lambda id_=id_: all(id_ in host.node.host.groups for host in hosts))
-    await restart(*hosts)
-    assert await hosts[-1].node.propose(b"a", b"a:3") == 3
-    with pytest.raises(MembershipRejected, match="overlaps"):
-        await a.node.create_range(b"b", b"c")
+    await a.node.drop_range(b"a")
+    with pytest.raises(MembershipRejected, match="has no range for the keys"):
+        await a.node.host.restore_group(5, snapshot="/export/saved")
+    assert list(a.node.host.groups) == [DIRECTORY]
+    await a.node.create_range(b"a", b"m")
+    assert await a.node.propose(b"a", b"a:1") == 1

@@ -7,7 +7,7 @@ so, and has done nothing. So a wrong way costs time, and nothing is ever done tw
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 from typing import Any, Final
@@ -74,7 +74,7 @@ class Router(Routes):
         self._expected: Mapping[GroupId, KeyRange] = {}
         self.register(RELAY, self._relay)
         self._patience_s = WHERE_S
-        host.upper.attach_router(self._keys_taken, self._replaced)
+        host.upper.attach_router(self._keys_taken, self._replaced, self._vacant)
         host.answer(WHERE, self._where)
 
     async def _keys_taken(self, group: GroupId) -> Mapping[GroupId, KeyRange]:
@@ -83,7 +83,7 @@ class Router(Routes):
         Raises: MembershipRejected, where a host that has it does not say whether it is at work.
         """
         if self.table.is_dropped(group):
-            raise MembershipRejected(f"group {group} was dropped: restore it under a new group id")
+            raise MembershipRejected(f"group {group} was dropped: restore it on a host that is in no cluster")
         taken = {row.id: row.key_range for row in self.table.groups.values()}
         row = self.table.groups.get(group)
         if row is not None:
@@ -107,9 +107,11 @@ class Router(Routes):
     def _replaced(self, group: GroupId) -> int | None:
         """See `Host.replaced`, and `stamp` for what becomes of it."""
         row = self.table.groups.get(group)
-        if row is None:  # without an epoch, a group on vacant keys is deleted as part of a dropped range
-            return TAGS if self.table.allocation else None
-        return TAGS + row.stamp[0] % TAGS
+        return None if row is None else TAGS + row.stamp[0] % TAGS
+
+    def _vacant(self, group: GroupId) -> Sequence[KeyRange]:
+        """Where the directory would take this group for a part of a dropped range, and have it deleted."""
+        return () if group in self.table.groups else tuple(self.table.allocation.vacant)
 
     @property
     def settings(self) -> Settings:
