@@ -106,7 +106,7 @@ def point_of(
     if own is not None and any(own.start in keys for keys in vacant):
         raise MembershipRejected(
             f"this cluster has no range for the keys in {path}, and would delete the group. Restore "
-            "the file on a host that is in no cluster"
+            "a backup of it in a new cluster"
         )
     after = Forced(member, address).after(before, source.index)
     return Snapshot(source.index, source.term, after.conf_state(), after.encode())

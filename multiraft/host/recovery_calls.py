@@ -229,11 +229,12 @@ class RecoveryCalls(GroupCalls):
         self._scheduler.check_call()
         self._check_limits(limits)
         own, generation = pick_id(), random_id()
+        # First, as it brings the cluster's table up to date.
+        vacant = () if self.upper.vacant is None else await self.upper.vacant(group_id)
         replaced = None if self.replaced is None else self.replaced(group_id)
         # No entry of that one counts. But the cluster has to know which of the two is the later.
         meta = GroupMeta(own, generation, dict(limits), former={} if replaced is None else {replaced: -1})
         taken = {} if self.keys_taken is None else await self.keys_taken(group_id)
-        vacant = () if self.upper.vacant is None else self.upper.vacant(group_id)
         point = partial(point_of, path=path, member=own, address=self.address, taken=taken, vacant=vacant)
         write = partial(self._importer.write, path, group_id, generation, point)
         waiter = TaskWaiter()

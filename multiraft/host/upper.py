@@ -19,7 +19,7 @@ T = TypeVar("T")
 WhyClosed = Callable[[], str | None]
 KeysTaken = Callable[[GroupId], Awaitable[Mapping[GroupId, KeyRange]]]
 Replaced = Callable[[GroupId], int | None]
-Vacant = Callable[[GroupId], Sequence[KeyRange]]
+Vacant = Callable[[GroupId], Awaitable[Sequence[KeyRange]]]
 
 
 @attrs.define

@@ -1,12 +1,13 @@
 """Removals of hosts and recoveries of ranges that would cost data are refused. On simulated hosts."""
 
 import pytest
+import trio
 
 from multiraft import MembershipRejected
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.model.table import HostState
-from tests.cluster.tenant_fleet import start
+from tests.cluster.tenant_fleet import isolate, start
 from tests.ranges.hosts import until
 from tests.ranges.simulated_cluster import simulated
 
@@ -76,3 +77,24 @@ async def test_no_group_is_restored_that_the_cluster_would_delete(fleet, ranges)
     assert list(a.node.host.groups) == [DIRECTORY]
     await a.node.create_range(b"a", b"m")
     assert await a.node.propose(b"a", b"a:1") == 1
+
+
+@simulated
+async def test_a_lost_range_is_restored_on_a_host_whose_table_lacks_it(fleet):
+    a, _, lagging, lost = await start(fleet, 4)
+    isolate(fleet, lagging)
+    await trio.sleep(4)
+    group = await a.node.create_range(b"a", b"m")
+    await a.node.move(group, [lost.address])
+    await until(
+        lambda: [each.address for each in a.node.router.table.groups[group].members] == [lost.address]
+    )
+    await a.node.propose(b"a", b"a:1")
+    export(lost, (await lost.node.host.group(group).snapshot()).path, lagging)
+    lost.stop(power_lost=True)
+    await trio.sleep(5)
+    fleet.network.heal()
+    assert group not in lagging.node.router.table.groups
+    await lagging.node.host.restore_group(group, snapshot="/export/saved")
+    await trio.sleep(5)
+    assert await a.node.propose(b"a", b"a:2") == 2

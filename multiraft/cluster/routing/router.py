@@ -83,7 +83,7 @@ class Router(Routes):
         Raises: MembershipRejected, where a host that has it does not say whether it is at work.
         """
         if self.table.is_dropped(group):
-            raise MembershipRejected(f"group {group} was dropped: restore it on a host that is in no cluster")
+            raise MembershipRejected(f"group {group} was dropped: restore a backup of it in a new cluster")
         taken = {row.id: row.key_range for row in self.table.groups.values()}
         row = self.table.groups.get(group)
         if row is not None:
@@ -109,9 +109,13 @@ class Router(Routes):
         row = self.table.groups.get(group)
         return None if row is None else TAGS + row.stamp[0] % TAGS
 
-    def _vacant(self, group: GroupId) -> Sequence[KeyRange]:
+    async def _vacant(self, group: GroupId) -> Sequence[KeyRange]:
         """Where the directory would take this group for a part of a dropped range, and have it deleted."""
-        return () if group in self.table.groups else tuple(self.table.allocation.vacant)
+        if group not in self.table.groups and self.table.allocation.vacant:
+            with trio.move_on_after(WHERE_S_MAX), suppress(MultiraftError):
+                await self.host.group(DIRECTORY).read_barrier()  # the table here may lack the group
+                return () if group in self.table.groups else tuple(self.table.allocation.vacant)
+        return ()
 
     @property
     def settings(self) -> Settings:
