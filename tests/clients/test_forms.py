@@ -524,6 +524,43 @@ async def test_a_bulk_write_fails_definitely_only_if_it_has_changed_nothing(flee
         assert type(outcome) is (OutcomeUnknown if is_changed else NoLeader), (write, at, unknown)
 
 
+@pytest.mark.parametrize("parallel", [1, 2, bulk.PARALLEL_MAX])
+@each_way
+@simulated
+async def test_a_bulk_write_admits_its_changes_whichever_batches_fail(fleet, monkeypatch, way, parallel):
+    """Two windows of three batches. A refusal comes before or after the replies to the batches beside it."""
+
+    async def request(*arguments):
+        if next(batches) not in refused:
+            return await real(*arguments)
+        await trio.sleep(delay_s)
+        raise NoLeader("injected")
+
+    async def source():
+        for key in keys:
+            yield key, b"new"
+
+    async def stream():
+        async with aclosing(source()) as pairs:
+            await db.put_many(pairs)
+
+    db, own, _ = await start(fleet, way)
+    keys, real = [b"a", b"b", b"c", b"d", b"e", b"x"], db._backend.request
+    old, new = dict.fromkeys(keys, b"old"), dict.fromkeys(keys, b"new")
+    writes = [stream, partial(db.put_many, new), partial(db.delete_range, b"", b"y")]
+    refusals = [*([at] for at in range(len(keys))), [0, 1], [0, 2], [0, 1, 2], [3, 4, 5]]
+    for write, refused, delay_s in product(writes, refusals, (0, 0.1)):
+        await own.put_many(old)
+        batches = count()
+        with monkeypatch.context() as patch:
+            for name, value in (("WINDOW_KEYS", 3), ("BATCH_KEYS", 1), ("PARALLEL_MAX", parallel)):
+                patch.setattr(bulk, name, value)
+            patch.setattr(db._backend, "request", request)
+            outcome = await outcome_of(write())
+        is_changed = {*await own.get_many(keys)} != {b"old"}
+        assert type(outcome) is (OutcomeUnknown if is_changed else NoLeader), (write, refused, delay_s)
+
+
 # --- requests that are sent again -----------------------------------------------------------------
 
 DROPPED, UNKNOWN = (wire.encode_error(kind("injected")) for kind in (ProposalDropped, OutcomeUnknown))
