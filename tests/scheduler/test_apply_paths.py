@@ -8,6 +8,7 @@ from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.proposals import LEADERSHIP_CHANGED
 from multiraft.groups.unions import Freeze, Thaw
 from multiraft.messages import EntryKind, Hello, Lane, MessageType, ProposalRefused, Run
+from multiraft.scheduler import scheduler
 from multiraft.storage.memory import MemoryFiles
 from tests.host.machines import Journal
 from tests.host.test_recovery import data_of
@@ -182,3 +183,43 @@ def test_a_durable_machine_is_synced_before_each_compaction(start, reason, on_de
             host.scheduler.want_snapshot(group, Answer() if reason == "caller" else None)
         host.settle()
         assert group.machine.synced[-1][0] == group.log.first_index() - 1 == group.applied
+
+
+@pytest.mark.parametrize("threads", [1, 2])
+@pytest.mark.parametrize("unwritten", ["nothing", "append", "overwrite", "snapshot"])
+def test_the_commit_index_of_an_applied_change_covers_only_committed_entries_on_disk(
+    monkeypatch, unwritten, threads
+):
+    """The change is applied while the core has a later commit index, and the group waits for its turn."""
+
+    def make(_):
+        machine = Journal()
+        machine.blocking = True
+        return machine
+
+    host = BenchHost(machines=make, machine_threads=threads)
+    group, *others = (host.create(id_, hosts=3) for id_ in (7, 8, 9))
+    send(host, group, [b"a"], Change((Step(Verb.DEMOTE, 3),)), [b"tail"], commits=False)
+    host.hear(group, 2, MessageType.HEARTBEAT, term=2, commit=3)
+    host.passes()  # the worker has the proposal, and the change waits for it
+    if unwritten == "snapshot":
+        host.transfer_snapshot(group, 9)()
+    elif unwritten != "nothing":
+        index, term = (5, 2) if unwritten == "append" else (4, 3)
+        run = Run.of([b"b"], first=index, term=term, origin=2)
+        host.hear(group, 2, MessageType.APP, term=term, log_term=2, index=index - 1, commit=index, runs=[run])
+    for other in others:
+        host.scheduler.mark_dirty(other)
+    with monkeypatch.context() as patch:
+        patch.setattr(scheduler, "LOG_BYTES_PASS_MAX", 0)  # one turn in each pass
+        host.scheduler.run_pass()
+        host.apply_executor.run()
+        host.scheduler.run_pass()
+    host.writer.sync()
+    assert group.membership.version == 3
+    host = BenchHost(host.power_cut())
+    host.settle()
+    group = host.scheduler.groups[7]
+    assert (group.failed, group.raft.last_index) == (None, 4)
+    restarted = {"append": (3, [b"a", b"tail"]), "snapshot": (0, [])}.get(unwritten, (3, [b"a"]))
+    assert (group.membership.version, data_of(group)) == restarted
