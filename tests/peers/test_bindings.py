@@ -7,6 +7,7 @@ import pytest
 from multiraft.errors import MemberForgotten, NotMember
 from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Step, Verb
+from multiraft.groups.meta import GroupMeta
 from multiraft.interfaces import SnapshotOffer
 from multiraft.messages import (
     AppendAcks,
@@ -25,7 +26,7 @@ from multiraft.messages import (
     Snapshot,
 )
 from multiraft.peers.bindings import FIRST_WORDS_MAX, TELL_AGAIN_TICKS
-from tests.scheduler.bench_host import BenchHost
+from tests.scheduler.bench_host import Answer, BenchHost
 
 WIPED = 99
 """The host id of a data folder made anew."""
@@ -319,3 +320,28 @@ def test_another_host_is_refused_again_if_it_keeps_speaking() -> None:
         host.hear(group, 2, MessageType.HEARTBEAT, term=9, commit=1, host_id=WIPED)
         host.tick(TELL_AGAIN_TICKS)
         assert len(refused(host)) == told
+
+
+@pytest.mark.parametrize(
+    ("kind", "address"),
+    [
+        (MessageType.HEARTBEAT, "h3:1"),
+        (MessageType.APP, "h3:1"),
+        (MessageType.READ_INDEX, "h2:1"),
+        (MessageType.TRANSFER_LEADER, "h2:1"),
+    ],
+)
+def test_the_route_to_an_unlisted_member_follows_only_its_own_messages(
+    kind: MessageType, address: str
+) -> None:
+    """Other members pass on reads and transfer requests in its name, from their own hosts."""
+    host = BenchHost()
+    host.registry.create_groups({7: (None, GroupMeta(9, 5))}, Answer())
+    host.settle()
+    group = host.scheduler.groups[7]
+    host.hear(group, 2, MessageType.HEARTBEAT, term=2)
+    host.settle()
+    assert group.routes[2].address == "h2:1"
+    host.scheduler.receive(Hello("c", 3, 1, "h3:1"), Lane.BULK, [(7, 5, Message(kind, 9, 2, 2))])
+    host.settle()
+    assert (group.routes[2].address, group.failed) == (address, None)

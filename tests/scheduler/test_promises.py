@@ -117,10 +117,10 @@ def test_a_leader_counts_itself_only_for_what_is_on_its_disk(form, hosts):
     assert group.raft.committed == before + 1
 
 
-def run_of(form):
+def run_of(form, origin=2):
     if form == "change":
-        return Run.of([DEMOTION.conf_change().encode()], EntryKind.CONF_CHANGE_V2, origin=2, sequence=5)
-    return Run.of([b"a"], origin=2, sequence=5)
+        return Run.of([DEMOTION.conf_change().encode()], EntryKind.CONF_CHANGE_V2, origin=origin, sequence=5)
+    return Run.of([b"a"], origin=origin, sequence=5)
 
 
 @pytest.mark.parametrize("form", ["proposal", "change"])
@@ -149,6 +149,21 @@ def test_a_forwarded_run_is_taken_only_in_the_term_that_it_names(form, held):
     host.tick()
     assert group.raft.last_index == last
     assert [each.reason for each in host.wires.refusals()] == [LEADERSHIP_CHANGED]
+
+
+@pytest.mark.parametrize("form", ["proposal", "change"])
+@pytest.mark.parametrize("origin", [0, 1, 3])
+def test_a_forwarded_run_is_taken_only_from_its_proposer(form, origin):
+    """Otherwise it would use up a sequence number of the member that it names."""
+    host = BenchHost()
+    group = host.create(hosts=3)
+    host.elect(group)
+    host.acknowledge(group, 2, 3)
+    term, last = group.raft.term, group.raft.last_index
+    for sender, named, appended in ((2, origin, 0), (3, 3, 1)):
+        host.hear(group, sender, MessageType.PROP, term=term, runs=[run_of(form, named)])
+        host.settle()
+        assert (group.raft.last_index, host.wires.refusals()) == (last + appended, [])
 
 
 def forms(group, generation, to, sequence, context):
