@@ -1,6 +1,6 @@
 """What a replica tells the cluster about its generation and its members. Pure."""
 
-from itertools import product
+from itertools import permutations, product
 from types import SimpleNamespace
 
 import pytest
@@ -58,6 +58,25 @@ def test_each_recovery_outdates_all_earlier_generations_whatever_their_versions(
                 assert (stamp(each, row), is_outdated(each, row)) == (row.stamp, False), history
             for each in earlier:
                 assert (is_outdated(each, row), report(table, each)) == (True, row), history
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+@pytest.mark.parametrize("generations", [*permutations((20, 30, 40))])
+def test_the_last_of_several_forced_recoveries_wins_in_any_order_of_their_reports(generations, is_listed):
+    """All reports were made before the table had any of them."""
+    original = replica(GroupMeta(1, 10), 100)
+    before = report(Table(), original) if is_listed else None
+    meta, rows = original.meta, []
+    for version, generation in enumerate(generations, 101):
+        meta = meta.forced(generation, generation, version - 1)
+        group = replica(meta, version)
+        rows.append(GroupRow(1, KeyRange(), stamp(group, before), (*group.membership.members.values(),)))
+    later_member = replica(GroupMeta(7, meta.generation), 110)
+    for order in permutations(rows):
+        table = Table()
+        for row in (before, *order) if is_listed else order:
+            table.report(row)
+        assert (table.groups[1], is_outdated(later_member, table.groups[1])) == (rows[-1], False), order
 
 
 @pytest.mark.parametrize("is_joint", [False, True])
