@@ -237,6 +237,7 @@ class RecoveryCalls(GroupCalls):
         taken = {} if self.keys_taken is None else await self.keys_taken(group_id)
         point = partial(point_of, path=path, member=own, address=self.address, taken=taken, vacant=vacant)
         write = partial(self._importer.write, path, group_id, generation, point)
+        self._scheduler.check_call()  # again after the waits: a stopped scheduler wakes no waiter
         waiter = TaskWaiter()
         self._recovery.restore(group_id, meta, write, waiter)
         try:

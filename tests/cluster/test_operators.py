@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from multiraft import MembershipRejected
+from multiraft import HostClosed, MembershipRejected
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.model.table import HostState
@@ -98,3 +98,20 @@ async def test_a_lost_range_is_restored_on_a_host_whose_table_lacks_it(fleet):
     await lagging.node.host.restore_group(group, snapshot="/export/saved")
     await trio.sleep(5)
     assert await a.node.propose(b"a", b"a:2") == 2
+
+
+@simulated
+async def test_a_restore_that_waits_for_the_directory_ends_with_its_host(fleet):
+    async def restore():
+        with pytest.raises(HostClosed):
+            await c.node.host.restore_group(5, snapshot="/export/saved")
+
+    a, _, c = await start(fleet, 3)
+    export(a, (await a.node.host.group(await a.node.create_range(b"a", b"m")).snapshot()).path, c)
+    await a.node.drop_range(b"a")
+    isolate(fleet, c)
+    with trio.fail_after(30):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(restore)
+            await trio.sleep(1)
+            c.node.host._scheduler.close()
