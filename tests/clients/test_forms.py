@@ -486,6 +486,15 @@ async def test_no_write_of_a_transaction_is_dropped_silently(fleet, way):
     assert await own.count() == 1
 
 
+async def put_stream(db, keys):
+    async def source():
+        for key in keys:
+            yield key, b"new"
+
+    async with aclosing(source()) as pairs:
+        await db.put_many(pairs)
+
+
 @simulated
 async def test_a_bulk_write_fails_definitely_only_if_it_has_changed_nothing(fleet, monkeypatch):
     async def failing(real, *arguments, **options):
@@ -496,19 +505,15 @@ async def test_a_bulk_write_fails_definitely_only_if_it_has_changed_nothing(flee
             raise errors[step]
         return await real(*arguments, **options)
 
-    async def source():
-        for key in keys:
-            yield key, b"new"
-
-    async def stream():
-        async with aclosing(source()) as pairs:
-            await db.put_many(pairs)
-
     db, *_ = await start(fleet, "embedded")
     keys = [b"a", b"x", b"b", b"y", b"c"]
     monkeypatch.setattr(bulk, "WINDOW_KEYS", 2)
     for write, at, unknown in product(
-        [stream, partial(db.put_many, dict.fromkeys(keys, b"new")), partial(db.delete_range, b"", None)],
+        [
+            partial(put_stream, db, keys),
+            partial(db.put_many, dict.fromkeys(keys, b"new")),
+            partial(db.delete_range, b"", None),
+        ],
         range(6),
         (False, True),
     ):
@@ -536,18 +541,10 @@ async def test_a_bulk_write_admits_its_changes_whichever_batches_fail(fleet, mon
         await trio.sleep(delay_s)
         raise NoLeader("injected")
 
-    async def source():
-        for key in keys:
-            yield key, b"new"
-
-    async def stream():
-        async with aclosing(source()) as pairs:
-            await db.put_many(pairs)
-
     db, own, _ = await start(fleet, way)
     keys, real = [b"a", b"b", b"c", b"d", b"e", b"x"], db._backend.request
     old, new = dict.fromkeys(keys, b"old"), dict.fromkeys(keys, b"new")
-    writes = [stream, partial(db.put_many, new), partial(db.delete_range, b"", b"y")]
+    writes = [partial(put_stream, db, keys), partial(db.put_many, new), partial(db.delete_range, b"", b"y")]
     refusals = [*([at] for at in range(len(keys))), [0, 1], [0, 2], [0, 1, 2], [3, 4, 5]]
     for write, refused, delay_s in product(writes, refusals, (0, 0.1)):
         await own.put_many(old)

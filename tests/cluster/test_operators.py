@@ -5,7 +5,7 @@ import trio
 
 from multiraft import HostClosed, MembershipRejected
 from multiraft.cluster.machine.machines import DIRECTORY
-from multiraft.cluster.machine.standing import present
+from multiraft.cluster.machine.standing import TAGS, present
 from multiraft.cluster.model.table import HostState
 from tests.cluster.tenant_fleet import isolate, start
 from tests.ranges.hosts import until
@@ -98,6 +98,7 @@ async def test_a_lost_range_is_restored_on_a_host_whose_table_lacks_it(fleet):
     await lagging.node.host.restore_group(group, snapshot="/export/saved")
     await trio.sleep(5)
     assert await a.node.propose(b"a", b"a:2") == 2
+    assert a.node.router.table.groups[group].stamp[0] // TAGS == 1, "its epoch outdates the lost replica"
 
 
 @simulated
