@@ -73,6 +73,7 @@ from multiraft.status import PeerStatus as PeerStatus
 from multiraft.status import ReplicaCheck as ReplicaCheck
 from multiraft.status import SnapshotInfo as SnapshotInfo
 from multiraft.status import StagingStatus as StagingStatus
+from multiraft.status import StoppedReplica as StoppedReplica
 from multiraft.status import Trouble as Trouble
 from multiraft.status import TroubleRange as TroubleRange
 from multiraft.types import Entry as Entry

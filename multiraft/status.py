@@ -137,6 +137,16 @@ class TroubleRange:
 
 
 @attrs.frozen
+class StoppedReplica:
+    """A replica that has failed."""
+
+    group: GroupId
+    address: str
+    """Of its host."""
+    reason: str
+
+
+@attrs.frozen
 class HostShare:
     """One host's replicas and leaderships among the reporting host's groups."""
 
@@ -193,14 +203,18 @@ class HostHealth:
     """Groups in which a consistency check found replicas that differ, until they are repaired."""
     incomplete_ranges: int = attrs.field(default=0, kw_only=True)
     """Ranges of the whole cluster that still wait for replicas on its hosts, as after a restore."""
+    stopped_replicas: tuple[StoppedReplica, ...] = attrs.field(default=(), kw_only=True)
+    """Up to 100 failed replicas: this host's, then those on other hosts of its cluster."""
+    missing_functions: Mapping[str, tuple[str, ...]] = attrs.field(factory=dict, kw_only=True)
+    """Functions that the application needs and a host lacks, by that host's address."""
 
     @property
     def verdict(self) -> Literal["healthy", "degraded", "failing"]:
         """The overall health.
 
         `failing` if a group is leaderless or stopped, or the host is stalled or not serving. `degraded` if a
-        replica is missing or differs, the disk is full, a peer is stalled, a clock is wrong or a certificate
-        has expired.
+        replica is missing, differs or is stopped elsewhere, a host lacks functions, the disk is full, a peer
+        is stalled, a clock is wrong or a certificate has expired.
         """
         if self.without_leader or self.stopped or self.serves_nothing or self.stalled:
             return "failing"
@@ -208,6 +222,8 @@ class HostHealth:
             self.inconsistent
             or self.under_replicated
             or self.incomplete_ranges
+            or self.stopped_replicas
+            or self.missing_functions
             or self.behind
             or self.disk
             or self.clock_outliers

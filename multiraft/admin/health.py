@@ -77,6 +77,22 @@ HEALTH: Final = Record(
             "All unhealthy groups.",
         ),
         Field("inconsistent", Many(ID, 1 << 20), "Groups whose replicas differ, by the last check."),
+        Field(
+            "stopped_replicas",
+            Many(
+                Record(
+                    "StoppedReplica",
+                    (
+                        Field("group", ID, "Group id."),
+                        Field("address", Address(), "The advertised address of its host."),
+                        Field("reason", Text(1 << 16, empty=True), "Why it stopped."),
+                    ),
+                ),
+                TROUBLES_MAX,
+            ),
+            "Failed replicas on this host, then on other hosts of its cluster.",
+        ),
+        Field("missing_functions", Open(), "Needed functions that a host lacks, by its address."),
         Field("certificates", Open(), "Seconds until each certificate file expires, by setting."),
         Field("warnings", Many(Text(1 << 16), 100), "What an operator should fix."),
         Field("lags", Open(), "Histogram of follower lag, in entries, for groups led here."),

@@ -186,7 +186,13 @@ def trouble_lines(health: dict[str, Any]) -> list[str]:
             more = " and many more"
         named = ", ".join(groups[:GROUPS_NAMED]) + more
         lines.append(f"{'group' if len(groups) == 1 else 'groups'} {named}: {words}")
-    return lines + directory
+    return lines + directory + _stopped_lines(health.get("stopped_replicas", []))
+
+
+def _stopped_lines(stopped: list[dict[str, Any]]) -> list[str]:
+    lines = [f"group {each['group']} is stopped on {each['address']}: {each['reason']}" for each in stopped]
+    more = ["more replicas are stopped: see `multiraft groups` on their hosts"] * (len(lines) > WORST_SHOWN)
+    return lines[:WORST_SHOWN] + more
 
 
 def _has_directory(api: Api) -> bool:
@@ -246,6 +252,14 @@ def verdict_line(health: dict[str, Any]) -> str:
     told += [f"the storage of {address} is stalled" for address in health.get("stalled_peers", ())]
     data = without_directory(health)
     told += [f"{number:,} of {count(data['groups'], 'group')} {what}" for number, what in _problems(data)]
+    if elsewhere := health.get("stopped_replicas", [])[health["stopped"] :]:
+        told.append(
+            f"replicas are stopped on {' and '.join(sorted({each['address'] for each in elsewhere}))}"
+        )
+    told += [
+        f"{address} lacks {count(len(names), 'function')} ({', '.join(names)})"
+        for address, names in health.get("missing_functions", {}).items()
+    ]
     if health.get("directory"):
         told += [f"the directory group is {what}" for _, what in _problems(health["directory"])]
     if incomplete := health.get("incomplete_ranges"):

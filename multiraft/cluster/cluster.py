@@ -76,6 +76,10 @@ class Cluster(Joining):
         self.tailing = Tailing(router)
         router.register(ENTRIES, self.tailing.answer, reads=True)
         host.keep(self)
+        bulletin, rebuilding = self.reconciler.bulletin, self.reconciler.rebuilding
+        host.upper.attach_cluster(
+            bulletin.stopped_elsewhere, bulletin.missing_functions, rebuilding.is_rebuilt
+        )
 
     # --- what programs call -----------------------------------------------------------------------
 

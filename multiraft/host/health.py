@@ -32,6 +32,7 @@ from multiraft.status import (
     GroupTrouble,
     HostHealth,
     HostShare,
+    StoppedReplica,
     Trouble,
     TroubleRange,
 )
@@ -73,6 +74,8 @@ class HealthCheck:
         self._looking = trio.Lock()
         self._found: HostHealth | None = None
         self._found_at = 0.0
+        self.unwell: list[Group] = []
+        """Groups that were stopped, leaderless or behind. Each look makes a new list."""
         self._until = self._news_at = -inf
         self._unheard_then: set[str] = set()
 
@@ -129,7 +132,7 @@ class HealthCheck:
                 spent_s += thread_time() - began
                 await trio.lowlevel.checkpoint()
                 began = thread_time()
-        health = look.health(len(groups))
+        health, self.unwell = look.health(len(groups)), look.unwell
         incomplete = 0 if self._host.keeper is None else self._host.keeper.incomplete_ranges()
         spent_s += thread_time() - began
         now = trio.current_time()
@@ -179,6 +182,7 @@ class _Look:
         self._lags = dict.fromkeys(LAGS, 0)
         self._lag_entries = 0
         self._inconsistent: list[int] = []
+        self.unwell: list[Group] = []
 
     def at(self, group: Group) -> None:
         if group.failed is not None:
@@ -206,6 +210,8 @@ class _Look:
         self, group: Group, found: list[Trouble], since_s: float | None, missing: Iterable[MemberId]
     ) -> None:
         self._counted.update(found)
+        if group.failed is not None or Trouble.NO_LEADER in found or Trouble.BEHIND in found:
+            self.unwell.append(group)
         members = group.membership.members
         lacks = tuple([members[member].address for member in missing if member in members])
         self._troubles.append(GroupTrouble(group.id, min(found), since_s, lacks))
@@ -252,6 +258,7 @@ class _Look:
             since = self._silent_since(peer)
             silent_s = None if since is None else self._now - since
             hosts.append(HostShare(peer.address, copies, self._leading[peer], silent_s))
+        stopped = islice((each for each in self.unwell if each.failed is not None), TROUBLES_MAX)
         return HostHealth(
             groups=groups,
             without_leader=counted[Trouble.NO_LEADER],
@@ -266,6 +273,9 @@ class _Look:
             lags=self._lags,
             lag_entries=self._lag_entries,
             inconsistent=tuple(sorted(self._inconsistent)),
+            stopped_replicas=tuple(
+                StoppedReplica(each.id, self._address, str(each.failed)) for each in stopped
+            ),
         )
 
 

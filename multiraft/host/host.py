@@ -27,6 +27,7 @@ from multiraft.host.handover import leave
 from multiraft.host.health import KEPT_S, HealthCheck
 from multiraft.host.load import busiest
 from multiraft.host.process import Young
+from multiraft.host.readiness import Readiness
 from multiraft.host.recovery import Recovery
 from multiraft.host.recovery_calls import RecoveryCalls
 from multiraft.host.registry import Registry
@@ -37,7 +38,7 @@ from multiraft.liveness.stalls import StateStore
 from multiraft.logs import get_logger
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.statistics import SchedulerStatistics, Timings
-from multiraft.status import CheckResult, GroupLoad, HostHealth
+from multiraft.status import TROUBLES_MAX, CheckResult, GroupLoad, HostHealth
 from multiraft.storage.importer import Importer
 from multiraft.storage.store import Store, StoreStatistics
 from multiraft.transport.http import HttpTransport
@@ -107,6 +108,7 @@ class Host(RecoveryCalls):
         self._calls = calls
         self.checks = Checks(scheduler, calls, importer)
         self._health = HealthCheck(scheduler, scheduler.questions, transport.address)
+        self._readiness = Readiness(scheduler, scheduler.questions)
 
     @property
     def id(self) -> int:
@@ -237,20 +239,14 @@ class Host(RecoveryCalls):
     async def not_ready(self) -> tuple[str, ...]:
         """Return the reasons why this host should get no traffic, as `GET /ready` does. Empty means ready.
 
-        A host is not ready while a local group is leaderless, catching up or stopped, or after its cluster
-        has removed it. Wait for readiness between the steps of a rolling restart.
+        A host is not ready while it is catching up or cut off, or after its cluster has removed it. A group
+        that is stopped, or has lost its quorum on other hosts, does not count while the rest works; `health`
+        reports it. Wait for readiness between the steps of a rolling restart.
         """
         reason = self.upper.serves_nothing()
-        health = await self._health.look(KEPT_S)
-        found = (
-            (health.without_leader, "without a leader"),
-            (health.behind, "not caught up"),
-            (health.stopped, "stopped"),
-        )
-        return (
-            *filter(None, (reason, self._scheduler.stalled)),
-            *(f"{count(number, 'group')} {what}" for number, what in found if number),
-        )
+        await self._health.look(KEPT_S)
+        of_groups = await self._readiness.reasons(self._health.unwell, self.upper.is_rebuilt)
+        return (*filter(None, (reason, self._scheduler.stalled)), *of_groups)
 
     @property
     def disk_full(self) -> str | None:
@@ -282,6 +278,8 @@ class Host(RecoveryCalls):
                 *(text for each in watches for text in each.warnings()),
             ),
             hosts=tuple(hosts),
+            stopped_replicas=(*health.stopped_replicas, *self.upper.stopped_elsewhere())[:TROUBLES_MAX],
+            missing_functions=self.upper.missing_functions(),
             serves_nothing=self.upper.serves_nothing(),
             clock_outliers=self._scheduler.clocks.outliers,
             stalled=self._scheduler.stalled,

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import attrs
 
+from multiraft.status import StoppedReplica
 from multiraft.types import GroupId, KeyRange
 
 if TYPE_CHECKING:
@@ -20,6 +21,8 @@ WhyClosed = Callable[[], str | None]
 KeysTaken = Callable[[GroupId], Awaitable[Mapping[GroupId, KeyRange]]]
 Replaced = Callable[[GroupId], int | None]
 Vacant = Callable[[GroupId], Awaitable[Sequence[KeyRange]]]
+StoppedElsewhere = Callable[[], Sequence[StoppedReplica]]
+MissingFunctions = Callable[[], Mapping[str, tuple[str, ...]]]
 
 
 @attrs.define
@@ -37,6 +40,10 @@ class UpperLayers:
     """Keys at which a restored group of this id cannot start."""
     database_statistics: Callable[[], Mapping[str, Any]] = dict
     """Further fields of `HostStatistics`."""
+    stopped_elsewhere: StoppedElsewhere = tuple
+    missing_functions: MissingFunctions = dict
+    is_rebuilt: Callable[[GroupId], bool] = frozenset[GroupId]().__contains__
+    """Whether the local replica replaces one that stopped, and is still catching up."""
 
     def attach_http(
         self,
@@ -53,6 +60,11 @@ class UpperLayers:
 
     def attach_router(self, keys_taken: KeysTaken, replaced: Replaced, vacant: Vacant) -> None:
         self.keys_taken, self.replaced, self.vacant = keys_taken, replaced, vacant
+
+    def attach_cluster(
+        self, stopped: StoppedElsewhere, missing: MissingFunctions, is_rebuilt: Callable[[GroupId], bool]
+    ) -> None:
+        self.stopped_elsewhere, self.missing_functions, self.is_rebuilt = stopped, missing, is_rebuilt
 
     def attach_database(self, statistics: Callable[[], Mapping[str, Any]]) -> None:
         self.database_statistics = statistics

@@ -7,10 +7,12 @@ import sys
 from collections.abc import Iterable, Sequence
 from copy import copy
 from importlib import import_module
-from typing import Any
+from typing import Any, Final
 
 from multiraft.errors import ConfigError
 from multiraft.ranges import Function
+
+PREFIX: Final = "app:"
 
 
 def load_functions(modules: Sequence[str]) -> list[Function[..., Any]]:
@@ -40,5 +42,5 @@ def namespaced(functions: Iterable[Function[..., Any]]) -> dict[str, Function[..
         if each.name in table:
             raise ConfigError("kv.functions", f"two functions are named {each.name!r}")
         table[each.name] = copy(each)
-        table[each.name].name = f"app:{each.name}"
+        table[each.name].name = PREFIX + each.name
     return table

@@ -18,7 +18,7 @@ from multiraft.errors import ConfigError
 from multiraft.host.host import Host
 from multiraft.kv import types
 from multiraft.kv.config import DEFAULT_GROUPS, HttpAccess, RedisPort
-from multiraft.kv.functions import namespaced
+from multiraft.kv.functions import PREFIX, namespaced
 from multiraft.kv.http.access import access_warnings, key_guard
 from multiraft.kv.http.app import REQUEST_TIMEOUT_S, make_app
 from multiraft.kv.http.batch import expect
@@ -175,6 +175,7 @@ async def open_kv(
             directory=DIRECTORY,
             report=door.front.tell,
             large_values=False,
+            function_prefix=PREFIX,
         ) as db,
         _serving(
             db, door, redis, access, public, shared=shared_http is not None, siblings=siblings

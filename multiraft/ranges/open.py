@@ -21,6 +21,7 @@ from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model.functions import AnyFunction, by_name
 from multiraft.ranges.reads.scans import SCAN, serve_page
 from multiraft.ranges.requests.legacy import LegacyClient
+from multiraft.ranges.requests.needed import Needed
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.previews import PREVIEW, Previews
 from multiraft.ranges.requests.proposer import Proposer
@@ -57,6 +58,7 @@ async def open_database(
     directory: str = FOLDER,
     report: Callable[[str], None] | None = None,
     large_values: bool = True,
+    function_prefix: str = "",
 ) -> AsyncIterator[Database]:
     """Open a host of a database. It creates, joins or rejoins its cluster as `open_cluster` does.
 
@@ -71,6 +73,7 @@ async def open_database(
         report: Called with what the start is waiting for.
         large_values: If False, a value or a call's arguments must fit one log entry (`max_proposal_bytes`),
             unless it comes from `connect`.
+        function_prefix: Only functions whose names start with this are reported when a host lacks them.
 
     Raises:
         ConfigError: A function is not declared or its name is taken, or the data directory belongs to another
@@ -89,6 +92,7 @@ async def open_database(
         )
     if directory == FOLDER:
         await run_in_thread(_claim_directory, config.host.data_dir, path)
+    is_store = isinstance(config, PeersConfig)
     table_bytes = min(TABLE_BYTES, config.host.segment_bytes // 2)
     # RocksDB opens on first use, after the host has locked its data directory and migrated an old one.
     machines = RangeMachines(partial(open_directory, path, cache_bytes, table_bytes), table)
@@ -97,7 +101,7 @@ async def open_database(
         async with (
             open_node(config, machines, kind=kind, report=report) as node,
             running(
-                node, machines, may_be_older=isinstance(config, PeersConfig), large_values=large_values
+                node, machines, may_be_older=is_store, large_values=large_values, prefix=function_prefix
             ) as database,
         ):
             await run_in_thread(unstage, config.host.data_dir)
@@ -125,12 +129,20 @@ def _claim_directory(data_dir: str, path: str) -> None:
 
 @asynccontextmanager
 async def running(
-    node: Node, machines: RangeMachines, *, may_be_older: bool = False, large_values: bool = True
+    node: Node,
+    machines: RangeMachines,
+    *,
+    may_be_older: bool = False,
+    large_values: bool = True,
+    prefix: str = "",
 ) -> AsyncIterator[Database]:
     """The database on a host that is open with these machines."""
     host, router = node.cluster.host, node.cluster.router
     async with trio.open_nursery() as nursery:
-        peers = Peers(router, machines, may_be_older=may_be_older)
+        needed = Needed(host.address, machines.functions, prefix, is_new=node.is_new)
+        peers = Peers(router, machines, needed, may_be_older=may_be_older)
+        node.cluster.reconciler.bulletin.watch_functions(needed.missing)
+        machines.runner.host = host.address
         tasks, proposer = Tasks(nursery), Proposer(router, peers, large_values=large_values)
         recovery = Recovery(proposer, tasks)
         queue = LockQueue(machines, recovery, host.config.leader_wait_s)

@@ -176,6 +176,8 @@ function drawVerdict(health) {
   const lines = problems(data).map(([count, what]) => `${number(count)} of ${counted(data.groups, "group")} ${says(count, "is", "are")} ${what}`);
   if (health.directory) lines.push(...problems(health.directory).map(([, what]) => `The directory group is ${what}`));
   if (health.incomplete_ranges) lines.push(`${counted(health.incomplete_ranges, "range")} ${says(health.incomplete_ranges, "has", "have")} too few replicas`);
+  lines.push(...(health.stopped_replicas ?? []).slice(0, 5).map((each) => `Group ${each.group} is stopped on ${each.address}: ${each.reason}`));
+  lines.push(...Object.entries(health.missing_functions ?? {}).map(([address, names]) => `${address} lacks functions: ${names.join(", ")}`));
   lines.push(...Object.entries(health.certificates).filter(([, left]) => left <= 0).map(([name]) => `${name} has expired`));
   for (const [address, ahead] of Object.entries(health.clock_outliers ?? {})) {
     lines.unshift(`the clock of ${address} is ${Math.round(Math.abs(ahead))} s ${ahead > 0 ? "ahead" : "behind"}`);

@@ -50,6 +50,8 @@ class Node:
     ) -> None:
         self._host, self._config, self._listener = host, config, report
         self._starting: str | None = "it is not in the cluster yet"
+        self.is_new = not host.groups
+        """Whether the host started without any group."""
         self.initial_spans = spans = dict[GroupId, KeyRange]()
         """Key ranges of the groups at startup, with a `PeersConfig`. Complete once the node is ready."""
         peers = config if isinstance(config, PeersConfig) else None
@@ -114,6 +116,7 @@ class Node:
                 for part in (cluster.reconciler, cluster.overseer, cluster.splitter, cluster.uniter):
                     nursery.start_soon(part.run)
                 nursery.start_soon(cluster.reconciler.checker.run)
+                nursery.start_soon(cluster.reconciler.bulletin.run)
                 nursery.start_soon(meet_moved, cluster.router)
                 nursery.start_soon(register, cluster.router, cluster.reconciler, config.site, join)
                 # A peer that does not have the new directory group yet would look like another cluster.

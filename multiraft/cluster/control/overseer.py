@@ -211,15 +211,17 @@ class Overseer:
                 reported_at = trio.current_time()
 
     def _follow_zones(self, settings: Settings) -> None:
-        """Outside the preferred zones, the engine must not ask for leaderships after a restart or split."""
+        """Where the planner wants no leaders, the engine must not ask for them after a restart or split."""
         if (directory := self._host.groups.get(DIRECTORY)) is not None:
             own = self._reconciler.own if settings.leader_zones else None
-            reclaim_leaders(directory, wanted=own is None or own.zone in settings.leader_zones)
+            lacks_functions = self._host.address in self._reconciler.bulletin.missing_functions()
+            is_preferred = own is None or own.zone in settings.leader_zones
+            reclaim_leaders(directory, wanted=is_preferred and not lacks_functions)
 
-    def _news(self) -> tuple[object, tuple[int, ...]]:
-        """What has to be reported at once: that the directory has a new leader, and whom this host misses."""
+    def _news(self) -> tuple[object, ...]:
+        """What has to be reported at once: a new leader of the directory, missed hosts and a full disk."""
         group = self._host.groups.get(DIRECTORY)
-        return None if group is None else group.leader, self._misses()
+        return None if group is None else group.leader, self._misses(), self._host.disk_full
 
     def _misses(self) -> tuple[int, ...]:
         """Numbers of the hosts that this one should hear, and does not."""
@@ -270,6 +272,7 @@ class Overseer:
             not_ready = STARTING if self.starting else CLOSING
         elif not_ready is None:
             not_ready = await run_in_thread(_no_room, self._host.config.data_dir)
+            self._reconciler.bulletin.note_room(is_filling=not_ready is not None)
         is_current = directory.older_host(PLACEMENT_PROTOCOL) is None
         merges = await self._verdicts.current(self._router.table.settings or Settings()) if is_current else {}
         self._loads.look()
@@ -382,6 +385,7 @@ class Overseer:
                 await group.transfer_leadership(heir)
             if not leads(group):
                 return False
+        self._presence.notices = self._reconciler.bulletin.notices()
         return await self._plan(nursery, self._presence, table, table.settings)
 
     def _awaits_voters(self, group: Group, presence: Presence, now: float) -> bool:
@@ -539,6 +543,7 @@ class Overseer:
             not_ready={each.number: each.not_ready for each in hosts if each.not_ready is not None},
             unled=unled,
             outdated=outdated,
+            notices=self._reconciler.bulletin.notices(),
             hot=self._splitter.hot if overview is None else overview.hot,
         )
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Set
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -20,10 +20,12 @@ from typing import Final
 import cbor2
 import trio
 
+from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.machine.machines import DIRECTORY, FORMAT, NOT_MINE
 from multiraft.cluster.machine.standing import key_range, present
 from multiraft.cluster.model.table import GroupRow, HostRow, HostState, Table
 from multiraft.cluster.planning.layout import HostView, crowding
+from multiraft.cluster.planning.notices import Room
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER
 from multiraft.errors import (
@@ -65,21 +67,31 @@ async def propose(router: Router, *command: object) -> object:
     return result
 
 
-def choose_hosts(table: Table, copies: int, silent: Set[int], pending: Mapping[int, int]) -> list[int]:
-    """Place a new range: on reachable hosts, spread over zones and machines, and then on the emptiest.
+def choose_hosts(
+    table: Table,
+    copies: int,
+    silent: Set[int],
+    pending: Mapping[int, int],
+    rooms: Mapping[int, Room] | None = None,
+    beside: Sequence[int] = (),
+) -> list[int]:
+    """Place a range: on reachable hosts with disk space, across zones and machines, then on the emptiest.
 
-    The first replica goes to one of the `leader_zones`.
+    The first replica goes to one of the `leader_zones`. `beside`: hosts that are chosen already.
     """
     up = {
-        n: HostView(host.zone, host.machine) for n, host in table.hosts.items() if host.state is HostState.UP
+        n: HostView(host.zone, host.machine)
+        for n, host in table.hosts.items()
+        if host.state is HostState.UP or n in beside
     }
-    chosen: list[int] = []
+    chosen = [*beside]
     zones = table.settings.leader_zones if table.settings else ()
 
-    def cost(number: int) -> tuple[bool, bool, int, float]:
+    def cost(number: int) -> tuple[bool, Room, bool, int, float]:
         load = (table.carried_by(number) + pending.get(number, 0)) / table.hosts[number].capacity
         return (
             number in silent,
+            (rooms or {}).get(number, Room.ENOUGH),
             not chosen and up[number].zone not in zones,
             crowding(up, [*chosen, number]),
             load,
@@ -93,8 +105,8 @@ def choose_hosts(table: Table, copies: int, silent: Set[int], pending: Mapping[i
 class Provisioning:
     """One host's calls, and its share of the work, which the reconciler schedules."""
 
-    def __init__(self, router: Router) -> None:
-        self._router, self._host = router, router.host
+    def __init__(self, router: Router, bulletin: Bulletin) -> None:
+        self._router, self._host, self._bulletin = router, router.host, bulletin
         self._calls = trio.CapacityLimiter(AT_ONCE)
         self._pending: Counter[int] = Counter()
         """Replicas by host that were proposed here and are not in the table yet."""
@@ -118,7 +130,8 @@ class Provisioning:
         async with self._calls:
             self._check_versions()
             silent = {number for number, each in router.table.hosts.items() if host.is_silent(each.address)}
-            hosts = choose_hosts(router.table, router.settings.copies, silent, self._pending)
+            rooms = self._bulletin.rooms()
+            hosts = choose_hosts(router.table, router.settings.copies, silent, self._pending, rooms)
             self._pending.update(hosts)
             try:
                 group = await self._repeat(

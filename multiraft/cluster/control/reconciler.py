@@ -9,6 +9,7 @@ may be done twice. If a host stops in between, or the leader changes, the next l
     the group's leader                another membership than in the table   reports it
     a host whose member was removed   that no other needs its vote           deletes its copy
     a host that has a group's copy    that another took it in, not here      deletes it
+    a host whose replica has stopped  that a majority has gone on            has it removed, and deletes it
 """
 
 from __future__ import annotations
@@ -22,9 +23,11 @@ import trio
 
 from multiraft import cbor
 from multiraft.cluster.control.addresses import is_unsure, moved, next_address, tell
+from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.control.checks import Checker
 from multiraft.cluster.control.provisioning import Provisioning
 from multiraft.cluster.control.provisioning import propose as propose
+from multiraft.cluster.control.rebuilding import Rebuilding
 from multiraft.cluster.control.voters import keep_voters
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import (
@@ -36,6 +39,7 @@ from multiraft.cluster.machine.standing import (
     is_member,
     is_outdated,
     is_settled,
+    is_stopped,
     leads,
     never_ran,
     present,
@@ -117,7 +121,9 @@ class Reconciler:
         self._timetable = Timetable(LOOK_S)
         self._news = News()
         self._places = trio.CapacityLimiter(MOVES_MAX)
-        self.provisioning = Provisioning(router)
+        self.bulletin = Bulletin(router)
+        self.rebuilding = Rebuilding(router, self._ask, self.bulletin)
+        self.provisioning = Provisioning(router, self.bulletin)
         self._provisioning_places = trio.CapacityLimiter(MOVES_MAX)
         """Apart, so that new ranges do not wait for slow moves."""
         self._marks: dict[GroupId, Mark] = {}
@@ -269,7 +275,21 @@ class Reconciler:
         if group is not None and not is_blank(group) and is_outdated(group, row):
             self._router.leaving.add(group_id)  # its members might take writes that nobody else ever sees
             return lambda: Later.of(OUTDATED)
+        return self._placing(group_id, group, row, own)
+
+    def _placing(
+        self, group_id: GroupId, group: Group | None, row: GroupRow | None, own: HostRow
+    ) -> Callable[[], Awaitable[str | None]] | None:
+        """The rest of `_job`: what brings a group to its target."""
         wanted = row is not None and own.number in row.target
+        if group is not None and row is not None and is_stopped(group):
+            due_at = self.rebuilding.due_at(group)
+            # One that is moving away is removed and deleted as in any move.
+            if wanted or self._router.table.lists(row, own):
+                if trio.current_time() >= due_at:
+                    return lambda: self._rebuild(row, group, own)
+                self._due[group_id] = due_at
+                return None
         if group is None or wanted or row is None or not row.target or is_blank(group) or leads(group):
             self._router.leaving.discard(group_id)
         else:
@@ -484,6 +504,18 @@ class Reconciler:
         self._marks.pop(row.id, None)
         log.info("deleted a replica that moved", group=group.id)
         return None
+
+    async def _rebuild(self, row: GroupRow, group: Group, own: HostRow) -> str | None:
+        """Make way for a new replica. The data goes last, once the others have applied the removal."""
+        waits = await self.rebuilding.retire(row, group, own.number) or await self._delete(row, group)
+        if waits is None:
+            # Groups that it had yet to take in. Beside the new replica they would seem to be needed.
+            for other in [
+                each for each in self._host.groups.values() if each.id in self._router.table.united
+            ]:
+                if self._is_left_over(other):
+                    await self._clear_away(other)
+        return waits
 
     async def _give_up(self, group: Group) -> str | None:
         """A copy that has promised nothing to anybody. It never got to join, and is not wanted any more; or

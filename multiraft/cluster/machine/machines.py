@@ -178,6 +178,10 @@ class Directory(StateMachine):
             raise LaterVersion(f"the directory does not know the command {name!r}")
         return None
 
+    def makes_room(self, data: bytes) -> bool:
+        """A full host has to be able to send its replicas elsewhere."""
+        return bool(cbor2.loads(data)[1] == "plan")
+
     def query(self, request: object) -> object:
         raise TypeError(f"the directory's table is looked at where it is: {request!r}")
 

@@ -42,6 +42,11 @@ def is_member(group: Group) -> bool:
     return group.member_id in group.membership.members and group.removed is None and group.failed is None
 
 
+def is_stopped(group: Group) -> bool:
+    """Whether it has failed. A member that was removed stops too, but on purpose."""
+    return group.failed is not None and group.removed is None
+
+
 def is_blank(group: Group) -> bool:
     """It knows nothing of its group yet, and has promised nothing."""
     return not group.membership.members
@@ -69,7 +74,8 @@ def comes_with(host: Host, half: GroupId, start: bytes, member: MemberId) -> Gro
         member: Its member here, which has the id of the one in the old group.
     """
     for group in host.groups.values():
-        if group.member_id == member and group.failed is None:
+        # A stopped one makes none, but its `discard` has to come first: it may still cover the new keys.
+        if group.member_id == member and (group.failed is None or is_stopped(group)):
             keys = key_range(group)
             divides_yet = is_blank(group) or (keys is not None and start in keys)
             if divides_yet or any(each.group == half for each in group.membership.halves):

@@ -38,6 +38,10 @@ class HostView(NamedTuple):
     """`HostConfig.balance_leaders`."""
     writes: AbstractSet[int] = frozenset()
     """Groups that it writes nearly alone, and has the CPU to lead (writers.py)."""
+    lacks_functions: bool = False
+    """Calls would fail on the groups that it leads: others are to lead them."""
+    unfit: AbstractSet[int] = frozenset()
+    """Groups whose replicas keep stopping there. Only a repair or a drain brings them back."""
 
     @property
     def takes_part(self) -> bool:

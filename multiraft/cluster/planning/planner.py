@@ -234,7 +234,7 @@ class _Planner:
         leaving = {
             number
             for number, host in self.hosts.items()
-            if (host.state is DRAINING or host.slow) and self.leaders[number]
+            if (host.state is DRAINING or host.slow or host.lacks_functions) and self.leaders[number]
         }
         parted = {number for number, host in self.hosts.items() if host.parted}
         if not leaving and not parted:
@@ -242,7 +242,8 @@ class _Planner:
         for group, row in self.groups.items():
             if row.leader in leaving:
                 others = self.successors(row)
-                why = "slow" if self.hosts[row.leader].slow else "draining"
+                host = self.hosts[row.leader]
+                why = "slow" if host.slow else "misconfigured" if host.lacks_functions else "draining"
             elif row.leader in parted and not self.reaches_all(row.leader, row):
                 others = self.in_reach(row)
                 why = "parted"
@@ -306,7 +307,7 @@ class _Planner:
     def may_lead(self, host: int) -> bool:
         """Whether leaders may be on the host. One with a full disk would hand them back."""
         view = self.hosts[host]
-        return view.state is UP and not view.slow and view.burden is not Burden.FULL
+        return view.state is UP and not (view.slow or view.lacks_functions) and view.burden is not Burden.FULL
 
     def successors(self, row: GroupView) -> list[int]:
         """Who may lead the group instead of its leader's host, which has to reach them to hand it over."""
@@ -468,6 +469,8 @@ class _Planner:
                 refused.add(case)
                 continue
             _, _, source, target = choice
+            if part == CLOSE and group in self.hosts[target].unfit:
+                continue
             self.move(group, (*(h for h in on if h != source), target), WHY[part])
             if not self.open_to(target):
                 targets.remove(target)
@@ -629,6 +632,8 @@ class _Planner:
                 continue
             load = 0.0 if self.plan.leaders else row.load * FOLLOWS
             leads = row.is_alone and row.leader == source
+            if group in self.hosts[target].unfit or (leads and self.hosts[target].lacks_functions):
+                continue
             moved = (1, row.load) if leads else (0, load)
             if moved not in gains:
                 gains[moved] = self.benefit(source, target, 1, *moved)

@@ -18,6 +18,7 @@ import attrs
 
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import HostState, Table
+from multiraft.cluster.planning.notices import Notice
 from multiraft.cluster.planning.writers import NOTHING, Writers, Writing
 from multiraft.types import GroupId
 
@@ -161,6 +162,8 @@ class Presence:
     def __init__(self, now: float) -> None:
         self.since = now
         self.writers = Writers()
+        self.notices: Mapping[str, Notice] = {}
+        """By address, as of this round."""
         self.reports: dict[int, Report] = {}
         """The last of each host, the oldest first."""
         self._heard: dict[int, float] = {}

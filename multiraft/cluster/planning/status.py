@@ -13,6 +13,7 @@ from multiraft.cluster.model.moves import voters_for
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import GroupRow, HostRow, HostState, Table
 from multiraft.cluster.planning.layout import GroupView, HostView, crowding, least_crowding
+from multiraft.cluster.planning.notices import Notice, missing_functions
 from multiraft.cluster.planning.presence import STOPPED
 from multiraft.cluster.planning.views import group_view
 from multiraft.counts import count
@@ -29,6 +30,8 @@ UNLED: Final = (
 OUTDATED: Final = "ask another host: this status may be stale, because "
 TURN_COMES: Final = "; scheduled"
 LOOK_ALIKE: Final = str.maketrans("lo", "10")
+STOPPED_NAMED: Final = 16
+"""Stopped replicas that get a warning of their own. Each group also says so itself."""
 UNEVEN_TIMES: Final = 1.5
 """How many times as much room one zone has as another before that is worth a warning."""
 
@@ -93,11 +96,12 @@ def status_of(
     not_ready: Mapping[int, str] | None = None,
     hot: Mapping[GroupId, bytes] | None = None,
     outdated: str | None = None,
+    notices: Mapping[str, Notice] | None = None,
 ) -> ClusterStatus:
     """`waits`: what moves wait for, and `parted`: hosts that cannot talk with each other, as far as it is
     known. `judged`: what earlier calls have left. `silent`, `cut_off`: as `Presence` has them.
     `unled`: no leader of the directory is known. `not_ready`: why hosts get no further copies.
-    `hot`: as `Report` has it. `outdated`: why this host follows the table no more."""
+    `hot`: as `Report` has it. `outdated`: why this host follows the table no more. `notices`: by address."""
     places, settings = table.places(), table.settings or Settings()
     hosts = {
         number: HostView(host.zone, host.machine, host.capacity, host.state)
@@ -131,13 +135,20 @@ def status_of(
         groups = [
             each if silent.isdisjoint(each.hosts) else _stopped(each, places, silent) for each in groups
         ]
+    failed = _failed_replicas(notices or {}, places)
+    groups = [_with_failure(each, failed[each.id]) if each.id in failed else each for each in groups]
     first = [UNLED] * unled if outdated is None else [f"{OUTDATED}{outdated}"]
     stopped = [
         f"host {number} counts as dead, as {why}"
         for number, why in sorted((not_ready or {}).items())
         if why.startswith(STOPPED)
     ]
-    found = [*stopped, *warnings(table.hosts, settings), *map(_broken, parted)]
+    found = [
+        *stopped,
+        *_of_notices(failed, notices or {}, places),
+        *warnings(table.hosts, settings),
+        *map(_broken, parted),
+    ]
     return ClusterStatus(
         own,
         tuple(table.hosts[number] for number in sorted(table.hosts)),
@@ -145,6 +156,36 @@ def status_of(
         settings,
         (*first, *[CUT_OFF] * cut_off, *found, *starmap(_hot, sorted((hot or {}).items()))),
     )
+
+
+def _named(address: str, places: Mapping[str, int]) -> str:
+    return f"host {places[address]} ({address})" if address in places else f"the host at {address}"
+
+
+def _failed_replicas(notices: Mapping[str, Notice], places: Mapping[str, int]) -> dict[GroupId, str]:
+    """Where each group is stopped, and why."""
+    found = defaultdict(list)
+    for address, notice in sorted(notices.items()):
+        for group, reason in notice.stopped.items():
+            found[group].append(f"stopped on {_named(address, places)}: {reason}")
+    return {group: "; ".join(each) for group, each in found.items()}
+
+
+def _with_failure(group: GroupPlace, failure: str) -> GroupPlace:
+    return attrs.evolve(group, waits="; ".join(filter(None, (failure, group.waits))))
+
+
+def _of_notices(
+    failed: Mapping[GroupId, str], notices: Mapping[str, Notice], places: Mapping[str, int]
+) -> list[str]:
+    found = [f"group {group} is {failed[group]}" for group in sorted(failed)[:STOPPED_NAMED]]
+    if len(failed) > STOPPED_NAMED:
+        found.append(f"replicas of {count(len(failed) - STOPPED_NAMED, 'more group')} are stopped")
+    return found + [
+        f"{_named(address, places)} lacks {count(len(names), 'function')} ({', '.join(names)}): restart it "
+        "with the functions of the other hosts"
+        for address, names in sorted(missing_functions(notices).items())
+    ]
 
 
 def incomplete_ranges(table: Table) -> int:

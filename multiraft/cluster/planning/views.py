@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Set
 from multiraft.cluster.model.moves import voters_for
 from multiraft.cluster.model.table import GroupRow, HostRow, coming
 from multiraft.cluster.planning.layout import ROOM_MAX, GroupView, HostView
+from multiraft.cluster.planning.notices import ALL_WELL, missing_functions
 from multiraft.cluster.planning.presence import Presence
 from multiraft.types import GroupId, Role
 
@@ -20,6 +21,7 @@ def host_views(
     """`room`: how many groups may be on their way to a host."""
     parted = presence.parted(now)
     written = presence.writers.by_host(hosts.keys() - presence.silent, now)
+    lacking = missing_functions(presence.notices)
     return {
         number: HostView(
             host.zone,
@@ -33,6 +35,8 @@ def host_views(
             burden=presence.burden(number, now),
             balances_leaders=number not in presence.reports or presence.reports[number].balances_leaders,
             writes=written.get(number, frozenset()),
+            lacks_functions=host.address in lacking,
+            unfit=presence.notices.get(host.address, ALL_WELL).unfit,
         )
         for number, host in hosts.items()
     }

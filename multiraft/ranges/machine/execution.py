@@ -132,7 +132,10 @@ def run_calls(
             continue
         function, writes, expires = functions.get(name), item._writes, item._expires_ms
         if function is None:  # in apply, `footprint_of` has stopped the replica
-            raise Rejected(UNKNOWN_FUNCTION, f"a host of key {key!r} does not have function {name!r}")
+            host = "a host" if runner is None else runner.host
+            raise Rejected(
+                UNKNOWN_FUNCTION, f"{host}, which has key {key!r}, does not have function {name!r}"
+            )
         before = item._written_bytes + (len(item._value or b"") if writes else 0)
         result = _call(name, function, item, key, arguments, runner, deadline_s, inline_fields)
         if item._writes != writes:

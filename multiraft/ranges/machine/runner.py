@@ -55,6 +55,8 @@ class Runner:
 
     def __init__(self) -> None:
         self.usage = defaultdict[str, Usage](Usage)
+        self.host = "this host"
+        """Its address, for errors."""
         self.spent_s, self.limit_s = 0.0, inf
         self._watchdog: Watchdog | None = None
         self._slow_until: dict[str, float] = {}
@@ -72,7 +74,7 @@ class Runner:
     def in_worker(self, job: Callable[[Runner], Any]) -> Any:
         """Return `job(runner)`, with a runner for the current thread."""
         runner = Runner()
-        runner.usage = self.usage
+        runner.usage, runner.host = self.usage, self.host
         if self._watchdog is None:
             return job(runner)
         with closing(Watchdog(TICK_S)) as runner._watchdog:

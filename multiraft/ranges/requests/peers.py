@@ -24,6 +24,7 @@ from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import UpgradeInProgress
 from multiraft.ranges.model.functions import EFFECT
+from multiraft.ranges.requests.needed import Needed
 from multiraft.ranges.requests.request import Invocation, make_call
 from multiraft.ranges.requests.tasks import gather
 from multiraft.ranges.state.rows import FORMAT_EFFECTS, FORMAT_RECEIPTS
@@ -52,14 +53,16 @@ class Peers:
         format: Of the entries that this host proposes.
     """
 
-    def __init__(self, router: Router, machines: RangeMachines, *, may_be_older: bool = False) -> None:
-        self._router, self._host = router, router.host
+    def __init__(
+        self, router: Router, machines: RangeMachines, needed: Needed, *, may_be_older: bool = False
+    ) -> None:
+        self._router, self._host, self.needed = router, router.host, needed
         self.machines, self.functions = machines, machines.functions
         self.may_be_older, self.upgraded = may_be_older, False
         self.older: str | None = None
         self.current, self.format = False, commands.FORMAT
-        self._missing: dict[str, list[str]] = {}
-        """For each host that has answered, the functions that it lacks."""
+        self._names: dict[str, list[str]] = {}
+        """For each host that has answered, its functions."""
         self._lacking: dict[str, str] = {}
         self._reported: set[str] = set()
         """Older hosts that others have met. One may have been down since this host started."""
@@ -69,7 +72,10 @@ class Peers:
         self._host.answer(OUTDATED, lambda _: Later.of(cbor2.dumps(self._outdated_peer())))
 
     def make_call(self, invocation: Invocation) -> Call:
-        return make_call(invocation, self.functions, {} if self.current else self._lacking)
+        call = make_call(invocation, self.functions, {} if self.current else self._lacking)
+        if call[0] in self.needed.uneven:
+            self.needed.called(call[0])
+        return call
 
     def writes(self, calls: Sequence[Call]) -> bool:
         if len(calls) == 1:
@@ -98,9 +104,9 @@ class Peers:
 
     async def _objects(self, address: str) -> bool:
         """Whether a host is outdated, or knows of one that may have been down since this host started."""
-        if EFFECT in self._missing.get(address, ()):
-            return True
-        if address in self._missing:
+        if address in self._names:
+            if EFFECT not in self._names[address]:
+                return True
             with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
                 known = cbor2.loads(await self._host.call(address, OUTDATED, b""))
                 return known not in (None, self._host.address)
@@ -110,11 +116,13 @@ class Peers:
         return self.machines.state.format >= FORMAT_RECEIPTS
 
     def _heard(self, address: str, names: list[str]) -> None:
-        self._missing[address] = sorted(self.functions.keys() - names)
+        self._names[address] = names
         self._index()
 
     def _index(self) -> None:
-        self._lacking = {name: address for address, names in self._missing.items() for name in names}
+        own = self.functions.keys()
+        self._lacking = {name: address for address, names in self._names.items() for name in own - names}
+        self.needed.compare(self._names)
 
     def addresses(self) -> list[str]:
         hosts = self._router.table.hosts.values()
@@ -133,14 +141,15 @@ class Peers:
         """Exchange functions with the hosts that have not answered yet. One that restarts calls us."""
         async with self._refreshing:
             addresses = self.addresses()
-            if self._missing.keys() - addresses:
-                self._missing = {each: self._missing[each] for each in addresses if each in self._missing}
+            if self._names.keys() - addresses:
+                self._names = {each: self._names[each] for each in addresses if each in self._names}
                 self._index()
             # Before the calls: with a leader a majority runs, so they reach whoever knows an older host.
             has_leader = self.upgraded or any(each.leader is not None for each in self._host.groups.values())
             self._reported.clear()
-            if asked := [each for each in addresses if each not in self._missing or not self.upgraded]:
+            if asked := [each for each in addresses if each not in self._names or not self.upgraded]:
                 await gather(self._exchange, asked)
+            self.needed.started()
             # Decided together with `upgraded`, or a new cluster's first calls would run on every replica.
             objections = not (self.current or self._has_switched()) and any(
                 await gather(self._objects, addresses)
@@ -150,7 +159,7 @@ class Peers:
                 is_known = (
                     has_leader
                     or self._peer_upgraded
-                    or (self._missing and (not self.may_be_older or self._has_new_format()))
+                    or (self._names and (not self.may_be_older or self._has_new_format()))
                 )
                 self.upgraded = bool(is_known) and self.older is None
             if self.upgraded and not objections and self._outdated_peer() is None:

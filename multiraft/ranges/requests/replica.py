@@ -162,7 +162,9 @@ def _footprint(machine: RangeMachine, body: Sequence[Any]) -> Footprint:
     try:
         footprint = footprint_of(calls, checks, machine.functions)
     except UnknownCommand as error:
-        raise Rejected(UNKNOWN_FUNCTION, str(error)) from None
+        unknown = next((call[0] for call in calls if call[0] not in machine.functions), None)
+        reason = f"{machine.machines.runner.host} does not have function {unknown!r}"
+        raise Rejected(UNKNOWN_FUNCTION, str(error) if unknown is None else reason) from None
     if token is not None and not footprint:
         footprint.points[token[0]] = False
     return footprint

@@ -310,6 +310,8 @@ class Incarnation:
 class _Transport:
     """A host's end of the network."""
 
+    certificates = None
+
     def __init__(self, host: Process) -> None:
         self._host = host
         self._incarnation = host.incarnation

@@ -42,7 +42,9 @@ class Arguments:
                     self._backend.peers.check_current(f"function {name!r}")
                     return self._backend.catalog.make_call((STANDARD[name], key, *args))
                 if name not in self._functions:
-                    raise UnknownFunction(f"the host does not serve function {name!r:.100}; see --functions")
+                    self._backend.peers.needed.called(name)
+                    host = self._backend.peers.machines.runner.host
+                    raise UnknownFunction(f"{host} does not serve function {name!r:.100}; see --functions")
                 return self._backend.catalog.make_call((self._functions[name], key, *args))
         raise TypeError("a call must be [function, key, *args]")
 

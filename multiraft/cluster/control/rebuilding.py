@@ -1,0 +1,125 @@
+"""Replaces this host's stopped replicas, where the rest of their group works.
+
+The stopped member is removed from its group and its data is deleted. The group keeps a target, so the
+reconciler then joins a new replica as in any move. After a repeated failure another host takes its place.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+import trio
+
+from multiraft.cluster.control.bulletin import Bulletin
+from multiraft.cluster.control.provisioning import choose_hosts, propose
+from multiraft.cluster.control.voters import Ask
+from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.standing import committed, is_blank, stamp
+from multiraft.cluster.model.table import GroupRow
+from multiraft.cluster.planning.notices import ALL_WELL, Room
+from multiraft.cluster.routing.router import Router
+from multiraft.groups.checks import mismatch_reason
+from multiraft.groups.group import Group
+from multiraft.logs import get_logger
+from multiraft.types import GroupId, MemberId, Role
+
+WAIT_S: Final = 5.0
+WAIT_S_MAX: Final = 600.0
+"""Before a stopped replica is replaced: twice as long after each further failure of that group here."""
+FORGET_S: Final = 3600.0
+"""Failures further apart than this do not add up."""
+LOOK_S: Final = 0.5
+LOOK_S_MAX: Final = 10.0
+"""Between two attempts while the group does not allow it: longer as that goes on."""
+
+log = get_logger("multiraft.cluster")
+
+
+@attrs.define
+class _Failure:
+    """The latest of one group."""
+
+    member: MemberId
+    times: int
+    due: float
+    """When its backoff ends."""
+    next_at: float
+
+
+class Rebuilding:
+    """One host's share of the work, which the reconciler schedules."""
+
+    def __init__(self, router: Router, ask: Ask, bulletin: Bulletin) -> None:
+        self._router, self._host, self._ask, self._bulletin = router, router.host, ask, bulletin
+        self._failures: dict[GroupId, _Failure] = {}
+        self._pruned_at = 0.0
+
+    def is_rebuilt(self, group: GroupId) -> bool:
+        """Whether the replica here took the place of one that stopped, and has no vote yet."""
+        here = self._host.groups.get(group) if group in self._failures else None
+        own = None if here is None else here.members.get(here.member_id)
+        return here is not None and (own is None or own.role is not Role.VOTER)
+
+    def due_at(self, group: Group) -> float:
+        """When to call `retire` for a stopped replica."""
+        now, known = trio.current_time(), self._failures.get(group.id)
+        if known is None or known.member != group.member_id:
+            times = 1 if known is None or now > known.next_at + FORGET_S else known.times + 1
+            due = now + min(WAIT_S * 2 ** min(times - 1, 20), WAIT_S_MAX)
+            if now > self._pruned_at + FORGET_S:
+                kept = (each for each in self._failures.items() if now < each[1].next_at + FORGET_S)
+                self._failures, self._pruned_at = dict(kept), now
+            known = self._failures[group.id] = _Failure(group.member_id, times, due, due)
+            if times > 1:
+                self._bulletin.note_unfit(group.id)
+        return known.next_at
+
+    async def retire(self, row: GroupRow, group: Group, own: int) -> str | None:
+        """Take one step. Returns what the next one waits for; None once the member has left its group."""
+        now, known = trio.current_time(), self._failures[group.id]
+        known.next_at = now + min(max(LOOK_S, (now - known.due) / 4), LOOK_S_MAX)
+        if self._router.settings.paused:
+            return "the cluster is paused"
+        if reason := mismatch_reason(group):  # this one may be the replica that is right
+            return reason
+        if not is_blank(group) and stamp(group, row)[0] != row.stamp[0]:
+            return "the routing table has another generation of the group"
+        # An entry that stopped this replica is at or below its commit index. Until a majority is past that,
+        # the entry may stop them too, and removing a member would only lose a replica.
+        voters = tuple(each for each in row.members if each.role is Role.VOTER)
+        answers = await self._ask(group, voters)
+        if 2 * sum(each.applied >= committed(group) for each in answers.values()) <= len(voters):
+            return "it is kept until a majority runs and has applied all that it had"
+        await self._host.group(DIRECTORY).read_barrier()
+        if self._router.table.groups.get(row.id) != row:
+            return "the routing table has changed"
+        # The target comes first: without one, nothing would delete this replica or make the next.
+        if (target := self._target(row, own, repeated=known.times > 1)) != row.target:
+            await propose(self._router, "plan", [(row.id, row.target, target)])
+            return "it is being replaced"
+        # A damaged log may have lost the member's id, and a new learner is not in the table yet.
+        lost = {each.id for each in row.members if each.address == self._host.address}
+        if row.has(group.member_id) or any(each.lists_us for each in answers.values()):
+            lost.add(group.member_id)
+        for member in sorted(lost):
+            log.warning("rebuilding a stopped replica", group=row.id, reason=str(group.failed))
+            await self._router.at_group(row.id, "forget", [member], again=True)
+        return "it is being rebuilt" if lost else None
+
+    def _target(self, row: GroupRow, own: int, *, repeated: bool) -> tuple[int, ...]:
+        """The group's present hosts. If this one is a bad place, a better one stands in for it."""
+        table, notices = self._router.table, self._bulletin.by_number()
+        members = dict.fromkeys(table.numbers(row.members).values())
+        target = row.target or tuple(members)
+        if not repeated and notices.get(own, ALL_WELL).room is Room.ENOUGH:
+            return target
+        stay = [number for number in target if number != own]
+        avoided = {number for number, host in table.hosts.items() if self._host.is_silent(host.address)}
+        avoided |= {
+            number
+            for number, each in notices.items()
+            if each.room is not Room.ENOUGH or row.id in each.unfit or row.id in each.stopped
+        }
+        better = choose_hosts(table, len(stay) + 1, avoided | {own}, {}, beside=stay)
+        return tuple(better) if len(better) == len(target) and better[-1] not in {*avoided, own} else target

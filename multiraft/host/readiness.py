@@ -1,0 +1,153 @@
+"""Which of a host's unwell groups are a reason to keep traffic away from it.
+
+Only those whose trouble is this host's. A group that is broken, or has lost its quorum elsewhere, is the same
+on all its hosts: if it counted, a load balancer would have none left for the other groups.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence, Set
+from contextlib import suppress
+from itertools import islice
+from typing import Final, cast
+
+import cbor2
+import trio
+
+from multiraft import cbor
+from multiraft.counts import count
+from multiraft.errors import MemberForgotten, MultiraftError
+from multiraft.groups.group import Group
+from multiraft.groups.host_state import HostState
+from multiraft.groups.waiters import TaskWaiter
+from multiraft.messages import Hello
+from multiraft.peers.questions import Questions
+from multiraft.types import DIRECTORY, GroupId, MemberId
+
+NOT_RUNNING: Final = "not-running"
+"""Topic (questions.py). It lists group ids, and the answer those that have no running replica there."""
+ASKED_MAX: Final = 2048
+"""Leaderless groups that are asked about. Further ones count against the host."""
+ANSWER_S: Final = 0.25
+"""How long a probe waits for another host. After that its previous answer holds."""
+PATIENCE_TIMEOUTS: Final = 4
+"""Election timeouts for a group to replace its leader, and for a started host to reach the others."""
+
+
+class Readiness:
+    """Judges the groups that `HealthCheck` found unwell."""
+
+    def __init__(self, host: HostState, questions: Questions) -> None:
+        self._host, self._questions = host, questions
+        self._started = host.clock.now()
+        self._patience_s = PATIENCE_TIMEOUTS * host.config.election_ticks * host.config.tick_interval_s
+        self._not_running: dict[str, Set[GroupId]] = {}
+        self._judging = trio.Lock()
+        self._judged: Sequence[Group] | None = None
+        self._reasons: tuple[str, ...] = ()
+        questions.responds[NOT_RUNNING] = self._answer
+
+    async def reasons(
+        self, unwell: Sequence[Group], is_rebuilt: Callable[[GroupId], bool]
+    ) -> tuple[str, ...]:
+        """Each list is judged once, so probes cost no more than the health check allows."""
+        async with self._judging:
+            if unwell is not self._judged:
+                self._reasons, self._judged = await self._judge(unwell, is_rebuilt), unwell
+            return self._reasons
+
+    async def _judge(self, unwell: Sequence[Group], is_rebuilt: Callable[[GroupId], bool]) -> tuple[str, ...]:
+        stopped = [each for each in unwell if each.failed is not None and each.removed is None]
+        running = [each for each in unwell if each.failed is None and not is_rebuilt(each.id)]
+        leaderless = [each for each in running if not each.raft.leader]
+        if leaderless and self._takes_part():
+            await self._ask(leaderless[:ASKED_MAX])
+            excused = {*filter(self._is_excused, leaderless)}
+            running = [each for each in running if each not in excused]
+        found = (
+            (sum(not each.raft.leader for each in running), "without a leader"),
+            (sum(not each.caught_up for each in running), "not caught up"),
+            (len(stopped) if stopped and await self._is_broken(stopped) else 0, "stopped"),
+        )
+        return tuple(f"{count(number, 'group')} {what}" for number, what in found if number)
+
+    async def _is_broken(self, stopped: Sequence[Group]) -> bool:
+        """Whether these stopped replicas say something about the whole host."""
+        groups = self._host.groups
+        if DIRECTORY not in groups:
+            has_lost = any(isinstance(each.failed, MemberForgotten) or each.log.damage for each in stopped)
+            return has_lost or all(each.failed is not None for each in groups.values())
+        if groups[DIRECTORY].failed is not None:
+            return True
+        # Requests go to the other replicas. But a deploy must halt at a host where nothing else runs.
+        if len(stopped) < max(2, len(groups) - 1):
+            return False
+        await self._ask(stopped[:ASKED_MAX])
+        return sum(map(self._runs_elsewhere, stopped)) > 1
+
+    def _runs_elsewhere(self, group: Group) -> bool:
+        others = [each for each in group.membership.present if each != group.member_id]
+        return not others or not any(self._is_not_running(group, each) for each in others)
+
+    def _is_not_running(self, group: Group, id_: MemberId) -> bool:
+        member = group.membership.members.get(id_)
+        return member is not None and group.id in self._not_running.get(member.address, ())
+
+    def _takes_part(self) -> bool:
+        """Whether this host is in touch with the others, so that a lack of leaders is not its own."""
+        groups = self._host.groups
+        if DIRECTORY in groups:
+            return _is_led(groups[DIRECTORY])
+        peers = self._questions.neighbours()
+        hears_most = 2 * (1 + sum(each.is_heard for each in peers)) > 1 + len(peers)
+        return hears_most and any(map(_is_led, groups.values()))
+
+    def _is_excused(self, group: Group) -> bool:
+        """Whether a leaderless group is in an ordinary election, or has too few voters left to hold one."""
+        now, raft, since = self._host.clock.now(), group.raft, group.no_leader_since
+        # After a start, `heard_commit` is out of reach until a leader has spoken: a restart gets no patience.
+        if since is not None and now < since + self._patience_s and raft.committed >= raft.heard_commit:
+            return True
+        has_settled = now >= self._started + self._patience_s
+
+        def may_vote(id_: MemberId) -> bool:
+            return not self._is_not_running(group, id_) and (group.hears(id_) or not has_settled)
+
+        config = raft.tracker.config
+        halves = [each for each in (config.incoming, config.outgoing) if each]
+        if not halves:  # it has yet to get its state, and no leader has offered it
+            return has_settled
+        return any(2 * sum(map(may_vote, each)) <= len(each) for each in halves)
+
+    async def _ask(self, groups: Sequence[Group]) -> None:
+        asked = defaultdict[str, list[GroupId]](list)
+        heard = {peer.address for peer in self._questions.neighbours() if peer.is_heard}
+        for group in groups:
+            for address in heard.intersection(each.address for each in group.members.values()):
+                asked[address].append(group.id)
+        self._not_running = {each: self._not_running.get(each, frozenset()) for each in asked}
+        with trio.move_on_after(ANSWER_S):
+            async with trio.open_nursery() as nursery:
+                for address, ids in sorted(asked.items()):
+                    nursery.start_soon(self._ask_one, address, ids)
+
+    async def _ask_one(self, address: str, ids: list[GroupId]) -> None:
+        waiter = TaskWaiter()
+        number = self._questions.ask(address, NOT_RUNNING, cbor2.dumps(ids), waiter)
+        try:
+            with suppress(MultiraftError, cbor2.CBORDecodeError, TypeError, ValueError):
+                self._not_running[address] = {*cbor.loads(cast("bytes", await waiter.wait()))}
+        finally:
+            self._questions.forget(number)
+
+    def _answer(self, _: Hello, body: bytes) -> bytes | None:
+        groups = self._host.groups
+        with suppress(cbor2.CBORDecodeError, TypeError, ValueError):
+            ids = islice(cbor.loads(body), ASKED_MAX)
+            return cbor2.dumps([id_ for id_ in ids if id_ not in groups or groups[id_].failed is not None])
+        return None
+
+
+def _is_led(group: Group) -> bool:
+    return group.failed is None and bool(group.raft.leader)

@@ -1,0 +1,261 @@
+"""Stopped replicas and full hosts: what a cluster shows, rebuilds and avoids."""
+
+from itertools import pairwise
+
+import pytest
+import trio
+
+from multiraft import StateMachineFailed
+from multiraft.admin.health import host_health
+from multiraft.cli.status import trouble_lines, verdict_line
+from multiraft.cluster.control import rebuilding
+from multiraft.cluster.machine.standing import is_member, leads, present
+from multiraft.cluster.planning.notices import NOT_SAID, REASONS_MAX, Notice
+from multiraft.types import Role
+from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
+from tests.ranges.hosts import until
+from tests.ranges.simulated_cluster import outcome_of, simulated
+
+
+@pytest.fixture
+def faults(monkeypatch):
+    """Holds `(host, group)` pairs whose machines fail in `apply` and `restore`."""
+    broken = set()
+
+    def guard(real):
+        def hook(self, argument):
+            if (self.host, self.group) in broken:
+                raise OSError("bad sector")
+            return real(self, argument)
+
+        return hook
+
+    for name in ("apply", "restore"):
+        monkeypatch.setattr(Lists, name, guard(getattr(Lists, name)))
+    return broken
+
+
+async def tenant(fleet, count, *, paused=False, copies=3):
+    """Returns a range with one write, its hosts with the leader first, and the other hosts."""
+    hosts = await start(fleet, count)
+    await hosts[0].node.configure(paused=paused, copies=copies)
+    group = await hosts[0].node.create_range(b"k", b"l")
+    await hosts[0].node.propose(b"k", b"k:1")
+    await trio.sleep(1)
+    holders = sorted(
+        (each for each in hosts if replica(each, group)), key=lambda h: not leads(replica(h, group))
+    )
+    return group, holders, [each for each in hosts if each not in holders]
+
+
+def replica(host, group):
+    return host.node.host.groups.get(group)
+
+
+def working(hosts, group):
+    """The hosts with a running voter."""
+    found = [(each, here) for each in hosts if (here := replica(each, group)) and is_member(here)]
+    return {each for each, here in found if here.members[here.member_id].role is Role.VOTER}
+
+
+async def stop(faults, group, *hosts, once=True):
+    faults.update((each, group) for each in hosts)
+    await outcome_of(hosts[0].node.propose(b"k", b"k:2"))
+    await until(lambda: all(replica(each, group).failed for each in hosts))
+    if once:
+        faults.clear()
+
+
+async def stay_ready(hosts, seconds):
+    for _ in range(seconds * 3):
+        assert [await each.node.host.not_ready() for each in hosts] == [()] * len(hosts)
+        await trio.sleep(0.33)
+
+
+# --- showing and rebuilding -------------------------------------------------------------------------------
+
+
+@simulated
+async def test_every_host_names_a_stopped_replica_until_it_is_rebuilt(fleet, faults):
+    group, (_, victim, _), (spare,) = await tenant(fleet, 4, paused=True)
+    await stop(faults, group, victim)
+    await trio.sleep(30)
+    assert replica(victim, group).failed, "nothing is repaired during a pause"
+    for host in fleet.hosts:
+        status, health = host.node.status(), await host_health(host.node.host)
+        for text in (status.warnings[0], f"{group} {status.groups[0].waits}", trouble_lines(health)[-1]):
+            assert all(part in text for part in (str(group), victim.address, "bad sector")), text
+        assert health["verdict"] == ("failing" if host is victim else "degraded")
+    assert victim.address in verdict_line(await host_health(spare.node.host))
+    await spare.node.configure(paused=False)
+    await until(lambda: len(working(fleet.hosts, group)) == 3)
+    await trio.sleep(5)
+    for host in fleet.hosts:
+        assert (host.node.status().warnings, (await host.node.host.health()).verdict) == ((), "healthy")
+
+
+@pytest.mark.parametrize("place", [0, 1], ids=["leader", "follower"])
+@simulated
+async def test_a_replica_is_rebuilt_without_a_spare_host_each_time(fleet, faults, place):
+    group, hosts, _ = await tenant(fleet, 3)
+    for writes in (2, 3):
+        await stop(faults, group, hosts[place])
+        await stay_ready(hosts, 20)
+        assert working(hosts, group) == {*hosts}
+        assert len(await hosts[place].node.query(b"k", b"k", stale=True)) == writes
+
+
+@simulated
+async def test_a_replica_that_stops_at_startup_is_rebuilt(fleet, faults):
+    group, hosts, _ = await tenant(fleet, 3)
+    await replica(hosts[1], group).snapshot()
+    faults.add((hosts[1], group))
+    await restart(hosts[1])
+    assert replica(hosts[1], group).failed
+    faults.clear()
+    await until(lambda: working(hosts, group) == {*hosts})
+    assert len(await hosts[1].node.query(b"k", b"k", stale=True)) == 1
+
+
+@simulated
+async def test_a_replica_that_keeps_failing_is_rebuilt_ever_more_rarely(fleet, faults):
+    group, hosts, _ = await tenant(fleet, 3)
+    await stop(faults, group, hosts[1], once=False)
+    times = []
+    for attempt in range(1, 5):
+        await until(lambda attempt=attempt: hosts[1].calls.count(("discard", group)) == attempt)
+        times.append(trio.current_time())
+    for doubled, (earlier, later) in enumerate(pairwise(times), 1):
+        assert later - earlier >= rebuilding.WAIT_S * 2**doubled
+    await stay_ready(hosts, 3)
+    assert await hosts[1].node.propose(b"k", b"k:3") == 3
+
+
+@pytest.mark.parametrize("why", ["fails again", "full"])
+@simulated
+async def test_a_replica_is_rebuilt_elsewhere_if_its_host_is_a_bad_place(fleet, faults, why, monkeypatch):
+    group, (a, victim, c), (spare,) = await tenant(fleet, 4)
+    await stop(faults, group, victim, once=why == "full")
+    if why == "full":
+        fill(monkeypatch, victim)
+    await until(lambda: working(fleet.hosts, group) == {a, c, spare})
+    await until(lambda: replica(victim, group) is None)
+
+
+@pytest.mark.parametrize(("copies", "stopped"), [(3, 3), (3, 2), (1, 1)])
+@simulated
+async def test_nothing_is_deleted_without_a_working_majority(fleet, faults, copies, stopped):
+    group, hosts, _ = await tenant(fleet, 4, copies=copies)
+    members = present(replica(hosts[0], group))
+    await stop(faults, group, *hosts[:stopped])
+    await trio.sleep(40)
+    assert [present(replica(each, group)) for each in hosts] == [members] * copies
+    assert not any(("discard", group) in each.calls for each in hosts)
+
+
+@simulated
+async def test_a_replica_stays_until_a_majority_has_applied_the_entry_that_stopped_it(fleet, faults):
+    """The leader has. The third may still fail on that entry."""
+    group, (leader, victim, slow), _ = await tenant(fleet, 3)
+    faults.add((victim, group))
+    fleet.network.block([(leader, slow)])
+    await leader.node.propose(b"k", b"k:2")
+    await trio.sleep(20)
+    assert replica(slow, group).applied < replica(leader, group).applied
+    assert "it is kept until a majority" in victim.node.status().groups[0].waits
+
+
+@simulated
+async def test_a_stopped_replica_is_discarded_before_a_range_split_from_it_arrives(fleet, faults):
+    """Machines may store data by key, and the old one still covers the new range's keys."""
+    group, hosts, _ = await tenant(fleet, 3)
+    await stop(faults, group, victim := hosts[1])
+    half = await hosts[0].node.split(b"km")
+    await until(lambda: working(hosts, group) == working(hosts, half) == {*hosts})
+    assert victim.calls.index(("discard", group)) < victim.calls.index(("make", half))
+
+
+def test_a_notice_is_bounded_and_names_groups_beyond_its_causes():
+    notice = Notice(stopped=dict.fromkeys(range(1, 100_000), "\udc80" * 10_000))
+    heard = Notice.decoded([*notice.encoded(), "of a later version"])
+    assert heard.stopped[REASONS_MAX + 1] == NOT_SAID
+    assert len(str(notice.encoded())) < 50_000
+
+
+# --- readiness --------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("stopped", [2, 3])
+@simulated
+async def test_a_broken_range_leaves_hosts_ready_also_after_a_restart(fleet, faults, stopped):
+    group, hosts, _ = await tenant(fleet, 3)
+    await stop(faults, group, *hosts[:stopped], once=False)
+    await stay_ready(hosts, 8)
+    for host in hosts[::-1]:
+        await restart(host)
+        await trio.sleep(6)
+        await stay_ready(hosts, 1)
+
+
+@simulated
+async def test_a_range_whose_other_hosts_are_down_leaves_its_last_host_ready(fleet):
+    _, (a, b, c), others = await tenant(fleet, 5)
+    a.stop(power_lost=True), b.stop(power_lost=True)
+    await trio.sleep(6)
+    await stay_ready([c, *others], 3)
+    assert (await c.node.host.health()).without_leader == 1
+    await revive(a, b)
+    isolate(fleet, c)
+    await trio.sleep(6)
+    assert await c.node.host.not_ready() == ("2 groups without a leader",)
+
+
+@simulated
+async def test_a_restarted_host_is_ready_only_with_all_that_it_missed(fleet, faults):
+    broken, hosts, _ = await tenant(fleet, 3)
+    group = await hosts[0].node.create_range(b"m", b"n")
+    await stop(faults, broken, *hosts, once=False)
+    hosts[2].stop(power_lost=True)
+    await trio.sleep(3)
+    await hosts[0].node.propose_many([(b"m", b"m:1")] * 200)
+    missed = replica(hosts[0], group).applied
+    await revive(hosts[2])
+    while await hosts[2].node.host.not_ready():  # noqa: ASYNC110 - as a probe asks
+        await trio.sleep(0.001)
+    assert replica(hosts[2], group).status().commit >= missed
+
+
+@simulated
+async def test_a_host_on_which_nothing_runs_is_not_ready_unless_the_others_are_the_same(fleet, faults):
+    first, hosts, _ = await tenant(fleet, 3, paused=True)
+    groups = [first, await hosts[0].node.create_range(b"m", b"n")]
+    for broken, reasons in (([hosts[2]], ("2 groups stopped",)), (hosts, ())):
+        faults.update((host, group) for host in broken for group in groups)
+        for key in (b"k", b"m"):
+            outcome = await outcome_of(hosts[0].node.propose(key, key + b":2"))
+            assert isinstance(outcome, StateMachineFailed) or reasons
+        await trio.sleep(3)
+        if not reasons:
+            faults.clear()
+        assert await hosts[2].node.host.not_ready() == reasons
+
+
+# --- full hosts -------------------------------------------------------------------------------------------
+
+
+def fill(monkeypatch, host):
+    monkeypatch.setattr(host.node.host._scheduler, "disk_full", "the disk is full")
+
+
+@pytest.mark.parametrize("count", [3, 4])
+@simulated
+async def test_new_ranges_avoid_a_full_host_while_others_have_room(fleet, monkeypatch, count):
+    *others, full = await start(fleet, count)
+    fill(monkeypatch, full)
+    await trio.sleep(1)
+    for number, host in enumerate(others):
+        await host.node.create_range(b"%d" % number, b"%d~" % number)
+    assert len(full.node.host.groups) - 1 == (2 if count == 3 else 0)
+    full.node.host._scheduler.disk_full = None
+    await trio.sleep(1)
+    assert full.address in others[0].node.host.hosts_of(await others[0].node.create_range(b"z", None))

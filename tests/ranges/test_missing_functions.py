@@ -1,0 +1,92 @@
+"""A host that lacks the application's functions is noticed, and a rolling deploy is not taken for one."""
+
+import pytest
+import trio
+
+from multiraft.admin.health import host_health
+from multiraft.cli.status import verdict_line
+from multiraft.ranges import UnknownFunction
+from multiraft.ranges.requests.needed import Needed
+from tests.ranges.hosts import add, push, until
+from tests.ranges.simulated_cluster import simulated
+from tests.ranges.test_reads import exists
+
+KEYS = [b"a", b"h", b"p", b"x"]
+
+
+async def start(fleet, functions):
+    hosts = await fleet.start(3, boundaries=KEYS[1:], functions=functions)
+    await hosts[0].node.configure(copies=3, paused=False)
+    await until(lambda: all(leaders(each) for each in hosts))
+    await trio.sleep(10)
+    return hosts
+
+
+def leaders(host):
+    return [each for each in host.node.host.leading if each.membership.key_range is not None]
+
+
+async def restart(host, functions):
+    host.stop(power_lost=False)
+    host.functions = functions
+    host.start()
+    await until(lambda: host.ready)
+    await trio.sleep(12)
+
+
+async def verdicts(hosts):
+    return {(await each.node.host.health()).verdict for each in hosts}
+
+
+@pytest.mark.parametrize("functions", [[], [push]], ids=["none", "some"])
+@simulated
+async def test_a_host_without_a_needed_function_is_named_and_leads_nothing(fleet, functions):
+    a, _, c = hosts = await start(fleet, [add, push])
+    await restart(c, functions)
+    if functions:  # until the first call, this could be the removal of a function
+        with pytest.raises(UnknownFunction, match=c.address):
+            await a.server.call(add, leaders(c)[0].membership.key_range.start or b"a", 1)
+        await trio.sleep(12)
+    assert not leaders(c)
+    for key in KEYS:
+        assert await a.server.call(add, key, 1) == 1
+    assert await verdicts(hosts) == {"degraded"}
+    assert f"{c.address} lacks" in verdict_line(await host_health(a.node.host))
+    assert "(add" in a.node.status().warnings[0]
+    await restart(c, [add, push])
+    assert await verdicts(hosts) == {"healthy"}
+    await until(lambda: leaders(c))
+
+
+@simulated
+async def test_a_read_names_the_host_that_lacks_its_function(fleet):
+    a, b = await fleet.start(2, functions=[exists])
+    await restart(a, [])
+    with pytest.raises(UnknownFunction, match=a.address):
+        await b.server.query(exists, b"k")
+
+
+@simulated
+async def test_a_function_is_added_and_removed_host_by_host(fleet):
+    hosts = await start(fleet, [add])
+    for functions in ([add, push], [add]):
+        for host in hosts:
+            await restart(host, functions)
+            for key in KEYS:
+                await host.server.call(add, key, 1)
+            assert await verdicts(hosts) == {"healthy"}
+        if push in functions:
+            assert await hosts[0].server.call(push, b"list", b"x") == 1
+
+
+def test_a_new_host_needs_what_the_others_have_when_it_joins():
+    needed = Needed("new:1", ["app:a", ".get"], "app:", is_new=True)
+    needed.started()
+    needed.compare({"old:1": ["app:a", "app:b", "of a later release"]})
+    needed.started()
+    needed.compare({"old:1": ["app:a", "app:b", "app:deployed"]})
+    assert needed.missing() == {"new:1": ("b",)}
+    needed.called("deployed")
+    assert needed.missing() == {"new:1": ("b", "deployed")}
+    needed.compare({"old:1": ["app:a"]})
+    assert needed.missing() == {}
