@@ -22,6 +22,7 @@ from tests.sim.cluster import Outcome
 from tests.sim.fleet import Fleet
 from tests.sim.fleet_host import FleetHost
 from tests.sim.fleet_plan import FleetPlan, draw_fleet_plan
+from tests.sim.invariants import StoppedByScene
 from tests.sim.stage import QUIET
 
 Scene = Callable[["FleetStage"], Awaitable[None]]
@@ -35,6 +36,7 @@ CHANGES: dict[str, dict[str, Any]] = {
     "a_wrong_way_is_no_wrong_answer": {"groups": 2},
     "a_copy_goes_that_others_united_while_its_host_was_away": {"groups": 2, "unite_every_s": 1.0},
     "a_replica_removed_just_before_a_merge_is_deleted": {"groups": 2, "unite_every_s": 1.0},
+    "a_replica_that_stopped_during_a_merge_is_rebuilt": {"groups": 2, "unite_every_s": 1.0, "hosts": 3},
     "a_lost_answer_is_not_asked_for_again": {"burst": 10, "operation_every_s": 0.01, "latency_s": 0.02},
 }
 """Of the plan."""
@@ -223,6 +225,22 @@ async def a_copy_goes_that_others_united_while_its_host_was_away(stage: FleetSta
     await stage.until("the host has no place", lambda: stage.voting(left) == {"h1:1", "h2:1", "h4:1"})
     third.restart()
     await stage.until("its copies are gone", lambda: third.ready and not stage.carries(3, left, right))
+
+
+@scene
+async def a_replica_that_stopped_during_a_merge_is_rebuilt(stage: FleetStage) -> None:
+    """The replica that it was to take in goes with it."""
+    await stage.place(1, 2, 3)
+    left, right = sorted(stage.group_ids)
+    first, third = stage.host(1), stage.host(3)
+    groups, own = first.scheduler.groups, third.scheduler.groups
+    first.tasks.start_soon(stage.unions.unite, first, groups[left], groups[right])
+    await stage.see(lambda: own[right].frozen)
+    third.scheduler.stop_group(own[left], StoppedByScene("bad sector"))
+    await stage.until("they are merged", lambda: right in stage.merges.merged)
+    first.tasks.start_soon(partial(first.node.configure, paused=False))
+    await stage.until("the other is deleted", lambda: third.ready and not stage.carries(3, right))
+    await stage.until("it runs", lambda: stage.is_new(3) and len(stage.voting(left)) == 3)
 
 
 @scene

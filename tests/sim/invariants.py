@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from multiraft.errors import LogCompacted, MemberForgotten, MemberRemoved
+from multiraft.errors import LogCompacted, MemberForgotten, MemberRemoved, StateMachineFailed
 from multiraft.events import MembersChanged
 from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Membership, Verb
@@ -106,6 +106,10 @@ class Seen:
     """Up to where the core took its log for durable."""
 
 
+class StoppedByScene(StateMachineFailed):
+    """A failure that a scene has injected."""
+
+
 class Invariants:
     """The rules, and the history that they are about."""
 
@@ -151,7 +155,7 @@ class Invariants:
         for group in scheduler.groups.values():
             if group.failed is not None:
                 told = MemberRemoved if host.lost is None else (MemberRemoved, MemberForgotten)
-                if isinstance(group.failed, told):
+                if isinstance(group.failed, (told, StoppedByScene)):
                     continue
                 raise Violation(f"{host.name}: group {group.id} stopped: {group.failed!r}") from group.failed
             raft = group.raft

@@ -17,6 +17,7 @@ from tests.sim.fleet_scenes import (
     SCENES,
     FleetStage,
     a_copy_goes_that_others_united_while_its_host_was_away,
+    a_replica_that_stopped_during_a_merge_is_rebuilt,
     groups_move_and_disks_are_lost,
 )
 
@@ -70,7 +71,11 @@ def test_a_host_may_die_wherever_its_reconciler_waits(part: int) -> None:
     """kill -9 at each line: no write is lost, and every group ends where its target says."""
     lines = frozenset(sorted(LINES)[part::PARTS])
     left = lines
-    for play in (groups_move_and_disks_are_lost, a_copy_goes_that_others_united_while_its_host_was_away):
+    for play in (
+        groups_move_and_disks_are_lost,
+        a_copy_goes_that_others_united_while_its_host_was_away,
+        a_replica_that_stopped_during_a_merge_is_rebuilt,
+    ):
         if left:
             stage = FleetStage(play, deadly_lines=left)
             run_fleet(stage)
