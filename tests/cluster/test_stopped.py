@@ -11,7 +11,7 @@ from multiraft.cli.status import trouble_lines, verdict_line
 from multiraft.cluster.control import rebuilding
 from multiraft.cluster.machine.standing import is_member, leads, present
 from multiraft.cluster.planning.notices import NOT_SAID, REASONS_MAX, Notice
-from multiraft.types import Role
+from multiraft.types import DIRECTORY, Role
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
 from tests.ranges.hosts import until
 from tests.ranges.simulated_cluster import outcome_of, simulated
@@ -223,6 +223,18 @@ async def test_a_restarted_host_is_ready_only_with_all_that_it_missed(fleet, fau
     while await hosts[2].node.host.not_ready():  # noqa: ASYNC110 - as a probe asks
         await trio.sleep(0.001)
     assert replica(hosts[2], group).status().commit >= missed
+
+
+@simulated
+async def test_a_restarted_host_is_never_ready_while_a_leader_is_out_of_its_reach(fleet):
+    _, (leader, other, late), _ = await tenant(fleet, 3, paused=True)
+    await replica(other, DIRECTORY).transfer_leadership(replica(other, DIRECTORY).member_id)
+    fleet.network.block([(leader, late), (late, leader)])
+    await restart(late)
+    for _ in range(60):
+        assert await late.node.host.not_ready()
+        await trio.sleep(0.1)
+    assert "1 group without a leader" in await late.node.host.not_ready()
 
 
 @simulated

@@ -211,3 +211,10 @@ def test_a_drain_that_only_drops_copies_is_as_urgent_as_any_and_needs_no_room() 
     hosts[4] = hosts[4]._replace(state=DRAINING)
     made = plan(hosts, groups, Settings(copies=3))
     assert (made.hosts, made.mends) == ({7: (1, 2, 3)}, True)
+
+
+def test_balance_brings_no_replica_back_to_where_it_keeps_stopping() -> None:
+    hosts = machines(4)
+    hosts[4] = hosts[4]._replace(unfit={*range(1, 12)})
+    groups = {group: GroupView((1, 2, 3), leader=group % 3 + 1) for group in range(1, 13)}
+    assert [*plan(hosts, groups, Settings()).hosts] == [12]
