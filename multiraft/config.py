@@ -296,7 +296,7 @@ class HostConfig:
     """Maximum size of a group's unapplied proposals; more raise `ProposalDropped`. Default: 1 GiB."""
     max_host_uncommitted_bytes: int = attrs.field(default=1 << 31, validator=_at_least(1024))
     """Maximum size of pending proposals over all groups, including those forwarded to this host; more raise
-    `ProposalDropped`. Default: 2 GiB.
+    `ProposalDropped`. Groups that hold under a 1,024th of it may exceed it by a sixteenth. Default: 2 GiB.
     """
     max_proposal_bytes: int = attrs.field(default=MIB, validator=_at_least(1, maximum=ENTRY_BYTES_MAX))
     """Maximum size of one proposal; larger ones raise `ProposalTooLarge`. A group uses the smallest limit
@@ -346,7 +346,7 @@ class HostConfig:
     reports a stall and transfers its leaderships. Default: 3 s."""
     machine_threads: int = attrs.field(default=1, validator=_at_least(1, maximum=1024))
     """Threads for blocking state machines that share no store. With more than one, a slow group delays no
-    other while a thread is free. Default: 1."""
+    other while a thread is free, and calls of different machines may overlap. Default: 1."""
     check_interval_s: float = attrs.field(default=86_400.0, validator=_at_least(0, finite=True))
     """How often a cluster host compares the replicas of the ranges that it leads. 0: never. Default: 86400,
     one day."""

@@ -99,6 +99,10 @@ class Environment:
     snapshot_executor: Executor
     machines: MachineFactory
     hello: Hello
+    file_executor: Executor | None = None
+    """For short jobs that call no hook. None: `snapshot_executor`."""
+    long_executor: Executor | None = None
+    """Has several workers, for jobs on a group's whole state. None: `snapshot_executor`."""
     pool_executor: Executor | None = None
     """Has `machine_threads` workers, so its jobs overlap. None if that is 1."""
     wall_clock: WallClock | None = None

@@ -325,7 +325,7 @@ async def described(
     return {
         "host": status.host,
         "settings": attrs.asdict(status.settings),
-        "warnings": [*dict.fromkeys([*[UNLED] * is_unled, *status.warnings, *cluster.host.slow_groups])],
+        "warnings": [*dict.fromkeys([*[UNLED] * is_unled, *status.warnings, *cluster.host.machine_warnings])],
         "hosts": hosts,
         "total": len(status.groups),
         "waiting": len(waiting),

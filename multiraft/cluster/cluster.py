@@ -289,7 +289,7 @@ class Cluster(Joining):
             overview: The result of `overview()`, to include what other hosts report.
         """
         status = self.overseer.status(overview)()
-        return attrs.evolve(status, warnings=(*status.warnings, *self.host.slow_groups))
+        return attrs.evolve(status, warnings=(*status.warnings, *self.host.machine_warnings))
 
     async def overview(self) -> Overview | None:
         """Return each host's reachability, leaders and load, or None if the directory group has no leader."""

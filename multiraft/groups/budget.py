@@ -7,6 +7,10 @@ HOST_LIMIT_REASON = (
 )
 GROUP_LIMIT_REASON = "too many bytes of the group are proposed and not applied (max_uncommitted_bytes)"
 
+SHARE = 1024
+MARGIN = 16
+"""What one group may hold above the limit, and what all may, as fractions of it."""
+
 
 class Budget:
     """A count of payload bytes, and its limit. Tables of proposals move it as they change.
@@ -23,6 +27,11 @@ class Budget:
         self.limit = limit
         self.used = 0
 
-    def has_room(self, size: int) -> bool:
-        """Whether `size` more bytes may be taken: always, if there are none."""
-        return self.used + size <= self.limit or not self.used
+    def has_room(self, size: int, held: int) -> bool:
+        """Whether a group that holds `held` bytes may take `size` more: always, if there are none.
+
+        Above the limit there is a margin for groups that hold little, which others' backlogs cannot take.
+        """
+        if self.used + size <= self.limit or not self.used:
+            return True
+        return held + size <= self.limit // SHARE and self.used + size <= self.limit + self.limit // MARGIN

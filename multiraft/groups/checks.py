@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Collection, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -41,8 +42,10 @@ class Capture:
     def take(self, index: Index) -> None:
         """Runs where `snapshot` would. A faulty hook fails the check and not the group."""
         self.index = index
+        group = self.group
+        take = partial(group.host.guard.call, group.id, "canonical_state", canonical_state, group.machine)
         try:
-            self.states = [canonical_state(self.group.machine) for _ in range(self.copies)]
+            self.states = [take() for _ in range(self.copies)]
         except Exception as error:
             self.error = error
 

@@ -9,11 +9,13 @@ from __future__ import annotations
 import inspect
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import lru_cache
+from itertools import chain
 
 from multiraft import counts
-from multiraft.errors import StateMachineFailed
+from multiraft.groups.guard import PromiseBroken as PromiseBroken
+from multiraft.groups.guard import caught
 from multiraft.interfaces import StateMachine
-from multiraft.types import GroupId, Index
+from multiraft.types import Index
 
 CALLED = ("apply", "restore", "sync", "discard", "check_split", "split", "check_merge", "merge")
 METHODS = (*CALLED, "query", "snapshot")
@@ -24,23 +26,22 @@ LAZY = (
 )
 
 
-class PromiseBroken(Exception):
-    """A state machine does not do what it has to. The text is for its author."""
+class Unmade(StateMachine):
+    """Stands in for the machine of a stopped group whose factory raised."""
 
-
-def failure_in(group: GroupId, method: str, error: BaseException) -> StateMachineFailed:
-    """What a group stops with when `method` of its machine raised `error`, or broke a promise."""
-    if isinstance(error, StateMachineFailed):
-        return error
-    said = str(error) if isinstance(error, PromiseBroken) else f"{method} raised {error!r}"
-    failure = StateMachineFailed(f"group {group}: {said}")
-    failure.__cause__ = error
-    return failure
+    shares_store = False
+    snapshot_on_demand = True
+    """The real one may be durable, and removal takes more care then."""
 
 
 def inner(machine: StateMachine) -> StateMachine:
     """The program's own machine, where another one stands before it."""
     return getattr(machine, "__wrapped__", machine)
+
+
+def hook_of(request: object) -> str:
+    """The hook that answers a query. The cluster asks for others than `query` with types of its own."""
+    return getattr(type(request), "multiraft_hook", "query")
 
 
 def objection(kind: type[StateMachine]) -> str | None:
@@ -99,6 +100,8 @@ def applied_of(machine: StateMachine) -> Index:
         index: object = machine.applied_index
     except Exception as error:
         raise PromiseBroken(f"reading applied_index raised {error!r}") from error
+    except BaseException as error:
+        raise caught("reading applied_index", error) from error
     if not isinstance(index, int) or index < 0:
         raise PromiseBroken(
             f"applied_index is {index!r}: it has to be the `index` of the last entry that the machine has on "
@@ -126,16 +129,21 @@ def captured(machine: StateMachine) -> Iterable[bytes]:
 def _guarded(chunks: Iterable[object]) -> Iterator[bytes]:
     """`chunks`, with the machine's own errors wrapped: an OSError would pass for trouble with the file, and
     stop the host."""
-    try:
-        for chunk in chunks:
-            yield _chunk(chunk)
-    except PromiseBroken:
-        raise
-    except Exception as error:
-        raise PromiseBroken(
-            f"reading what snapshot returned raised {error!r}. It is read while apply continues: make its "
-            "chunks from a copy of the state, taken before snapshot returns"
-        ) from error
+    reading = chain(chunks)  # calls `iter` with the first `next`
+    while True:
+        try:
+            chunk = _chunk(next(reading))
+        except StopIteration:
+            return
+        except PromiseBroken:
+            raise
+        except BaseException as error:
+            caught("snapshot", error)
+            raise PromiseBroken(
+                f"reading what snapshot returned raised {error!r}. It is read while apply continues: make "
+                "its chunks from a copy of the state, taken before snapshot returns"
+            ) from error
+        yield chunk
 
 
 def _chunk(chunk: object) -> bytes:
@@ -151,21 +159,22 @@ def restore(machine: StateMachine, chunks: Iterable[bytes]) -> None:
     Raises: PromiseBroken, SnapshotInvalid, and whatever `restore` raises; an OSError only if `chunks` did,
         for that one is everybody's trouble.
     """
-    ours: list[OSError] = []
+    ours: list[BaseException] = []
 
     def read() -> Iterator[bytes]:
         try:
             yield from chunks
-        except OSError as error:
+        except BaseException as error:
             ours.append(error)
             raise
 
     reading = read()
     try:
         machine.restore(reading)
-    except OSError as error:
-        if error in ours:
+    except BaseException as error:
+        if error in ours or (isinstance(error, Exception) and not isinstance(error, OSError)):
             raise
+        caught("restore", error)
         raise PromiseBroken(f"restore raised {error!r}") from error
     left = sum(1 for _ in reading)
     if left:

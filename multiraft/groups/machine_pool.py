@@ -12,28 +12,29 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from threading import RLock
+from typing import Any
 
 from multiraft.interfaces import Executor, StateMachine
 
-Call = Callable[[], None]
-Done = Callable[[None, BaseException | None], None]
+Call = Callable[[], object]
+Done = Callable[[Any, BaseException | None], None]
 
 
 class Job:
     """A call that needs one machine, or two for a merge."""
 
-    def __init__(self, machines: Sequence[StateMachine], call: Call, done: Done) -> None:
-        self.machines, self.call, self.done = machines, call, done
+    def __init__(self, machines: Sequence[StateMachine], call: Call, done: Done, executor: Executor) -> None:
+        self.machines, self.call, self.done, self.executor = machines, call, done, executor
         self.lock = RLock()
         self.running = False
         self.ran_s = 0.0
         """Counted by `Stalls`."""
 
-    def run(self) -> None:
+    def run(self) -> object:
         with self.lock:
             self.running = True
             try:
-                self.call()
+                return self.call()
             finally:
                 self.running = False
 
@@ -55,9 +56,13 @@ class MachinePool:
         """Whether the machine's calls run here."""
         return self.enabled and machine.blocking and not (self._shared and machine.shares_store)
 
-    def submit(self, machines: Sequence[StateMachine], call: Call, done: Done) -> None:
+    def submit(
+        self, machines: Sequence[StateMachine], call: Call, done: Done, on: Executor | None = None
+    ) -> None:
         """Run `call` after all earlier jobs of these machines, then `done` in the host's thread."""
-        job = Job(machines, call, done)
+        executor = on or self._executor
+        assert executor is not None
+        job = Job(machines, call, done, executor)
         for machine in machines:
             self.queues.setdefault(id(machine), deque()).append(job)
         self._start(job)
@@ -71,12 +76,11 @@ class MachinePool:
         return {queue[0] for queue in self.queues.values() if queue[0].running}
 
     def _start(self, job: Job) -> None:
-        assert self._executor is not None
         if all(self.queues[id(machine)][0] is job for machine in job.machines):
-            self._executor.submit(job.run, partial(self._finished, job))
+            job.executor.submit(job.run, partial(self._finished, job))
 
-    def _finished(self, job: Job, _: None, error: BaseException | None) -> None:
-        job.done(None, error)  # before the next job starts, because it may read `applied_index`
+    def _finished(self, job: Job, result: object, error: BaseException | None) -> None:
+        job.done(result, error)  # before the next job starts, because it may read `applied_index`
         for machine in job.machines:
             queue = self.queues[id(machine)]
             queue.popleft()

@@ -21,3 +21,5 @@ cdef class Replica:
     cdef public object bytes_before_snapshot, told_term, tail
 
     cpdef check_running(self)
+    cpdef call_hook(self, hook, function, argument)
+    cpdef ask(self, request)

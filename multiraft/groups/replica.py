@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from threading import get_ident
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import trio
 
@@ -16,8 +16,11 @@ from multiraft.errors import (
     HostClosed,
     MemberRemoved,
     MultiraftError,
+    StateMachineFailed,
     fresh,
 )
+from multiraft.groups.contract import hook_of
+from multiraft.groups.guard import caught
 from multiraft.groups.members import Membership
 from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import ProposalTable, Waiter, listens
@@ -118,8 +121,6 @@ class Replica:
         self.member_id, self.generation, self.limits = meta.member_id, meta.generation, meta.limits
         self.id, self.host, self.membership = id, host, membership
         self.raft, self.log, self.machine = raft, log, machine
-        if membership.key_range is not None:
-            machine.key_range = membership.key_range
         self.proposals, self.reads = ProposalTable(host.budget), ReadTable()
         self.routes: dict[MemberId, Peer] = {}
         self.dirty = False
@@ -216,7 +217,37 @@ class Replica:
 
     def makes_room(self, data: Sequence[bytes]) -> bool:
         """Whether these proposals are taken on a full disk. The very last bytes are for elections alone."""
-        return not self.host.disk_spent and all(map(self.machine.makes_room, data))
+        if self.host.disk_spent:
+            return False
+        try:
+            return self.host.guard.call(self.id, "makes_room", all, map(self.machine.makes_room, data))
+        except Exception as error:
+            self.host.guard.failed(self.id, "makes_room", error, "the proposal is refused on a full disk")
+            return False
+
+    def tell_keys(self) -> None:
+        """Set the machine's `key_range`. That may be a property, whose error stops the group."""
+        if (keys := self.membership.key_range) is not None:
+            try:
+                self.host.guard.require(self.id, "key_range", setattr, self.machine, "key_range", keys)
+            except StateMachineFailed as error:
+                self.host.stop_group(cast("Group", self), error)
+
+    def ask(self, request: object) -> object:
+        """Call the machine's `query` in this thread."""
+        hook = hook_of(request) if self.host.guard.timed else "query"
+        return self.call_hook(hook, self.machine.query, request)
+
+    def call_hook(self, hook: str, function: Callable[[Any], object], argument: object) -> object:
+        """`Guard.call` for the hooks that run with every request."""
+        if self.host.guard.timed:
+            return self.host.guard.call(self.id, hook, function, argument)
+        try:
+            return function(argument)
+        except Exception:
+            raise
+        except BaseException as error:
+            raise caught(hook, error) from error
 
     def check_running(self) -> None:
         if self.removed is not None:

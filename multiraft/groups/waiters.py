@@ -150,7 +150,7 @@ class QueryWaiter(TaskWaiter):
             group.host.run_query(group, self._request, _Answer(self))
             return
         try:
-            value = group.machine.query(self._request)
+            value = group.ask(self._request)
         except Exception as error:
             self.fail(error)
         else:

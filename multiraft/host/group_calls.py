@@ -19,6 +19,7 @@ from multiraft.errors import (
     GroupNotFound,
     MembershipRejected,
     NotMember,
+    StorageFailed,
 )
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import Keeper
@@ -214,6 +215,14 @@ class GroupCalls:
         else:
             await self.remove_group(group.id)
 
+    def deletion_failure(self, group_id: GroupId) -> str | None:
+        """For the cluster: why the state of a removed replica is still here."""
+        return self._registry.deletion_failure(group_id)
+
+    def is_changing(self, group_id: GroupId) -> bool:
+        """For the cluster: whether a replica is being created or deleted."""
+        return self._registry.is_changing(group_id)
+
     def _check_new(self, group_id: GroupId) -> None:
         if check_group_id(group_id) not in self._scheduler.groups:  # else it exists
             self._scheduler.check_kept(group_id)
@@ -384,10 +393,13 @@ class GroupCalls:
         Raises:
             GroupNotFound: The group is not on this host.
             MembershipRejected: A merge needs this replica, or a cluster manages it.
-            StorageFailed: The removal could not be recorded or completed.
+            StorageFailed: The removal could not be recorded or completed. A failed `discard` is retried in
+                the background, and the group cannot be created again until it succeeds.
         """
         await self._settled([group_id])
         self._scheduler.check_call()
+        if (failure := self.deletion_failure(group_id)) is not None:
+            raise StorageFailed(failure)
         group = self.group(group_id)
         self._scheduler.check_kept(group_id)
         self._scheduler.splits.merges.check_may_go(group)

@@ -24,8 +24,9 @@ from multiraft.errors import (
     StateMachineFailed,
     StorageFailed,
 )
-from multiraft.groups.contract import applied_of, captured, failure_in
+from multiraft.groups.contract import applied_of, captured
 from multiraft.groups.group import Group
+from multiraft.groups.guard import failure_in
 from multiraft.groups.halves import HALF_INDEX, Half, Split
 from multiraft.groups.members import Membership
 from multiraft.groups.meta import GroupMeta, Origin
@@ -124,15 +125,16 @@ class Halves(Births):
             ) from None
         try:
             machine = self.registry.machine(new)
-            applied = applied_of(machine)
         except Exception as error:
             raise StateMachineFailed(f"the machine factory failed for group {new}: {error!r}") from error
+        guard = self.scheduler.guard
+        applied = guard.require(new, "applied_index", applied_of, machine)
         if applied not in (0, HALF_INDEX, index):
             raise StateMachineFailed(
                 f"group {new} is not on this host, but its state machine has applied up to {applied}: the "
                 "log is missing. Restore the log, or delete the machine's state"
             )
-        machine.key_range = founding.key_range
+        guard.require(new, "key_range", setattr, machine, "key_range", founding.key_range)
         self._making[new] = _Birth(self, group, split, founding, index, machine)
         return machine
 
@@ -164,10 +166,16 @@ class Halves(Births):
             self.registry.check_may_be_new([new])
             machine = self.registry.machine(new)
         except Exception as error:
-            if group.warn(("half", new), f"group {new} was split off, and has no member here: {error}"):
-                log.warning("a member is missing", group=new, reason=str(error))
+            self.missing(group, new, error)
             return
         self._making[new] = _Blank(self, group, half, machine)
+
+    def missing(self, group: Group, new: GroupId, error: BaseException) -> None:
+        """A blank member could not be made. After the application's errors, a later tick tries again."""
+        if group.warn(("half", new), f"group {new} was split off, and has no member here: {error}"):
+            log.warning("a member is missing", group=new, reason=str(error))
+        if isinstance(error, StateMachineFailed) or not isinstance(error, MultiraftError):
+            self._joining[new] = group
 
 
 class _Blank:
@@ -180,14 +188,12 @@ class _Blank:
         self._machine = machine
         # It may have its part all the same, from a split that a snapshot has overtaken before it was in the
         # log. Others have that too, or there would be no such snapshot.
-        halves.scheduler.machine_access.run_apart(machine, machine.discard, self._discarded)
+        halves.scheduler.machine_access.discard(half.group, machine, self._discarded, urgent=True)
 
     def _discarded(self, _: None, error: BaseException | None) -> None:
-        scheduler, new = self._halves.scheduler, self._half.group
-        if error is not None:
-            scheduler.fail(StorageFailed(f"deleting the state of group {new} failed: {error!r}"))
-            return
-        scheduler.machine_access.close(self._machine, self._create)
+        new = self._half.group
+        then = self._create if error is None else partial(self.fail, failure_in(new, "discard", error))
+        self._halves.scheduler.machine_access.close(new, self._machine, then)
 
     def _create(self) -> None:
         new = self._half.group
@@ -201,13 +207,14 @@ class _Blank:
     def resolve(self, value: object) -> None:
         """It is durable."""
         self._halves.over(self._half.group)
+        self.parent.warnings.pop(("half", self._half.group), None)
         if self.parent.failed is None:
             self._halves.scheduler.joining.introduce(cast("list[Group]", value)[0], self.parent)
 
     def fail(self, error: Exception) -> None:
-        """The next start looks again."""
         self._halves.over(self._half.group)
-        self.parent.warn(("half", self._half.group), f"group {self._half.group} has no member here: {error}")
+        if self.parent.failed is None:
+            self._halves.missing(self.parent, self._half.group, error)
 
 
 class _Birth:
@@ -238,23 +245,26 @@ class _Birth:
         """The machine has its part of the state: make that durable, in a worker."""
         self.lacks_room = False
         machine, files = self._machine, self._halves.env.snapshots
+        access, guard = self._halves.scheduler.machine_access, self._halves.scheduler.guard
+        capture = partial(guard.require, self._id, "snapshot", captured, machine)
         chunks: Iterable[bytes] = ()
         try:
-            durable = applied_of(machine) in (HALF_INDEX, self._point.index)
+            applied = guard.require(self._id, "applied_index", applied_of, machine)
+            durable = applied in (HALF_INDEX, self._point.index)
             if not durable and not machine.blocking:
-                chunks = captured(machine)
-        except Exception as error:
-            self._broken("snapshot", error)
+                chunks = capture()
+        except StateMachineFailed as error:
+            self._broken(error)
             return
 
         def write() -> None:
             files.remove(self._id)  # of an earlier try, or of a former group
-            machine.sync()
+            access.sync(self._id, machine)
             if not durable:
-                state = captured(machine) if machine.blocking else chunks
+                state = capture() if machine.blocking else chunks
                 self._file = files.write(self._id, self._meta.generation, self._point, state)
 
-        self._halves.scheduler.machine_access.run_urgent(machine, write, self._written)
+        access.run_urgent(self._id, machine, write, self._written)
 
     def _written(self, _: None, error: BaseException | None) -> None:
         scheduler, env = self._halves.scheduler, self._halves.env
@@ -264,13 +274,13 @@ class _Birth:
                 self._id, self._meta.encode(), HardState(term=1, commit=self._point.index), self._point
             )
             scheduler.submit(batch, self._created)
-        elif isinstance(error, OSError) and error.errno in NO_ROOM:
+        elif any(isinstance(each, OSError) and each.errno in NO_ROOM for each in (error, error.__cause__)):
             log.warning("not enough disk space for a group created by a split", group=self._id)
             self.lacks_room = True
         elif isinstance(error, (OSError, StorageFailed)):
             scheduler.fail(StorageFailed(f"writing the state of group {self._id} failed: {error}"))
         else:
-            self._broken("sync", error)
+            self._broken(failure_in(self._id, "snapshot", error))
 
     def _created(self) -> None:
         scheduler, parent = self._halves.scheduler, self.parent
@@ -284,9 +294,8 @@ class _Birth:
             scheduler.half_made(parent, new, stands=leads)
         self._halves.over(self._id)
 
-    def _broken(self, method: str, error: BaseException) -> None:
+    def _broken(self, failure: StateMachineFailed) -> None:
         """The old group stops: started again, it divides again."""
-        failure = failure_in(self._id, method, error)
         self._halves.scheduler.stop_group(self.parent, failure)
         self.end(failure)
 

@@ -258,6 +258,11 @@ class Host(RecoveryCalls):
         """Warnings that name up to 16 groups whose state machine is in a slow call."""
         return tuple(self._scheduler.stalls.slow.values())[:16]
 
+    @property
+    def machine_warnings(self) -> tuple[str, ...]:
+        """`slow_groups`, and up to 16 recent faults of hooks that stopped no group."""
+        return (*self.slow_groups, *self._scheduler.guard.warnings()[-16:])
+
     async def health(self) -> HostHealth:
         """Report unhealthy groups and unreachable hosts.
 
@@ -274,7 +279,7 @@ class Host(RecoveryCalls):
             certificates={name: left for each in watches for name, left in each.remaining_s().items()},
             warnings=(
                 *self.config_warnings,
-                *self.slow_groups,
+                *self.machine_warnings,
                 *(text for each in watches for text in each.warnings()),
             ),
             hosts=tuple(hosts),

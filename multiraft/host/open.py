@@ -60,6 +60,7 @@ from multiraft.interfaces import Executor, Files, MachineFactory, Tracer
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.peers.peer import FRAME_BYTES_MAX
+from multiraft.queues.background import THREADS_MAX
 from multiraft.runtime.poller import current_poller
 from multiraft.runtime.threads import look_up_in_own_threads, run_in_thread
 from multiraft.scheduler.scheduler import Scheduler
@@ -148,7 +149,6 @@ class _Opening:
         transport = await self._open_transport(hello, tls)
         after_workers = await self._stack.enter_async_context(AsyncExitStack())
         threads = config.machine_threads
-        apply_executor, snapshot_executor = self._executor("apply"), self._executor("snapshots")
         snapshots = await run_in_thread(SnapshotFiles, files, data_dir, 2 * store.reserve.low)
         tombstones = await run_in_thread(Tombstones, files, data_dir)
         await run_in_thread(tombstones.tidy, lambda: may_come_back(store.groups().values()))
@@ -161,8 +161,10 @@ class _Opening:
             store=store,
             snapshots=snapshots,
             transport=transport,
-            apply_executor=apply_executor,
-            snapshot_executor=snapshot_executor,
+            apply_executor=self._executor("apply"),
+            snapshot_executor=self._executor("snapshots"),
+            file_executor=self._executor("files"),
+            long_executor=self._executor("background", THREADS_MAX),
             pool_executor=self._executor("machines", threads) if threads > 1 else None,
             machines=self._machines,
             hello=attrs.evolve(hello, address=transport.address),
@@ -173,10 +175,9 @@ class _Opening:
             runner=self._runner,
         )
         scheduler = Scheduler(config, environment)
-        after_workers.callback(scheduler.machine_access.close_all, blocking=False)
-        after_workers.push_async_callback(
-            _in_thread, partial(scheduler.machine_access.close_all, blocking=True)
-        )
+        close_machines = scheduler.machine_access.close_all
+        after_workers.callback(close_machines, blocking=False)
+        after_workers.push_async_callback(_in_thread, partial(close_machines, blocking=True))
         registry = Registry(scheduler, environment)
         try:
             registry.load_groups()

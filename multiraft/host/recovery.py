@@ -17,9 +17,10 @@ from typing import Final
 
 from multiraft.environment import Environment
 from multiraft.errors import GroupFailed, GroupNotFound, MultiraftError, StateMachineFailed, StorageFailed
-from multiraft.groups.contract import failure_in, inner, restore
+from multiraft.groups.contract import inner, restore
 from multiraft.groups.forced import Forced
 from multiraft.groups.group import Group
+from multiraft.groups.guard import PromiseBroken, failure_in
 from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import Waiter
 from multiraft.host.registry import Registry
@@ -109,7 +110,10 @@ class Recovery:
             else:
                 failed(failure_in(log.group, "restore", error))
 
-        self.access.run_apart(machine, lambda: restore(machine, self.env.snapshots.read(file)), restored)
+        def job() -> None:
+            self.scheduler.guard.watch(log.group, "restore", restore, machine, self.env.snapshots.read(file))
+
+        self.access.run_apart(log.group, machine, job, restored)
 
 
 class _Forcing:
@@ -137,8 +141,8 @@ class _Forcing:
 
     def _idle(self, _: None, __: BaseException | None) -> None:
         # The worker has no job of this group any more, and cannot get another.
-        snapshots = self._recovery.env.snapshots
-        self._scheduler.snapshot_executor.submit(lambda: snapshots.files(self._id), self._listed)
+        files = partial(self._recovery.env.snapshots.files, self._id)
+        self._recovery.access.background.at_files(self._group.machine, files, self._listed)
 
     def _listed(self, files: list[SnapshotFile] | None, error: BaseException | None) -> None:
         if files is None:
@@ -160,6 +164,9 @@ class _Forcing:
             standing = standing_of(log, self._files, machine)
         except MultiraftError as error:
             self._failed(error)
+            return
+        except PromiseBroken as error:
+            self._failed(failure_in(self._id, "applied_index", error))
             return
         write = partial(self._write, log, machine, standing)
         if standing.restore:
@@ -192,7 +199,7 @@ class _Forcing:
 
     def _done(self, log: GroupLog, machine: StateMachine, standing: Standing) -> None:
         if inner(machine) is not inner(self._group.machine):
-            self._recovery.access.close(self._group.machine)
+            self._recovery.access.close(self._id, self._group.machine)
         registry = self._recovery.registry
         registry.release(self._id)
         self._scheduler.pending_calls.resolve(self._waiter, registry.bring_back(log, machine, standing))
@@ -223,7 +230,7 @@ class _Restoring:
 
     def have_machine(self, blank: Mapping[GroupId, StateMachine]) -> None:
         written = partial(self._written, blank[self._id])
-        self._scheduler.snapshot_executor.submit(self._write, written)
+        self._recovery.access.background.long.submit(self._write, written)
 
     def _written(self, machine: StateMachine, file: SnapshotFile | None, error: BaseException | None) -> None:
         if file is None:
@@ -251,7 +258,8 @@ class _Restoring:
         if error is None:
             self._scheduler.pending_calls.resolve(self._waiter, group)
         else:
-            group.stop(error)
+            if group.failed is None:
+                group.stop(error)
             self._scheduler.pending_calls.fail(self._waiter, error)
 
 

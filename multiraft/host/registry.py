@@ -16,13 +16,15 @@ from multiraft.errors import (
     StateMachineFailed,
     StorageFailed,
 )
-from multiraft.events import GroupCreated, GroupRemoved
-from multiraft.groups.contract import PromiseBroken, applied_of, failure_in, inner, misgiving, objection
+from multiraft.events import GroupCreated
+from multiraft.groups.contract import Unmade, applied_of, inner, misgiving, objection
 from multiraft.groups.group import Group
+from multiraft.groups.guard import FACTORY, failure_in
 from multiraft.groups.log_reader import LogReader
 from multiraft.groups.members import MEMBER_ID_MAX, Membership
 from multiraft.groups.meta import GroupMeta, forgotten
 from multiraft.groups.proposals import Waiter
+from multiraft.host.deletion import Deletion
 from multiraft.host.halves import Halves
 from multiraft.host.unions import Unions
 from multiraft.interfaces import UNKNOWN_GROUPS, GroupLog, StateMachine
@@ -56,10 +58,11 @@ class Registry:
         self._config = scheduler.config
         self._groups = scheduler.groups
         self._events = scheduler.events
-        self._executor = scheduler.snapshot_executor
+        self._guard = scheduler.guard
         self._access = scheduler.machine_access
         self._changing: dict[GroupId, Collection[int]] = {}
         """Being made or removed, with their generations."""
+        self._deletions: dict[GroupId, Deletion] = {}
         self._owners: dict[int, GroupId] = {}
         """By the identity of a state machine: the group that has it, if it still does."""
         self._blocking: set[bool] = set()
@@ -72,45 +75,30 @@ class Registry:
         """Bring back every group found in the log. May block: call it before anything runs.
 
         A group whose state cannot be brought back (a snapshot that is missing or damaged, a
-        machine that raises or is ahead of its log) is there, and stopped: its trouble is its own.
+        factory or machine that raises, a machine that is ahead of its log) is there, and stopped:
+        its trouble is its own.
 
         Raises:
             ConfigError: They are those of a cluster, and the machines are not.
             OSError: The disk does not read.
+            Exception: What the factory raised, if none of the program's groups runs.
         """
-        logs, merged = self._env.store.groups(), self._env.departed.merged
+        logs = self._env.store.groups()
         if DIRECTORY in logs and not getattr(self._env.machines, "of_cluster", False):
             # A program's own machines cannot read what the cluster has proposed, and would lose its table.
             points = (log.snapshot_point.data for log in logs.values())
             if any(data and Membership.decode(data).key_range is not None for data in points):
                 where = self._scheduler.config.data_dir
                 raise ConfigError("data_dir", f"{where} belongs to a cluster: use open_cluster")
+        unmade: Exception | None = None
         for count, log in enumerate(logs.values(), 1):
-            if log.group == UNKNOWN_GROUPS:
-                continue
-            machine = self.machine(log.group)
-            if log.damage:
-                self._open_damaged(log, machine)
-                continue
-            trouble: MultiraftError | None = None
-            standing = Standing(None, log.snapshot_point.index, restore=False)
-            try:
-                self._check_machine(log.group, machine)
-                # One that was taken in may be discarded already: restored, it would have the other's rows.
-                if not (log.group in merged and self._unions.noted(log.group, GroupMeta.decode(log.meta))):
-                    files = self._env.snapshots.files(log.group)
-                    standing = restore_machine(log, files, self._env.snapshots, machine)
-            except MultiraftError as error:
-                trouble = error
-            except OSError:
-                raise  # the disk's trouble is everybody's
-            except Exception as error:
-                trouble = failure_in(log.group, "restore", error)
-            group = self.bring_back(log, machine, standing)
-            if trouble is not None and group.failed is None:
-                group.stop(trouble if group.removed is None else group.removed)
+            if log.group != UNKNOWN_GROUPS:
+                error = self._load(log)
+                unmade = unmade or error
             if progress is not None:
                 progress(count, len(logs))
+        if unmade is not None and all(each.failed or each.id == DIRECTORY for each in self._groups.values()):
+            raise unmade
         for group in [*self._groups.values()]:
             self._unions.go_on(group)
         running = [group for group in self._groups.values() if group.failed is None]
@@ -118,6 +106,40 @@ class Registry:
         for group in running:
             if group.failed is None and (group.membership.halves or group.membership.unions):
                 self._scheduler.splits.look(group)
+
+    def _load(self, log: GroupLog) -> Exception | None:
+        """Bring back one group. Returns what the factory raised."""
+        standing = Standing(None, log.snapshot_point.index, restore=False)
+        unmade: Exception | None = None
+        trouble: MultiraftError | None = None
+        try:
+            machine = self.machine(log.group)
+        except Exception as error:
+            if self._access.shared and isinstance(error, MultiraftError):
+                raise  # the shared store's
+            machine, unmade, trouble = Unmade(), error, failure_in(log.group, FACTORY, error)
+        if log.damage:
+            self._open_damaged(log, machine)
+            return unmade
+        try:
+            if unmade is None:
+                self._check_machine(log.group, machine)
+                # One that was taken in may be discarded already: restored, it would have the other's rows.
+                is_merged = log.group in self._env.departed.merged
+                if not (is_merged and self._unions.noted(log.group, GroupMeta.decode(log.meta))):
+                    store = self._env.snapshots
+                    arguments = log, store.files(log.group), store, machine
+                    standing = self._guard.watch(log.group, "restore", restore_machine, *arguments)
+        except MultiraftError as error:
+            trouble = error
+        except OSError:
+            raise  # the disk's trouble is everybody's
+        except Exception as error:
+            trouble = failure_in(log.group, "restore", error)
+        group = self.bring_back(log, machine, standing)
+        if trouble is not None and group.failed is None:
+            group.stop(trouble if group.removed is None else group.removed)
+        return unmade
 
     def bring_back(self, log: GroupLog, machine: StateMachine, standing: Standing) -> Group:
         """Open a group that is in the log; `machine` stands where `standing` says."""
@@ -203,6 +225,12 @@ class Registry:
     def release(self, group_id: GroupId) -> None:
         """The group is here now, or not any more."""
         self._changing.pop(group_id, None)
+        self._deletions.pop(group_id, None)
+
+    def deletion_failure(self, group_id: GroupId) -> str | None:
+        """Why the state of a removed group is still here."""
+        deletion = self._deletions.get(group_id)
+        return None if deletion is None else deletion.failure
 
     def give_up(self, group_ids: Iterable[GroupId], waiter: Waiter, error: MultiraftError) -> None:
         """Release ids that were reserved, as their groups are not made."""
@@ -212,14 +240,15 @@ class Registry:
 
     def machine(self, group_id: GroupId) -> StateMachine:
         """A new machine for a group. Raises: whatever the factory does."""
-        machine: object = self._env.machines(group_id)
+        machine: object = self._guard.call(group_id, FACTORY, self._env.machines, group_id)
         if not isinstance(machine, StateMachine):
             raise TypeError(f"machines({group_id}) returned {machine!r}, {_what_is_wrong_with(machine)}")
         if self._access.shared and machine.shares_store and machine.blocking not in self._blocking:
             self._blocking.add(machine.blocking)
             if len(self._blocking) > 1:  # no error: a store may be made for that, and its groups have data
                 log.warning("some machines that share a store are `blocking`: two may be in `batch` at once")
-        self._access.opened(machine)
+        self._access.opened(group_id, machine)
+        self._guard.recovered(group_id, FACTORY)
         return machine
 
     def make_machines(
@@ -242,8 +271,8 @@ class Registry:
                 for group_id in group_ids:
                     self._blank_machine(group_id, machines)
             except MultiraftError as error:
-                for machine in machines.values():
-                    self._access.close(machine)
+                for made in machines.items():
+                    self._access.close(*made)
                 if not at_once:
                     self.give_up(group_ids, waiter, error)
                     return
@@ -267,12 +296,9 @@ class Registry:
         try:
             machine = made[group_id] = self.machine(group_id)
         except Exception as error:
+            self._guard.failed(group_id, FACTORY, error, "it has no replica on this host")
             raise StateMachineFailed(f"the machine factory failed: {error!r}") from error
-        try:
-            applied = applied_of(machine)
-        except PromiseBroken as error:
-            raise failure_in(group_id, "applied_index", error) from error
-        if applied:
+        if applied := self._guard.require(group_id, "applied_index", applied_of, machine):
             raise StateMachineFailed(
                 f"group {group_id} is not on this host, but its state machine has applied up to {applied}: "
                 "the log is missing. Restore the log, or delete the machine's state"
@@ -325,52 +351,10 @@ class Registry:
         """A group that is not here any more is to be deleted: until then nobody makes one of its id."""
         self._changing[group.id] = (group.generation, *group.meta.former)
 
-    def delete(self, group: Group, waiter: Waiter) -> None:
-        """Delete the data of a group that has left; `waiter` gets None when they are gone for good."""
-        group_id = group.id
-        self._scheduler.pending_calls[waiter] = True
-
-        def discarded(_: None, error: BaseException | None) -> None:
-            if error is not None:
-                failure = StorageFailed(f"deleting the state of group {group_id} failed: {error!r}")
-                self._scheduler.pending_calls.fail(waiter, failure)
-                return
-            batch = self._env.store.batch()
-            batch.remove(group_id)
-            self._scheduler.submit(
-                batch, lambda: self._executor.submit(lambda: self._env.snapshots.remove(group_id), deleted)
-            )
-
-        def deleted(_: None, error: BaseException | None) -> None:
-            # The snapshot worker is done with the machine, and its successor cannot be made yet.
-            self._access.close(machine, partial(closed, error))
-
-        def closed(error: BaseException | None) -> None:
-            self.release(group_id)
-            if error is None:
-                if self._events.on:
-                    self._events.emit(GroupRemoved(group_id))
-                self._scheduler.pending_calls.resolve(waiter, None)
-            else:
-                self._scheduler.pending_calls.fail(
-                    waiter, StorageFailed(f"deleting snapshots of group {group_id} failed: {error}")
-                )
-
-        # The machine's state goes first: without its log, a later group would take it for applied. Then the
-        # log goes, and only then the files, as a group in the log must have the snapshot that it starts from.
-        machine = group.machine
-        if machine.blocking or machine.snapshot_on_demand or group.restoring or self._access.shared:
-            # A worker may be using the machine or waiting for the disk, and state that it restores must not
-            # outlive this.
-            has_moved = group.removed is not None and DIRECTORY in self._groups  # then nobody waits for this
-            self._access.discard(machine, discarded, urgent=not has_moved)
-        else:
-            try:
-                group.machine.discard()
-            except Exception as error:
-                discarded(None, error)
-            else:
-                discarded(None, None)
+    def delete(self, group: Group, waiter: Waiter, then: Callable[[], None] = lambda: None) -> None:
+        """Delete the data of a group that has left. See `Deletion`."""
+        self._deletions[group.id] = deletion = Deletion(self._scheduler, self._env, self, group, waiter, then)
+        deletion.attempt()
 
     def _remove_later(self, group_id: GroupId, waiter: Waiter) -> None:
         try:
@@ -412,6 +396,7 @@ class Registry:
                 "its peers"
             )
         )
+        group.tell_keys()
         self._scheduler.add_group(group)
 
     def _open(self, log: GroupLog, machine: StateMachine, stands: Index, *, restarted: bool = False) -> Group:
@@ -430,6 +415,7 @@ class Registry:
             group.stop(forgotten(log.group, meta.member_id, meta.forgotten))
         elif meta.removed:
             group.set_removed(MemberRemoved(f"member {meta.member_id} was removed from group {log.group}"))
+        group.tell_keys()
         self._scheduler.add_group(group)
         return group
 
@@ -492,7 +478,7 @@ class _Creation:
         self._machines = machines
         # The power may have failed between the end of a former group's log and that of its files.
         # One that fits the new log by its index and term would be restored at the next start.
-        self._scheduler.snapshot_executor.submit(self._delete_files, self._cleared)
+        self._scheduler.file_executor.submit(self._delete_files, self._cleared)
 
     def _delete_files(self) -> None:
         for group_id in self._ids:

@@ -132,7 +132,7 @@ class _Ending:
             return
         self._deleting = True
         env = self._unions.env
-        self._unions.scheduler.snapshot_executor.submit(
+        self._unions.scheduler.file_executor.submit(
             lambda: env.departed.merge(self.right.id, self._merged), self._noted
         )
 
@@ -143,11 +143,10 @@ class _Ending:
             failure = f"recording that group {self.right.id} has left failed: {error!r}"
             self._unions.scheduler.fail(StorageFailed(failure))
         else:
-            self._unions.registry.delete(self.right, self)
+            self._unions.registry.delete(self.right, self, lambda: self._unions.over(self))
 
-    def resolve(self, value: object) -> None:  # noqa: ARG002 - there is none
+    def resolve(self, value: object) -> None:
         """It is deleted."""
-        self._unions.over(self)
 
     def fail(self, error: Exception) -> None:
-        """The next start goes on."""
+        """A retry or the next start goes on."""

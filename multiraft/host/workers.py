@@ -1,4 +1,4 @@
-"""The worker threads of a host: one for state machines that do I/O, one for snapshot files."""
+"""The worker threads of a host: for state machines that do I/O, for snapshots and for files."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Deliver = Callable[[Callable[[], object]], object]
 class ThreadExecutor:
     """One thread, kept alive (a hop to a fresh one costs 100 µs), that runs jobs in order.
 
-    With several `threads`, jobs start in order and overlap.
+    With several `threads`, jobs start in order and overlap. Each further thread starts when it is needed.
 
     Implements `Executor`. The queue is bounded by those who submit: appliers have one job out,
     snapshots as many as are captured at a time.
@@ -36,9 +36,14 @@ class ThreadExecutor:
     def __init__(self, name: str, deliver: Deliver, threads: int = 1) -> None:
         self._deliver = deliver
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._threads = [threading.Thread(target=self._run, name=name, daemon=True) for _ in range(threads)]
-        for thread in self._threads:
-            thread.start()
+        self._name, self._most, self._unfinished = name, threads, 0
+        self._threads: list[threading.Thread] = []
+        self._add_thread()
+
+    def _add_thread(self) -> None:
+        thread = threading.Thread(target=self._run, name=self._name, daemon=True)
+        thread.start()
+        self._threads.append(thread)
 
     def submit(self, job: Callable[[], T], done: Callable[[T | None, BaseException | None], None]) -> None:
         """Run `job` in the thread, then call `done(result, error)` in the host's thread."""
@@ -50,12 +55,21 @@ class ThreadExecutor:
                 result = job()
             except BaseException as raised:
                 error = raised
-            self._deliver(lambda: done(result, error))
+            self._deliver(lambda: finished(result, error))
 
+        def finished(result: T | None, error: BaseException | None) -> None:
+            self._unfinished -= 1
+            done(result, error)
+
+        self._unfinished += 1
+        if len(self._threads) < min(self._unfinished, self._most):
+            with suppress(RuntimeError):  # the process may start no more: the job waits for one that exists
+                self._add_thread()
         self._jobs.put(run)
 
     def close(self) -> None:
         """Finish what was submitted, then end the thread. Blocks."""
+        self._most = 0
         for _ in self._threads:
             self._jobs.put(None)
         for thread in self._threads:

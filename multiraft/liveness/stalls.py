@@ -14,13 +14,14 @@ from typing import Final, Protocol
 
 from multiraft.errors import StorageFailed
 from multiraft.groups.group import Group
+from multiraft.groups.guard import SLOW_S
 from multiraft.groups.host_state import HostState
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.peers.questions import Questions
 from multiraft.queues.log_batch import LogBatch
 from multiraft.raft.core import RaftRole
-from multiraft.types import MemberId
+from multiraft.types import GroupId, MemberId
 
 STALLED: Final = "stalled"
 """The topic of a stalled host's announcements."""
@@ -31,8 +32,6 @@ COUNTED_S_MAX: Final = 0.25
 """At most this much of the time between two ticks counts as waiting. A process that is paused or short of
 CPU ticks late, and its writer thread had no chance to run either."""
 TRANSFERS_TICK_MAX: Final = 256
-SLOW_S: Final = 1.0
-"""A group is reported as slow while one call of its state machine has taken this long."""
 MACHINE_CALL: Final = "a state machine call"
 POOL_CALLS: Final = "the state machine call on every thread"
 
@@ -64,9 +63,8 @@ class Stalls:
         self._progress: dict[str, object] = {}
         self._waited_s: dict[str, float] = {}
         self._ticked_at = self._slow_at = self._announce_at = -inf
-        self.slow: dict[Group, str] = {}
+        self.slow: dict[GroupId, str] = {}
         """A warning for each group whose state machine is in a slow call."""
-        self._slow_machines: set[int] = set()
         self._round: list[Group] = []
         self._attempts: Counter[Group] = Counter()
         questions.hears[STALLED] = self._peer_stalled
@@ -82,7 +80,7 @@ class Stalls:
         is_busy = self._log.under_way or host.apply_executor.submitted > host.apply_executor.completed
         if is_busy or self._progress or self.store is not None or host.pool.queues:
             self._count_waiting(now)
-        if self._waited_s or self._slow_machines or host.pool.queues:
+        if self.slow or host.guard.running:
             self._name_slow_groups()
         if self._waited_s or host.stalled:
             self._update(now)
@@ -117,30 +115,27 @@ class Stalls:
             self._progress = progress
 
     def _name_slow_groups(self) -> None:
-        host = self._host
+        host, before = self._host, self.slow
         slow_s = min(SLOW_S, host.config.stall_timeout_s)
-        machines = {id(job.machines[0]) for job in host.pool.running() if job.ran_s >= slow_s}
-        if self._waited_s.get(MACHINE_CALL, 0.0) >= slow_s and (called := host.apply_executor.group):
-            machines.add(id(called.machine))
-        if machines == self._slow_machines:
-            return
-        self._slow_machines, before = machines, self.slow
-        self.slow = {
-            group: f"group {group.id} is slow: a call of its state machine has taken over {slow_s:g} s"
-            for group in host.groups.values()
-            if id(group.machine) in machines
-        }
-        for group in before.keys() - self.slow.keys():
-            group.warnings.pop("slow", None)
-        for group, text in self.slow.items():
-            if group.warn("slow", text):
-                log.warning("a state machine call is slow", group=group.id)
+        self.slow = {}
+        for call in [*host.guard.running]:  # a copy: workers change it
+            call.ran_s += host.config.tick_interval_s
+            if call.ran_s >= slow_s:
+                self.slow[call.group] = f"group {call.group} is slow: {call.hook} has taken over {slow_s:g} s"
+        for group_id in before.keys() | self.slow.keys():
+            group, text = host.groups.get(group_id), self.slow.get(group_id)
+            if group_id not in before:
+                log.warning("a state machine call is slow", group=group_id, reason=text)
+            if group is not None and text is not None:
+                group.warn("slow", text)
+            elif group is not None:
+                group.warnings.pop("slow", None)
 
     def _reason(self, what: str) -> str:
         took = f"{what} took over {self._host.config.stall_timeout_s:g} s"
         if what not in (MACHINE_CALL, POOL_CALLS) or not self.slow:
             return f"storage is stalled: {took}; check this host's disk"
-        groups = ", ".join(f"group {group.id}" for group in [*self.slow][:8])
+        groups = ", ".join(f"group {group}" for group in [*self.slow][:8])
         return f"state machines are stalled: {took} ({groups}); see machine_threads and stall_timeout_s"
 
     def _update(self, now: float) -> None:

@@ -113,10 +113,6 @@ class ConfChanges:
         keys, group.membership = group.membership.key_range, membership
         if keys is not None and keys.end is not None and keys != membership.key_range:
             Tail.of(group).reshaped(membership.version, keys.end)
-        if tell_machine and membership.key_range is not None:
-            group.machine.key_range = (
-                membership.key_range
-            )  # a blank member learns them with its first snapshot
         self._routes.connect(group)
         group.members_changed(leader)
         if self._host.events.on and membership.version != version:
@@ -129,6 +125,8 @@ class ConfChanges:
         self._host.tell_leader(group)
         self._staging.watch(group)
         self._splits.watch(group)
+        if tell_machine:
+            group.tell_keys()  # last, as it may stop the group. A blank member learns them from a snapshot
 
 
 def _hand_to_new_voter(group: Group, voted: Container[MemberId], learners: Container[MemberId]) -> None:

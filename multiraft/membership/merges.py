@@ -473,7 +473,7 @@ def _refusal(left: Group, right: Group) -> str | None:
     """What the keys have against it, and the state machine."""
     try:
         joined(left.membership.key_range, right.membership.key_range)
-        left.machine.check_merge(right.machine)
+        left.host.guard.call(left.id, "check_merge", left.machine.check_merge, right.machine)
     except Exception as error:
         return str(error) or repr(error)
     return None

@@ -317,7 +317,7 @@ class Splits:
 def _refusal(group: Group, split: Split) -> str | None:
     """What the state machine has against it."""
     try:
-        group.machine.check_split(split.request)
+        group.host.guard.call(group.id, "check_split", group.machine.check_split, split.request)
     except Exception as error:
         return str(error) or repr(error)
     return None

@@ -68,7 +68,8 @@ class Division(Turn):
     dropped."""
 
     def _act(self) -> None:
-        self.group.machine.split(Entry(self.run.last, self.run.term, self.split.request), self.right)
+        group, entry = self.group, Entry(self.run.last, self.run.term, self.split.request)
+        group.host.guard.call(group.id, "split", group.machine.split, entry, self.right)
 
 
 @attrs.define(eq=False, kw_only=True)
@@ -86,9 +87,10 @@ class Merger(Turn):
 
     def carry_out(self, batch: Callable[[], AbstractContextManager[object]]) -> None:
         """A blocking machine gets its new keys only here, behind the queries that were waiting."""
-        if self.group.machine.blocking and (keys := self.group.membership.key_range) is not None:
+        group = self.group
+        if group.machine.blocking and (keys := group.membership.key_range) is not None:
             try:
-                self.group.machine.key_range = keys
+                group.host.guard.require(group.id, "key_range", setattr, group.machine, "key_range", keys)
             except Exception as error:  # a property that stores them
                 self.error = error
                 return
@@ -96,4 +98,5 @@ class Merger(Turn):
 
     def _act(self) -> None:
         assert self.right is not None, "what is not here is in the machine"
-        self.group.machine.merge(Entry(self.run.last, self.run.term, b""), self.right.machine)
+        group, entry = self.group, Entry(self.run.last, self.run.term, b"")
+        group.host.guard.call(group.id, "merge", group.machine.merge, entry, self.right.machine)

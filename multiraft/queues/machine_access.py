@@ -8,12 +8,16 @@ from functools import partial
 from inspect import iscoroutinefunction
 from typing import Final
 
+from multiraft.errors import StorageFailed
 from multiraft.groups.contract import inner
 from multiraft.groups.group import Group
+from multiraft.groups.guard import failure_in
 from multiraft.groups.host_state import HostState
 from multiraft.groups.machine_pool import Done
 from multiraft.interfaces import MachineFactory, Machines, StateMachine
 from multiraft.logs import get_logger
+from multiraft.queues.background import Background
+from multiraft.types import DIRECTORY, GroupId
 
 SYNC_S: Final = 1.0
 """Between two syncs for machines that were discarded."""
@@ -32,6 +36,8 @@ class MachineAccess:
 
     def __init__(self, host: HostState, factory: MachineFactory) -> None:
         self._host = host
+        self._guard = host.guard
+        self.background = Background(host)
         self.shared = isinstance(factory, Machines)
         self.batch: Callable[[], AbstractContextManager[object]] = (
             factory.batch if isinstance(factory, Machines) else nullcontext
@@ -42,19 +48,21 @@ class MachineAccess:
         """Blocking machines of a shared store that are restored or discarded, or are about to be."""
         self._calls: list[Callable[[], None]] = []
         """To be made between two jobs."""
-        self._unsynced: list[tuple[StateMachine, Done]] = []
+        self._unsynced: list[tuple[GroupId, StateMachine, Done]] = []
         """Machines that were discarded, and whose `sync` is still to come."""
         self._sync_at = 0
         """The tick before which no more of them are synced."""
-        self._open: dict[int, StateMachine] = {}
+        self._later: list[tuple[float, Callable[[], None]]] = []
+        """Retries, with the tick at which each is due."""
+        self._open: dict[int, tuple[GroupId, StateMachine]] = {}
         """Machines whose `close` is still to be called, by identity."""
 
     def batch_of(self, groups: Iterable[Group]) -> AbstractContextManager[object]:
         """What is entered around feeding the machines of these groups."""
         return self.batch() if any(group.machine.shares_store for group in groups) else nullcontext()
 
-    def run_apart(self, machine: StateMachine, job: Callable[[], None], done: Done) -> None:
-        """Have `job` replace or delete the state of `machine` in a worker, then call `done(None, error)`.
+    def run_apart(self, group: GroupId, machine: StateMachine, job: Callable[[], object], done: Done) -> None:
+        """Have `job` sync, replace or delete the state of `machine` in a worker, then call `done`.
 
         A blocking machine is touched by its own worker alone. Another must not stop the host's thread for
         as long as a large state takes; if it shares a store, what others apply waits: two threads
@@ -65,29 +73,52 @@ class MachineAccess:
         elif machine.blocking:
             self._jobs += self.shared
 
-            def ended(_: None, error: BaseException | None) -> None:
+            def ended(result: object, error: BaseException | None) -> None:
                 self._jobs -= self.shared
-                done(None, error)
+                done(result, error)
                 self.make_calls()
 
             self._host.apply_executor.submit(job, ended)
-        elif not self.holds_others(machine):
-            self._host.snapshot_executor.submit(job, done)
+        elif self.holds_others(group, machine):
+            self.background.run(machine, job, done, self)
         else:
-            self.apart += 1
+            self.run_beside(group, machine, job, done)
 
-            def over(_: None, error: BaseException | None) -> None:
-                self.apart -= 1
-                done(None, error)
-                self.make_calls()
+    def run_beside(
+        self, group: GroupId, machine: StateMachine, job: Callable[[], object], done: Done
+    ) -> None:
+        """Have `job` use the store of `machine` while machines are fed. Such jobs share one thread."""
+        on = self.background.long if self._is_separate(group, machine) else self._host.snapshot_executor
+        self.background.run(machine, job, done, on)
 
-            self._host.snapshot_executor.submit(job, over)
+    def submit(self, job: Callable[[], object], done: Done) -> None:
+        """Run a job during which no batch may be open."""
+        self.apart += 1
 
-    def holds_others(self, machine: StateMachine) -> bool:
+        def over(result: object, error: BaseException | None) -> None:
+            self.apart -= 1
+            done(result, error)
+            self.make_calls()
+
+        self._host.snapshot_executor.submit(job, over)
+
+    def shares_store(self, machine: StateMachine) -> bool:
+        return self.shared and machine.shares_store
+
+    def _is_separate(self, group: GroupId, machine: StateMachine) -> bool:
+        """Whether it surely shares nothing. Without `machine_threads`, programs count on one thread."""
+        return not self.shares_store(machine) and (self._host.pool.enabled or group == DIRECTORY)
+
+    def holds_others(self, group: GroupId, machine: StateMachine) -> bool:
         """Whether other machines are not fed while a worker is at this one."""
-        return machine.blocking or (self.shared and not machine.snapshot_on_demand)
+        is_exclusive = (
+            self.shared and not machine.snapshot_on_demand and not self._is_separate(group, machine)
+        )
+        return machine.blocking or is_exclusive
 
-    def run_urgent(self, machine: StateMachine, job: Callable[[], None], done: Done) -> None:
+    def run_urgent(
+        self, group: GroupId, machine: StateMachine, job: Callable[[], object], done: Done
+    ) -> None:
         """As `run_apart`, for a `sync` that clients wait for.
 
         The worker for snapshots may be at a large state for seconds. Where the machine allows it, the other
@@ -96,60 +127,101 @@ class MachineAccess:
         if machine.syncs_any_time and machine.snapshot_on_demand and not self._host.pool.takes(machine):
             self._host.apply_executor.submit(job, done)
         else:
-            self.run_apart(machine, job, done)
+            self.run_apart(group, machine, job, done)
 
-    def discard(self, machine: StateMachine, done: Done, *, urgent: bool) -> None:
+    def sync(self, group: GroupId, machine: StateMachine) -> None:
+        """In a worker.
+
+        Raises:
+            StateMachineFailed: The machine's own trouble.
+            OSError, StorageFailed: That of the shared store. It may have lost other groups' writes too, and a
+                later sync would not say so.
+        """
+        try:
+            self._guard.call(group, "sync", machine.sync)
+        except Exception as error:
+            if self.shares_store(machine) and isinstance(error, (OSError, StorageFailed)):
+                raise
+            raise failure_in(group, "sync", error) from error
+
+    def discard(self, group: GroupId, machine: StateMachine, done: Done, *, urgent: bool) -> None:
         """Have the state of `machine` deleted in a worker, then call `done(None, error)`: it is durable.
 
         Unless it is `urgent`, it may wait up to `SYNC_S` for others.
         """
         if not urgent and machine.discard_unsynced is not None and machine.snapshot_on_demand:
-            self.run_apart(machine, machine.discard_unsynced, partial(self._discarded, machine, done))
+            job = partial(self._guard.call, group, "discard_unsynced", machine.discard_unsynced)
+            self.run_apart(group, machine, job, partial(self._discarded, group, machine, done))
         else:
-            self.run_apart(machine, machine.discard, done)
+            self.run_apart(group, machine, partial(self._guard.call, group, "discard", machine.discard), done)
 
-    def _discarded(self, machine: StateMachine, done: Done, _: None, error: BaseException | None) -> None:
+    def _discarded(
+        self, group: GroupId, machine: StateMachine, done: Done, _: None, error: BaseException | None
+    ) -> None:
         if error is None:
-            self._unsynced.append((machine, done))
-            self.tick()
+            self._unsynced.append((group, machine, done))
+            self._sync_discarded()
         else:
             done(None, error)
 
-    def opened(self, machine: StateMachine) -> None:
+    def opened(self, group: GroupId, machine: StateMachine) -> None:
         """The factory has made this machine."""
         close = type(inner(machine)).close
         # Applications of earlier releases may have a `close` that is async, or that closes the shared store.
-        is_hook = not iscoroutinefunction(close) and not (self.shared and machine.shares_store)
+        is_hook = not iscoroutinefunction(close) and not self.shares_store(machine)
         if close is not StateMachine.close and is_hook:
-            self._open[id(machine)] = machine
+            self._open[id(machine)] = group, machine
 
-    def close(self, machine: StateMachine, then: Callable[[], None] = lambda: None) -> None:
+    def close(self, group: GroupId, machine: StateMachine, then: Callable[[], None] = lambda: None) -> None:
         """Close a machine that no group uses any more."""
-        if id(machine) in self._open and machine.blocking:
-            self.run_apart(machine, partial(self._close, machine), lambda *_: then())
-        else:
-            self._close(machine)
+
+        def closed(error: Exception | None, _: BaseException | None = None) -> None:
+            if error is not None:
+                self._guard.failed(group, "close", error, "its files may still be open")
             then()
+
+        if id(machine) in self._open and machine.blocking:
+            self.run_apart(group, machine, partial(self._close, machine), closed)
+        else:
+            closed(self._close(machine))
 
     def close_all(self, *, blocking: bool) -> None:
         """Close the remaining machines of one kind, after the workers have ended."""
-        for machine in [each for each in self._open.values() if bool(each.blocking) == blocking]:
-            self._close(machine)
+        for group, machine in [*self._open.values()]:
+            if bool(machine.blocking) == blocking and (error := self._close(machine)) is not None:
+                log.warning("closing a state machine failed", group=group, reason=repr(error))
 
-    def _close(self, machine: StateMachine) -> None:
-        if self._open.pop(id(machine), None) is not None:
+    def _close(self, machine: StateMachine) -> Exception | None:
+        if (known := self._open.pop(id(machine), None)) is not None:
             try:
-                machine.close()
+                self._guard.call(known[0], "close", machine.close)
             except Exception as error:
-                log.warning("closing a state machine failed", reason=repr(error))
+                return error
+        return None
+
+    def after(self, seconds: float, call: Callable[[], None]) -> None:
+        """Make `call` with a later tick."""
+        self._later.append((self._host.ticks + seconds / self._host.config.tick_interval_s, call))
 
     def tick(self) -> None:
+        """A tick interval is over."""
+        self.background.long.start()
+        self._sync_discarded()
+        if self._later:
+            later, self._later = self._later, []
+            for at, call in later:
+                if at <= self._host.ticks:
+                    call()
+                else:
+                    self._later.append((at, call))
+
+    def _sync_discarded(self) -> None:
         """Sync machines that were discarded: the first at once, then all that came within `SYNC_S`."""
         if self._unsynced and self._host.ticks >= self._sync_at:
             self._sync_at = self._host.ticks + int(SYNC_S / self._host.config.tick_interval_s)
             unsynced, self._unsynced = self._unsynced, []
-            for machine, done in unsynced:
-                self.run_apart(machine, machine.sync, done)
+            for group, machine, done in unsynced:
+                self.run_apart(group, machine, partial(self._guard.call, group, "sync", machine.sync), done)
 
     def when_idle(self, call: Callable[[], None]) -> None:
         """Make `call` while no worker is at a machine's store: now, or between two jobs.

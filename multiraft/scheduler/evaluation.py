@@ -7,8 +7,8 @@ from functools import partial
 from typing import Final
 
 from multiraft.errors import LogCompacted, ProposalDropped, StorageFull
-from multiraft.groups.contract import failure_in
 from multiraft.groups.group import Group
+from multiraft.groups.guard import failure_in
 from multiraft.messages import Run, run_of
 from multiraft.types import Index
 

@@ -395,6 +395,7 @@ class Scheduler(HostState):
                     self._snapshots.make_room(group)
         if self.ticks % self.config.election_ticks == 0:
             self._collecting = True
+        self.guard.tick(now)
         self.stalls.tick(now)
 
     def _collect_segments(self) -> None:

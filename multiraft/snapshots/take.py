@@ -12,7 +12,7 @@ that need one or may soon (`Splits.wants_reserve`), and for programs that ask.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
 import attrs
@@ -23,14 +23,17 @@ from multiraft.errors import (
     MemberForgotten,
     MultiraftError,
     SnapshotInvalid,
+    StateMachineFailed,
     StorageFailed,
     StorageFull,
 )
 from multiraft.events import SnapshotTaken
-from multiraft.groups.contract import applied_of, failure_in, restore
+from multiraft.groups.contract import applied_of, restore
 from multiraft.groups.group import Group
+from multiraft.groups.guard import failure_in
 from multiraft.groups.halves import HALF_INDEX
 from multiraft.groups.host_state import HostState
+from multiraft.groups.machine_pool import Done
 from multiraft.groups.members import Change
 from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import Waiter
@@ -38,6 +41,7 @@ from multiraft.interfaces import GroupLog, SnapshotFile, SnapshotStore, StateMac
 from multiraft.membership.splits import Splits
 from multiraft.messages import Snapshot
 from multiraft.queues.apply_job import Work
+from multiraft.queues.background import THREADS_MAX, has_room
 from multiraft.queues.committed import Committed
 from multiraft.queues.log_batch import LogBatch
 from multiraft.queues.machine_access import MachineAccess
@@ -49,6 +53,8 @@ INITIAL_INDEX = 1
 
 WRITES_MAX = 2
 """Snapshots of a host captured at a time; a captured state may hold memory until it is written."""
+SLOW_WRITES_MAX = THREADS_MAX - 1
+"""The same while all of them are slow (`has_room`). One thread is left for restores and discards."""
 
 CHECKED_BYTES = 64 * 1024
 """Entries read at a time where a log is looked through."""
@@ -72,6 +78,10 @@ class _NoRoom(StorageFull):
     """A snapshot's file did not fit on the disk."""
 
 
+class _Unwanted(Exception):
+    """The group has stopped, so its snapshot is not written."""
+
+
 class Snapshots:
     """Takes snapshots of groups when it is time, a few at once, and has the log compacted."""
 
@@ -87,13 +97,14 @@ class Snapshots:
         self._host = host
         self._splits = splits
         self.store = store
-        self._executor = host.snapshot_executor
+        self._background = access.background
         self._committed = committed
         self._access = access
         self._events = host.events
         self._log = log
         self._queue: dict[Group, None] = {}
-        self._writing: set[Group] = set()
+        self._writing: dict[Group, float] = {}
+        """Groups that are captured or written, and since when, in seconds of ticks."""
         self._told: dict[Group, list[Waiter]] = {}
         """Waiters for the file that is being written."""
         self._files_wanted: set[Group] = set()
@@ -147,9 +158,17 @@ class Snapshots:
             return  # `applied_index` might wait for the machine's current call; a later tick tries again
         if group.raft.first_index <= group.snapshot_index and group not in self._writing:
             point = group.log.snapshot_point
-            stands = group.machine.applied_index if durable else point.index
-            if min(point.index, stands) >= group.raft.first_index:
+            stands = self._applied_index(group) if durable else point.index
+            if stands is not None and min(point.index, stands) >= group.raft.first_index:
                 self._cut(group, point, stands)
+
+    def _applied_index(self, group: Group) -> Index | None:
+        """None: reading it has stopped the group."""
+        try:
+            return self._host.guard.require(group.id, "applied_index", applied_of, group.machine)
+        except StateMachineFailed as error:
+            self._host.stop_group(group, error)
+            return None
 
     def want(self, group: Group, waiter: Waiter | None) -> None:
         """Have a snapshot taken soon; `waiter` gets its SnapshotFile."""
@@ -168,16 +187,16 @@ class Snapshots:
         self.start()
 
     def captured(self, work: Work) -> None:
-        """The applier captured a state: write it, in the snapshot worker."""
+        """The applier captured a state: write it, in a worker."""
         group, capture = work.group, work.capture
         assert capture is not None
         if work.is_reserve:
             self._reserves[group] = work, self._host.ticks
             return
         if group.machine.snapshot_on_demand and group not in self._files_wanted:
-            stands = group.machine.applied_index  # now: what is applied meanwhile need not become durable
-            sync = group.machine.sync if self._is_unsynced(group) else lambda: None
-            self._executor.submit(sync, partial(self._synced, group, capture, stands))
+            # Now: what is applied meanwhile need not become durable.
+            if (stands := self._applied_index(group)) is not None:
+                self._sync(group, partial(self._synced, group, capture, stands))
             return
         self._files_wanted.discard(group)
         file = group.snapshot_file
@@ -189,8 +208,15 @@ class Snapshots:
         _count_anew(group)
         self._write(work)
 
+    def _sync(self, group: Group, done: Done) -> None:
+        """Call `sync`, unless `Work.take_state` has."""
+        machine = group.machine
+        if self._is_unsynced(group):
+            self._access.run_beside(group.id, machine, partial(self._access.sync, group.id, machine), done)
+        else:
+            self._host.call_soon(partial(done, None, None))
+
     def _is_unsynced(self, group: Group) -> bool:
-        """See `Work.take_state`."""
         return group.machine.snapshot_on_demand and not self._host.pool.takes(group.machine)
 
     def _use_reserves(self) -> None:
@@ -204,22 +230,34 @@ class Snapshots:
             is_due = since <= oldest or _lacks_quorum(group)
             if is_outdated or not self._splits.holds(group):
                 del self._reserves[group]
-            elif is_due and group not in self._writing and len(self._writing) < WRITES_MAX:
+            elif is_due and group not in self._writing and self._has_room():
                 del self._reserves[group]
-                self._writing.add(group)
+                self._writing[group] = self._now()
                 self._write(work)
 
     def _write(self, work: Work) -> None:
+        if self._is_unsynced(work.group):
+            self._sync(work.group, partial(self._write_file, work))
+        else:
+            self._write_file(work, None, None)
+
+    def _write_file(self, work: Work, _: None, error: BaseException | None) -> None:
+        """The machine is synced."""
         group, capture, chunks = work.group, work.capture, work.chunks
         assert capture is not None
         assert chunks is not None
-        unsynced = self._is_unsynced(group)
+        if error is not None:
+            self._written(group, None, error)
+            return
+        # Its `discard` may be queued already, and the chunks would be read after that.
+        if group.failed is not None:
+            self._written(group, None, _Unwanted())
+            return
 
         def write() -> SnapshotFile:
-            if unsynced:
-                group.machine.sync()
+            paced = self._host.pacer.paced(_while_here(group, chunks))
             try:
-                return self.store.write(group.id, group.generation, capture, self._host.pacer.paced(chunks))
+                return self.store.write(group.id, group.generation, capture, paced)
             except OSError as error:
                 if error.errno in NO_ROOM:
                     raise _NoRoom(
@@ -227,32 +265,44 @@ class Snapshots:
                     ) from error
                 raise
 
-        self._executor.submit(write, partial(self._written, group))
+        job = partial(self._host.guard.watch, group.id, "writing its snapshot", write)
+        self._background.run_long(group.machine, job, partial(self._written, group))
 
     def start(self) -> None:
         """Capture as many as may be under way. Called now and then: groups that stopped make room."""
-        self._writing = {group for group in self._writing if group.failed is None}
+        self._writing = {group: since for group, since in self._writing.items() if group.failed is None}
         self._files_wanted = {group for group in self._files_wanted if group.failed is None}
         self._make_way()
         self._use_reserves()
-        # A group that waits behind its own slow call must not keep others from their snapshots.
-        slow = sum("slow" in each.warnings and self._host.pool.takes(each.machine) for each in self._writing)
-        while self._queue and len(self._writing) < WRITES_MAX + slow:
+        while self._queue and self._has_room():
             group = next((each for each in self._queue if not self._splits.holds(each)), None)
             if group is None:
                 break  # the next tick looks again
             del self._queue[group]
             if group.failed is None:
-                self._writing.add(group)
+                self._writing[group] = self._now()
                 self._committed.want_capture(group)
                 self._host.mark_dirty(group)
+
+    def _now(self) -> float:
+        return self._host.ticks * self._host.config.tick_interval_s
+
+    def _has_room(self) -> bool:
+        """A group that waits behind its own slow call in the pool does not count."""
+        busy = self._host.pool.queues
+        began = [
+            since
+            for group, since in self._writing.items()
+            if not ("slow" in group.warnings and id(group.machine) in busy)
+        ]
+        return has_room(began, self._now(), WRITES_MAX, SLOW_WRITES_MAX)
 
     def _make_way(self) -> None:
         """Groups that were to be captured have divided before that: they go back into the queue."""
         late = [group for group in self._writing if group.asked_snapshot and self._splits.holds(group)]
         for group in sorted(late, key=lambda each: each.id):
             group.asked_snapshot = False
-            self._writing.discard(group)
+            self._writing.pop(group, None)
             self._queue[group] = None
 
     def _compacted(self, group: Group) -> None:
@@ -276,7 +326,7 @@ class Snapshots:
             # Nor need the newest one be known here: the worker may just have written it.
             self.store.prune(group.id, keep, needed, below, spent)
 
-        self._executor.submit(prune, self._pruned)
+        self._background.at_files(group.machine, prune, self._pruned)
 
     def _spent(self, group: Group) -> set[str]:
         """Take the transferred files that a newer one has replaced, or that the log has left behind."""
@@ -313,12 +363,14 @@ class Snapshots:
         group.restoring = True
 
         restored = partial(self._restored, group, file, done)
-        self._access.run_apart(group.machine, partial(self._restore, group.machine, file), restored)
+        self._access.run_apart(group.id, group.machine, partial(self._restore, group, file), restored)
 
-    def _restore(self, machine: StateMachine, file: SnapshotFile) -> None:
+    def _restore(self, group: Group, file: SnapshotFile) -> None:
         """In a worker."""
-        chunks = self.store.read(file)
-        restore(machine, chunks if self._access.holds_others(machine) else self._host.pacer.paced(chunks))
+        chunks: Iterable[bytes] = self.store.read(file)
+        if not self._access.holds_others(group.id, group.machine):
+            chunks = self._host.pacer.paced(chunks)
+        self._host.guard.watch(group.id, "restore", restore, group.machine, chunks)
 
     def _restored(
         self,
@@ -379,7 +431,7 @@ class Snapshots:
     ) -> None:
         """A durable machine needs no entry up to `point` any more. On disk it says that it is at `stands`."""
         if error is not None:
-            self._failed(group, error, "sync")
+            self._failed(group, error)
         elif group.failed is None and group.snapshot_index < point.index >= group.raft.first_index - 1:
             _count_anew(group)
             group.snapshot_index = point.index
@@ -391,14 +443,17 @@ class Snapshots:
         self._done(group)
 
     def _done(self, group: Group) -> None:
-        self._writing.discard(group)
+        self._writing.pop(group, None)
         if group.failed is None and (group.capture_waiters or group in self._files_wanted):
             self._queue[group] = None
         self.start()
 
-    def _failed(self, group: Group, error: BaseException, method: str = "snapshot") -> MultiraftError:
+    def _failed(self, group: Group, error: BaseException) -> MultiraftError:
         failure: MultiraftError
-        if isinstance(error, _NoRoom):
+        if isinstance(error, _Unwanted):
+            assert group.failed is not None
+            failure = group.failed
+        elif isinstance(error, _NoRoom):
             # Nothing is lost, and nothing of it is left: the log goes on from the snapshot before.
             failure = StorageFull(str(error))
         elif isinstance(error, OSError):
@@ -409,7 +464,7 @@ class Snapshots:
         elif isinstance(error, StorageFailed):
             self._host.fail(failure := error)  # of the machines' own store, which they share
         else:
-            failure = failure_in(group.id, method, error)
+            failure = failure_in(group.id, "snapshot", error)
             if group.failed is None:
                 self._host.stop_group(group, failure)
         return failure
@@ -440,6 +495,14 @@ class Snapshots:
     def _pruned(self, _: None, error: BaseException | None) -> None:
         if error is not None:
             self._host.fail(StorageFailed(f"deleting old snapshots failed: {error}"))
+
+
+def _while_here(group: Group, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """A group that is removed does not wait for the rest of its snapshot."""
+    for chunk in chunks:
+        if group.host.groups.get(group.id) is not group:
+            raise _Unwanted
+        yield chunk
 
 
 def _lacks_quorum(group: Group) -> bool:

@@ -36,6 +36,7 @@ from multiraft.errors import (
     NoSuchRange,
     OutcomeUnknown,
     StateMachineFailed,
+    StorageFailed,
 )
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
@@ -180,9 +181,18 @@ class Provisioning:
                 await self._repeat("drop", row.id, start, row.key_range.end)
             except NoLeader as error:
                 raise OutcomeUnknown("the drop may complete when the directory group has a leader") from error
-            async with trio.open_nursery() as nursery:
-                for member in row.members:
-                    nursery.start_soon(self._ask_deleted, member.address, row.id)
+        await self._await_deletion(row)
+
+    async def _await_deletion(self, row: GroupRow) -> None:
+        """Raises: StorageFailed: A reachable host could not delete its replica within `leader_wait_s`."""
+        failures: list[str] = []
+        async with trio.open_nursery() as nursery:
+            for member in row.members:
+                nursery.start_soon(self._ask_deleted, member.address, row.id, failures)
+        if failures:
+            raise StorageFailed(
+                f"the range is dropped, but not all of its data is deleted yet: {min(failures)}"
+            )
 
     async def _seal_owner(self, start: bytes) -> GroupRow:
         """Find the group, then seal it by id: a retry by key could seal a range that was created since."""
@@ -224,16 +234,24 @@ class Provisioning:
     async def _repeat(self, *command: object) -> object:
         return await self._router.repeat(partial(propose, self._router, *command))
 
-    async def _ask_deleted(self, address: str, group: GroupId) -> None:
-        if not self._host.is_silent(address):
-            with trio.move_on_after(self._host.config.leader_wait_s), suppress(MultiraftError):
-                await self._host.call(address, DELETED, cbor2.dumps(group))
+    async def _ask_deleted(self, address: str, group: GroupId, failures: list[str]) -> None:
+        failure = b""
+        with trio.move_on_after(self._host.config.leader_wait_s), suppress(MultiraftError):
+            while not self._host.is_silent(address):
+                if not (failure := await self._host.call(address, DELETED, cbor2.dumps(group))):
+                    break
+                await trio.sleep(POLL_S_MAX)
+        if failure:
+            failures.append(f"{failure.decode(errors='replace')} (at {address})")
 
     async def _wait_deleted(self, body: bytes) -> bytes:
+        """Returns why the replica is not deleted, if an attempt has failed."""
         group = cbor2.loads(body)
         with trio.move_on_after(self._host.config.leader_wait_s):
             pause = POLL_S
             while group in self._host.groups or group in self._deleting:
+                if (failure := self._host.deletion_failure(group)) is not None:
+                    return failure.encode(errors="replace")
                 await trio.sleep(pause)
                 pause = min(2 * pause, POLL_S_MAX)
         return b""
@@ -247,8 +265,10 @@ class Provisioning:
             if table.is_dropped(group_id):
                 return partial(self._delete, group)
             return partial(self._report, group) if group.membership.sealed else None
-        if self._deleting and self._host.taken_into(group_id):
-            self._deleting.pop(group_id, None)  # that merge had refused the deletion
+        if group_id in self._deleting and (
+            self._host.taken_into(group_id) or not self._host.is_changing(group_id)
+        ):
+            del self._deleting[group_id]  # a merge had refused the deletion, or a retry has completed it
         row = table.groups.get(group_id)
         if row is None or own is None or not table.allocation:
             return None
@@ -284,7 +304,7 @@ class Provisioning:
         self._deleting[group.id] = key_range(group)
         with suppress(GroupNotFound):  # a merge that this host replays has taken it
             await self._host.drop_replica(group)
-        self._deleting.pop(group.id, None)  # not after a failure: the data stays until a restart
+        self._deleting.pop(group.id, None)  # not after a failure: the data stays until a retry succeeds
 
 
 def _check_start(keys: KeyRange, start: bytes) -> None:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, ClassVar, Final, NamedTuple, cast
 
+import attrs
 import cbor2
 import trio
 
@@ -69,10 +70,14 @@ class Divisible(StateMachine):
         return iter(())
 
 
-class SizeQuery(NamedTuple):
+@attrs.frozen
+class SizeQuery:
     """Calls the size hooks of a `Guarded` machine. As a query it never runs beside `apply` or `restore`."""
 
     limit: int
+
+    multiraft_hook: ClassVar[str] = "estimate_size or choose_split_key"
+    """See `hook_of`."""
 
 
 class NotMine:

@@ -38,6 +38,9 @@ class Token(NamedTuple):
     """The proposer found no receipt at this index. So the log after it shows whether this is a repeat."""
 
 
+Token.multiraft_hook = "find_receipt"  # type: ignore[attr-defined]  # see `hook_of`
+
+
 class Stored(NamedTuple):
     """The content of a receipt, and the result of a proposal with an idempotency key."""
 

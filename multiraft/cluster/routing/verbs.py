@@ -56,6 +56,8 @@ async def _propose_once(group: Group, arguments: Any) -> object:
     if _is_elsewhere(group, key) or group.restoring:
         await trio.lowlevel.checkpoint()
         return NOT_MINE
+    if group.failed is not None:
+        group.check_running()  # it may have no machine
     if would_lose_receipts(machine := cast("Guarded", group.machine).machine):
         raise ProposalDropped(
             f"{type(machine).__name__} is durable (it sets applied_index), so it must implement find_receipt "

@@ -28,7 +28,7 @@ def accepts(left: Group, right: Group) -> bool:
     if left.restoring or right.restoring or not (is_member(left) and is_member(right)):
         return False
     try:
-        left.machine.check_merge(right.machine)
+        left.host.guard.call(left.id, "check_merge", left.machine.check_merge, right.machine)
     except Exception:
         return False
     return True

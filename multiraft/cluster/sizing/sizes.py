@@ -22,6 +22,7 @@ from multiraft.cluster.machine.machines import Divisible, Guarded, SizeQuery
 from multiraft.cluster.machine.standing import key_range, written
 from multiraft.cluster.model.settings import Settings
 from multiraft.errors import MultiraftError
+from multiraft.groups.contract import hook_of
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
 from multiraft.runtime.threads import run_in_thread
@@ -89,7 +90,6 @@ class _Known:
     """By how much the sample fell short of `weight`."""
     middle: bytes | None = None
     """Where it is to be divided, as of then."""
-    warned: bool = False
 
     @property
     def has_hooks(self) -> bool:
@@ -214,16 +214,14 @@ class Sizes:
 
     async def _ask_hooks(self, known: _Known) -> None:
         """If they give no answer the size is unknown, so the group does not merge, and is asked again."""
-        group, size, middle = known.group, None, None
+        group, query, size, middle = known.group, SizeQuery(self._limit), None, None
         try:
             with trio.move_on_after(HOOKS_TIMEOUT_S):
-                size, middle = cast("tuple[int, bytes | None]", await group.query(SizeQuery(self._limit)))
+                size, middle = cast("tuple[int, bytes | None]", await group.query(query))
         except MultiraftError:
             pass  # it has lost its leader, or left this host
         except Exception as error:
-            if not known.warned:
-                log.warning("a size hook of the state machine failed", group=group.id, error=repr(error))
-            known.warned = True
+            group.host.guard.failed(group.id, hook_of(query), error, "it is not split or merged by size")
         if not self._is_current(known) or self.is_outdated(group.id):
             return
         known.size = size

@@ -139,13 +139,18 @@ class ReplicaService:
         if not capture.done.is_set() or not (capture.error or capture.states or session.digest):
             raise NotChecked("it is catching up")
         if capture.error is not None:
-            raise _hook_failed(capture.error)
+            raise _hook_failed(group, capture.error)
         digest = session.digest = session.digest or Digest(capture.states.pop(), listed or ())
         steps = self._scheduler.pacer.paced(islice(digest.steps, STEPS_PER_CALL))
+        guard = self._scheduler.guard
+
+        def read() -> bool:
+            return sum(1 for _ in steps) < STEPS_PER_CALL
+
         try:
-            done = await self._in_worker(lambda: sum(1 for _ in steps) < STEPS_PER_CALL)
+            done = await self._in_worker(group, partial(guard.call, group.id, "canonical_state", read))
         except Exception as error:
-            raise _hook_failed(error) from None
+            raise _hook_failed(group, error) from None
         group.check_running()  # otherwise its state may have been deleted under the reader
         if not done:
             return None
@@ -154,7 +159,7 @@ class ReplicaService:
             return digest.listing, digest.truncated
         return capture.index, inner(group.machine).canonical_version, digest.blocks
 
-    async def _in_worker(self, job: Callable[[], T]) -> T:
+    async def _in_worker(self, group: Group, job: Callable[[], T]) -> T:
         waiter, pending = TaskWaiter(), self._scheduler.pending_calls
 
         def done(value: object, error: BaseException | None) -> None:
@@ -165,7 +170,7 @@ class ReplicaService:
 
         self._scheduler.check_open()
         pending[waiter] = False
-        self._scheduler.snapshot_executor.submit(job, done)
+        self._scheduler.machine_access.background.run_long(group.machine, job, done)
         return cast("T", await waiter.wait())
 
     async def record(self, group: Group, suspects: list[Any], replacing: bool) -> None:
@@ -198,7 +203,7 @@ class ReplicaService:
     async def _export(self, group: Group) -> str:
         snapshot = await group.snapshot()
         try:
-            path = await self._in_worker(partial(self._importer.export, snapshot.path))
+            path = await self._in_worker(group, partial(self._importer.export, snapshot.path))
         except OSError as error:
             raise NotChecked(str(error)) from None
         log.warning("exported a replica that differs", group=group.id, path=path)
@@ -210,6 +215,8 @@ class ReplicaService:
             await group.change_membership(remove=members, expected=version)
 
 
-def _hook_failed(error: Exception) -> NotChecked:
+def _hook_failed(group: Group, error: Exception) -> NotChecked:
+    if group.failed is None:
+        group.host.guard.failed(group.id, "canonical_state", error, "the replica is not checked")
     known = isinstance(error, (PromiseBroken, MultiraftError))
     return NotChecked(f"{error!s:.500}" if known else f"canonical_state raised {error!r:.500}")

@@ -183,7 +183,7 @@ class Process(ABC):
             starts=identity.starts,
         )
         pooled = self.config.machine_threads if self.config.machine_threads > 1 else 0
-        self._executors = [SimExecutor(Incarnation(self)) for _ in range(2 + pooled)]
+        self._executors = [SimExecutor(Incarnation(self)) for _ in range(5 + pooled)]
         self._store = self._opened(store, identity, settings)
         self.environment = environment = Environment(
             clock=self,
@@ -194,7 +194,9 @@ class Process(ABC):
             transport=_Transport(self),
             apply_executor=self._executors[0],
             snapshot_executor=self._executors[1],
-            pool_executor=SimPool(self._executors[2:]) if pooled else None,
+            file_executor=self._executors[2],
+            long_executor=SimPool(self._executors[3:5]),
+            pool_executor=SimPool(self._executors[5:]) if pooled else None,
             machines=self._factory(),
             hello=self.hello,
             promised_us=identity.promise_us,

@@ -12,13 +12,14 @@ import random
 from collections import deque
 from collections.abc import Callable
 
+from multiraft.groups.guard import Abort
 from multiraft.interfaces import Random
 
 LINES_KEPT = 300
 """Trace lines that a failure is reported with, at most."""
 
 
-class Violation(BaseException):
+class Violation(Abort):
     """A rule that must hold for ever does not. The message says which, where and how.
 
     Not an `Exception`: no handler of the code under test may take it for its own.

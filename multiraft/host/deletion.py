@@ -1,0 +1,133 @@
+"""Deletes what a host keeps of a group that has left it.
+
+The machine's state goes first: without its log, a later group would take it for applied. Then the log goes,
+and only then the files, as a group in the log must have the snapshot that it starts from.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from multiraft.environment import Environment
+from multiraft.errors import StorageFailed
+from multiraft.events import GroupRemoved
+from multiraft.groups.contract import Unmade
+from multiraft.groups.group import Group
+from multiraft.groups.guard import FACTORY
+from multiraft.groups.proposals import Waiter
+from multiraft.scheduler.scheduler import Scheduler
+from multiraft.types import DIRECTORY
+
+if TYPE_CHECKING:
+    from multiraft.host.registry import Registry
+
+AGAIN_S: Final = 0.5
+AGAIN_S_MAX: Final = 16.0
+"""A failed `discard` is repeated until it succeeds, after twice as long each time."""
+
+
+class Deletion:
+    """One group's: a method for each step, in order. Its id stays reserved until the last.
+
+    Attributes:
+        failure: Why the last attempt to delete the machine's state failed.
+    """
+
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        environment: Environment,
+        registry: Registry,
+        group: Group,
+        waiter: Waiter,
+        then: Callable[[], None],
+    ) -> None:
+        """`waiter` hears of success or of the first failure. `then` is called after success, however late."""
+        self._scheduler, self._env, self._registry = scheduler, environment, registry
+        self._access = scheduler.machine_access
+        self._group, self._machine = group, group.machine
+        self._waiter, self._then = waiter, then
+        self._again_s = AGAIN_S
+        self.failure: str | None = None
+        scheduler.pending_calls[waiter] = True
+
+    def attempt(self) -> None:
+        if isinstance(self._machine, Unmade):
+            self._access.when_idle(self._make_machine)
+        else:
+            self._discard()
+
+    def _make_machine(self) -> None:
+        """Only a machine knows where the state is."""
+        group, guard = self._group, self._scheduler.guard
+        try:
+            machine = self._registry.machine(group.id)
+        except Exception as error:
+            self._failed(FACTORY, error)
+            return
+        try:
+            if (keys := group.membership.key_range) is not None:
+                guard.call(group.id, "key_range", setattr, machine, "key_range", keys)
+        except Exception as error:
+            self._access.close(group.id, machine, partial(self._failed, "key_range", error))
+            return
+        self._machine = machine
+        self._discard()
+
+    def _discard(self) -> None:
+        group, machine = self._group, self._machine
+        if machine.blocking or machine.snapshot_on_demand or group.restoring or self._access.shared:
+            # A worker may be using the machine or waiting for the disk, and state that it restores must not
+            # outlive this.
+            has_moved = group.removed is not None and DIRECTORY in self._scheduler.groups  # nobody waits
+            self._access.discard(group.id, machine, self._discarded, urgent=not has_moved)
+            return
+        try:
+            self._scheduler.guard.call(group.id, "discard", machine.discard)
+        except Exception as error:
+            self._discarded(None, error)
+        else:
+            self._discarded(None, None)
+
+    def _failed(self, hook: str, error: BaseException) -> None:
+        group_id = self._group.id
+        said = f"deleting the state of group {group_id} failed, and is retried: {hook} raised {error!r:.500}"
+        self.failure, failure = said, StorageFailed(said)
+        failure.__cause__ = error
+        self._scheduler.guard.note(group_id, "discard", said)
+        self._scheduler.pending_calls.fail(self._waiter, failure)
+        self._access.after(self._again_s, self.attempt)
+        self._again_s = min(2 * self._again_s, AGAIN_S_MAX)
+
+    def _discarded(self, _: None, error: BaseException | None) -> None:
+        if error is not None:
+            self._failed("discard", error)
+            return
+        self.failure = None
+        self._scheduler.guard.recovered(self._group.id, "discard")
+        batch = self._env.store.batch()
+        batch.remove(self._group.id)
+        self._scheduler.submit(batch, self._delete_files)
+
+    def _delete_files(self) -> None:
+        remove = partial(self._env.snapshots.remove, self._group.id)
+        self._access.background.at_files(self._machine, remove, self._deleted)
+
+    def _deleted(self, _: None, error: BaseException | None) -> None:
+        # No background job has the machine any more, and its successor cannot be made yet.
+        self._access.close(self._group.id, self._machine, partial(self._closed, error))
+
+    def _closed(self, error: BaseException | None) -> None:
+        group_id, scheduler = self._group.id, self._scheduler
+        self._registry.release(group_id)
+        if error is not None:
+            failure = StorageFailed(f"deleting snapshots of group {group_id} failed: {error}")
+            scheduler.pending_calls.fail(self._waiter, failure)
+            return
+        if scheduler.events.on:
+            scheduler.events.emit(GroupRemoved(group_id))
+        scheduler.pending_calls.resolve(self._waiter, None)
+        if scheduler.failure is None:
+            self._then()

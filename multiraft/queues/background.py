@@ -1,0 +1,78 @@
+"""Background work on snapshots and files, arranged so that one group's long job delays no other for long.
+
+One machine's jobs run in order, on whichever thread. So its files are pruned after they are written, and it
+is discarded and closed after its snapshot was read.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection
+from functools import partial
+from typing import Any, Final
+
+from multiraft.groups.host_state import HostState
+from multiraft.groups.machine_pool import Done, MachinePool
+from multiraft.interfaces import Executor, StateMachine
+
+THREADS_MAX: Final = 8
+"""Long jobs in progress on a host."""
+PATIENCE_S: Final = 0.25
+
+
+def has_room(began: Collection[float], now: float, usual: int, most: int) -> bool:
+    """Whether another job may begin beside those that began at these times.
+
+    Beyond `usual`, only if all of them are slow, and each further one waits twice as long. So a few stuck
+    jobs block nobody, while many that are merely large do not all take memory and processor time at once.
+    """
+    beyond = len(began) - usual
+    return beyond < 0 or (len(began) < most and now - max(began) >= PATIENCE_S * 2**beyond)
+
+
+class _Overtaking:
+    """An `Executor` that runs one job at a time, and more only beside slow ones."""
+
+    def __init__(self, host: HostState) -> None:
+        self._host = host
+        self._waiting: deque[tuple[Callable[[], object], Done]] = deque()
+        self._began: dict[object, float] = {}
+
+    def submit(self, job: Callable[[], object], done: Done) -> None:
+        self._waiting.append((job, done))
+        self.start()
+
+    def start(self) -> None:
+        while self._waiting:
+            now = self._host.ticks * self._host.config.tick_interval_s
+            if not has_room(self._began.values(), now, 1, THREADS_MAX):
+                return
+            (job, done), token = self._waiting.popleft(), object()
+            self._began[token] = now
+            self._host.long_executor.submit(job, partial(self._finished, token, done))
+
+    def _finished(self, token: object, done: Done, result: Any, error: BaseException | None) -> None:
+        del self._began[token]
+        done(result, error)
+        self.start()
+
+
+class Background:
+    """Used only from the host's thread. Its callers bound the queues: a few jobs per group."""
+
+    def __init__(self, host: HostState) -> None:
+        self._host = host
+        self._order = MachinePool(None, shared=False)
+        self.long = _Overtaking(host)
+        """For jobs that may take as long as a group's state is large, or its machine is slow."""
+
+    def run(self, machine: StateMachine, job: Callable[[], object], done: Done, on: Executor) -> None:
+        """Run `job` on an executor, after the earlier jobs of this machine."""
+        self._order.submit([machine], job, done, on)
+
+    def run_long(self, machine: StateMachine, job: Callable[[], object], done: Done) -> None:
+        self.run(machine, job, done, self.long)
+
+    def at_files(self, machine: StateMachine, job: Callable[[], object], done: Done) -> None:
+        """For a short job that calls no hook."""
+        self.run(machine, job, done, self._host.file_executor)
