@@ -92,6 +92,7 @@ nav:
       - Comparison: comparison.md
       - Clusters: cluster.md
       - Tenants: tenants.md
+      - Isolation: isolation.md
       - Architecture: architecture.md
       - Database protocol: ranges-protocol.md
       - Heartbeats and idle groups: liveness.md

@@ -96,8 +96,8 @@ class StateMachine:
     """Base class for replicated state. Each host has one instance per group.
 
     Methods are synchronous and run in the host's thread unless `blocking` is true. An exception from `query`
-    goes to the caller; any other stops this group on this host. In a shared transaction (`Machines.batch`), a
-    call that raises must leave no changes behind.
+    goes to the caller; most others stop this group on this host. In a shared transaction (`Machines.batch`),
+    a call that raises must leave no changes behind.
     """
 
     applied_index: Index = 0
@@ -254,13 +254,14 @@ class StateMachine:
     def discard(self) -> None:
         """Delete what the machine keeps on disk, durably: its group has left this host.
 
-        A later group of the same id must find nothing, or it would count as applied already.
+        A later group of the same id must find nothing, or it would count as applied already. If it raises,
+        it is called again later.
         """
 
     def close(self) -> None:
         """Release the machine's own files and connections.
 
-        The last call that it gets: after `discard`, or when the host closes. An exception is only logged.
+        The last call that it gets: after `discard`, or when the host closes. An exception is only reported.
         Not called for machines that share a store (`Machines.batch`).
         """
 

@@ -21,7 +21,9 @@ PRODUCT = str(Path(multiraft.__file__).parent)
 
 NOT_FOR_PROGRAMS = {
     Group: {
+        "ask",
         "awaited",
+        "call_hook",
         "check_running",
         "cut_off",
         "has_say",
@@ -36,6 +38,7 @@ NOT_FOR_PROGRAMS = {
         "set_removed",
         "stop",
         "successors",
+        "tell_keys",
         "warn",
         "watch_leader",
     },  # the scheduler's: see its docstring
@@ -46,6 +49,9 @@ NOT_FOR_PROGRAMS = {
         "create_replica",
         "drop_replica",
         "slow_groups",
+        "machine_warnings",
+        "deletion_failure",
+        "is_changing",
     },  # for `multiraft.cluster`
     EventReader: {"put", "wake"},
     errors: {"LogCompacted", "LogUnavailable"},  # between the core and its log

@@ -29,6 +29,7 @@ from multiraft.cluster.routing.routes import CALL
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.membership.merges import Merges
+from multiraft.membership.splits import Splits
 from multiraft.storage.memory import MemoryFiles
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start, take
 from tests.ranges.hosts import reshape, until
@@ -466,7 +467,7 @@ async def test_splits_and_merges_end_the_stream(fleet):
 
 @pytest.mark.parametrize("restarts", [False, True])
 @simulated
-async def test_a_late_proposal_stays_out_between_a_compacted_split_and_the_next(fleet, restarts):
+async def test_a_late_proposal_stays_out_between_a_compacted_split_and_the_next(fleet, monkeypatch, restarts):
     (a,) = await start(fleet, 1, snapshot_keep_entries=2)
     group = a.node.host.group(left := await a.node.create_range(b"a", b"z"))
     await a.node.split(b"m")
@@ -476,6 +477,7 @@ async def test_a_late_proposal_stays_out_between_a_compacted_split_and_the_next(
     await a.node.propose(b"g", b"g:1")
     await group.snapshot()
     await trio.sleep(1)
+    monkeypatch.setattr(Splits, "_settle", lambda *_: None)  # its snapshot would race with the read
     await reshape(a.node.split, b"f")
     if restarts:
         a.stop(power_lost=False)

@@ -22,7 +22,6 @@ from multiraft.cluster.machine.machines import Divisible, Guarded, SizeQuery
 from multiraft.cluster.machine.standing import key_range, written
 from multiraft.cluster.model.settings import Settings
 from multiraft.errors import MultiraftError
-from multiraft.groups.contract import hook_of
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
 from multiraft.runtime.threads import run_in_thread
@@ -221,7 +220,9 @@ class Sizes:
         except MultiraftError:
             pass  # it has lost its leader, or left this host
         except Exception as error:
-            group.host.guard.failed(group.id, hook_of(query), error, "it is not split or merged by size")
+            group.host.guard.failed(
+                group.id, query.multiraft_hook, error, "it is not split or merged by size"
+            )
         if not self._is_current(known) or self.is_outdated(group.id):
             return
         known.size = size
