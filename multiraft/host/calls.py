@@ -11,7 +11,7 @@ once; where several are under way they share frames (call_frames.py).
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
 from typing import Any, Final, cast
 
@@ -35,6 +35,7 @@ from multiraft.host.call_frames import CallFrames
 from multiraft.host.farewell import Farewell
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
+from multiraft.runtime.shares import Lines, Places
 from multiraft.scheduler.scheduler import Scheduler
 
 CALL: Final = "call"
@@ -48,6 +49,8 @@ ANSWERED, FAILED, REFUSED, AT_WORK, UNKNOWN = range(5)
 CALLS_MAX: Final = 4096
 """Calls of this host that may be under way; further ones wait. This host works on as many calls of others,
 and refuses further ones."""
+RESERVE_PART: Final = 4
+"""On both sides, a reserve of `CALLS_MAX` divided by this is shared out among the owners of further calls."""
 NAME_CHARACTERS_MAX: Final = 64
 REACH_S: Final = 5.0
 """How long a call waits for a link to open, or to have room."""
@@ -64,6 +67,8 @@ other leaders by then, and what waits behind the call could go there."""
 FULL_PAUSE_S: Final = 0.01
 
 Handler = Callable[[bytes], Awaitable[bytes]]
+Owner = Callable[[bytes], Hashable]
+"""Tells from a call's body whose share it uses. It must be quick, and not raise."""
 
 log = get_logger("multiraft")
 
@@ -71,9 +76,10 @@ log = get_logger("multiraft")
 class _Call:
     """A call that leaves this host, and who waits for its answer."""
 
-    __slots__ = ("_calls", "_waiter", "address", "age_looks", "looks", "number")
+    __slots__ = ("_calls", "_waiter", "address", "age_looks", "looks", "number", "share")
 
-    def __init__(self, calls: Calls, address: str, number: int, waiter: Waiter) -> None:
+    def __init__(self, calls: Calls, address: str, number: int, waiter: Waiter, share: Hashable) -> None:
+        self.share = share
         self._calls = calls
         self._waiter = waiter
         self.address = address
@@ -119,7 +125,11 @@ class Calls:
         self._refusal = refusal
         self._nursery = nursery
         self._handlers: dict[str, Handler] = {}
-        self._places = trio.Semaphore(CALLS_MAX, max_value=CALLS_MAX)
+        self._owners: dict[str, Owner] = {}
+        """By name. All calls of any other name have one owner."""
+        self._places = Places(CALLS_MAX, CALLS_MAX // RESERVE_PART)
+        self._work_places = Places(CALLS_MAX, CALLS_MAX // RESERVE_PART)
+        """Divided here too: a caller that gives up frees its own place, but not this one."""
         self._number = own.epoch << 40
         """The number of the last call. It is higher than any of an earlier start, whose answers may still
         come."""
@@ -128,10 +138,11 @@ class Calls:
         """A task looks after them."""
         self._mute: set[str] = set()
         """Addresses whose hosts have not answered for `MUTE_LOOKS`, and said nothing since."""
-        self._at_work: set[tuple[int, int]] = set()
-        """Calls of other hosts that are worked on here, by host id and number."""
-        self._sending: dict[str, trio.Lock] = {}
-        """By address, while something waits for a link or for room in it."""
+        self._at_work: dict[tuple[int, int], tuple[Hashable, Hashable]] = {}
+        """Calls of other hosts that are worked on here, by host id and number: their share and owner."""
+        self._sending: dict[str, int] = {}
+        """By address, how many words wait for a link or for room in it."""
+        self._lines = Lines()
         self._links_changed = trio.lowlevel.ParkingLot()
         self._frames = CallFrames(questions)
         nursery.start_soon(self._frames.run)
@@ -143,12 +154,14 @@ class Calls:
         """For work that a handler leaves behind. It is cancelled when the host closes."""
         return self._nursery
 
-    def answer(self, name: str, handler: Handler) -> None:
+    def answer(self, name: str, handler: Handler, owner: Owner | None = None) -> None:
         if not callable(handler):
             raise ConfigError("handler", f"{handler!r} cannot be called")
         if name in self._handlers:
             raise ConfigError("name", f"a handler for {name!r} is already registered")
         self._handlers[_checked_name(name)] = handler
+        if owner is not None:
+            self._owners[name] = owner
 
     async def call(self, address: str, name: str, body: bytes) -> bytes:
         if type(address) is not str or not self._questions.met(address):  # else it was looked at before
@@ -158,18 +171,14 @@ class Calls:
             raise TypeError(f"a body must be bytes, not {type(body).__name__}")
         if len(body) > ENTRY_BYTES_MAX:
             raise ConfigError("body", f"{len(body)} bytes are more than {ENTRY_BYTES_MAX}")
-        try:
-            self._places.acquire_nowait()  # `acquire` would first let all other tasks run
-        except trio.WouldBlock:
-            await self._places.acquire()
-        waiter = TaskWaiter()
-        call = self._new_call(address, waiter)
+        owner, waiter = self._owner(name, body), TaskWaiter()
+        call = self._new_call(address, waiter, await self._places.take(owner))
         try:
             self._scheduler.check_call()
             if address == self.own.address:
                 return await self._call_own(name, body)
             self.farewell.check(address)
-            await self._send(address, CALL, [call.number, name, body])
+            await self._send(address, CALL, [call.number, name, body], owner)
             self._has_left(call)
             return cast("bytes", await waiter.wait())
         finally:
@@ -183,12 +192,11 @@ class Calls:
             return None
         if len(body) > ENTRY_BYTES_MAX or address == self.own.address or self.farewell.closes(address):
             return None
-        try:
-            self._places.acquire_nowait()
-        except trio.WouldBlock:
+        share = self._places.try_take(self._owner(name, body))
+        if share is None:
             return None
         later = Later()
-        call = self._new_call(address, later)
+        call = self._new_call(address, later, share)
         word = cbor2.dumps([call.number, name, body])
         if len(self._calls) > 1 and self._questions.met(address):
             self._has_left(call)
@@ -200,6 +208,10 @@ class Calls:
             return None
         return later
 
+    def _owner(self, name: str, body: bytes) -> Hashable:
+        owner = self._owners.get(name)
+        return name if owner is None else (name, owner(body))
+
     def _call_left(self, call: _Call, left: bool) -> None:
         if not left:
             self._pending.fail(call, HostUnreachable(f"the link to {call.address} is full, or broken"))
@@ -210,10 +222,10 @@ class Calls:
             self._frames.send(address)
         return self._questions.tell(address, topic, body)
 
-    def _new_call(self, address: str, waiter: Waiter) -> _Call:
+    def _new_call(self, address: str, waiter: Waiter, share: Hashable) -> _Call:
         """It takes the place that its caller has acquired."""
         self._number += 1
-        call = self._calls[self._number] = _Call(self, address, self._number, waiter)
+        call = self._calls[self._number] = _Call(self, address, self._number, waiter, share)
         return call
 
     def _has_left(self, call: _Call) -> None:
@@ -225,7 +237,7 @@ class Calls:
     def ended(self, call: _Call) -> None:
         """The call has its outcome, or nobody waits for that any more. Only the first time counts."""
         if self._calls.pop(call.number, None) is not None:
-            self._places.release()
+            self._places.give_back(call.share)
 
     async def _call_own(self, name: str, body: bytes) -> bytes:
         handler = self._handlers.get(name)
@@ -260,21 +272,21 @@ class Calls:
                     self._frames.add(call.address, LOOK, cbor2.dumps([number]), _said_again)
         self._looking = False
 
-    async def _send(self, address: str, topic: str, row: list[Any]) -> None:
+    async def _send(self, address: str, topic: str, row: list[Any], owner: Hashable) -> None:
         """Put it on the link to `address`. Raises: HostUnreachable, ClusterMismatch: it did not leave."""
         body = cbor2.dumps(row)
         if address not in self._sending and self._say(address, topic, body):
             return
-        lock = self._sending.setdefault(address, trio.Lock())
+        self._sending[address] = self._sending.get(address, 0) + 1
         try:
-            # Calls are tried in order, one at a time: each try encodes the whole body.
+            # Calls are tried one at a time, as each try encodes the whole body. Their owners take turns.
             with trio.move_on_after(REACH_S):
-                async with lock:
+                async with self._lines.enter((address, owner)), self._lines.enter((address,)):
                     await self._send_in_turn(address, topic, body)
                     return
         finally:
-            if not lock.locked():
-                self._sending.pop(address, None)
+            if left := self._sending.pop(address) - 1:
+                self._sending[address] = left
         raise HostUnreachable(f"no call to the host at {address} could leave within {REACH_S:g} s")
 
     async def _send_in_turn(self, address: str, topic: str, body: bytes) -> None:
@@ -333,16 +345,18 @@ class Calls:
         if row is None:
             return
         number, name, asked = row
-        handler = self._handlers.get(name)
+        handler, owner = self._handlers.get(name), self._owner(name, asked)
+        place = (peer.host_id, number)
         if handler is None:
-            self._nursery.start_soon(self._give, peer.address, [number, REFUSED, _nobody(name).encode()])
-        elif len(self._at_work) >= CALLS_MAX:
+            refusal = [number, REFUSED, _nobody(name).encode()]
+            self._nursery.start_soon(self._give, peer.address, refusal, owner)
+        elif (share := self._work_places.try_take(owner)) is None:
             # This does not even take a task for each. If there is no room for the refusal, the caller finds
             # out when it asks.
             self._tell(peer, number, REFUSED, b"the host has too many calls to work on")
         else:
-            place = (peer.host_id, number)
-            self._at_work.add(place)
+            self._done(place)  # a faulty caller may repeat a number
+            self._at_work[place] = share, owner
             if self.farewell.said:
                 self.answered(peer, place, REFUSED, b"the host is closing", gathers=True)
                 return
@@ -356,7 +370,7 @@ class Calls:
         try:
             kind, answer = await _work(name, found)
         except BaseException:
-            self._at_work.discard(place)
+            self._done(place)
             raise
         self.answered(peer, place, kind, answer)
 
@@ -377,23 +391,28 @@ class Calls:
 
     def _answer_left(self, peer: Hello, place: tuple[int, int], kind: int, answer: bytes, left: bool) -> None:
         if left or self.farewell.has_left(peer):
-            self._at_work.discard(place)
+            self._done(place)
         else:
             self._nursery.start_soon(self._give_late, peer, place, kind, answer)
 
     async def _give_late(self, peer: Hello, place: tuple[int, int], kind: int, answer: bytes) -> None:
+        _, owner = self._at_work.get(place, (None, None))
         try:
-            await self._give(peer.address, [place[-1], kind, answer])
+            await self._give(peer.address, [place[-1], kind, answer], owner)
         finally:
-            self._at_work.discard(place)
+            self._done(place)
 
-    async def _give(self, address: str, row: list[Any]) -> None:
+    def _done(self, place: tuple[int, int]) -> None:
+        if (found := self._at_work.pop(place, None)) is not None:
+            self._work_places.give_back(found[0])
+
+    async def _give(self, address: str, row: list[Any], owner: Hashable) -> None:
         """Send an answer. The call may be the first word between the two hosts, so the link may be just
         opening."""
         with trio.move_on_after(REACH_S) as scope:
             while not scope.cancel_called:
                 try:
-                    await self._send(address, ANSWER, row)
+                    await self._send(address, ANSWER, row, owner)
                 except (HostUnreachable, ClusterMismatch):
                     await trio.sleep(FULL_PAUSE_S * 10)
                 else:

@@ -20,7 +20,7 @@ from multiraft.events import EventReader
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
 from multiraft.groups.tally import TallyReader
-from multiraft.host.calls import Calls, Handler
+from multiraft.host.calls import Calls, Handler, Owner
 from multiraft.host.check.coordinator import Checks
 from multiraft.host.folder import Leftovers
 from multiraft.host.handover import leave
@@ -155,16 +155,16 @@ class Host(RecoveryCalls):
                 raise HostClosed("the host closed during the compaction")
         work.result()
 
-    def answer(self, name: str, handler: Handler) -> None:
+    def answer(self, name: str, handler: Handler, *, _owner: Owner | None = None) -> None:
         """Register `await handler(body)` for calls with this name from any host, including this one.
 
-        Each call runs in its own task, up to 4,096 at once. An exception is logged and reaches the caller as
-        `OutcomeUnknown`.
+        Each call runs in its own task, up to 4,096 at once. Beyond that, each name gets an equal part of
+        1,024 more. An exception is logged and reaches the caller as `OutcomeUnknown`.
 
         Raises:
             ConfigError: The name is already registered, empty or longer than 64 characters.
         """
-        self._calls.answer(name, handler)
+        self._calls.answer(name, handler, _owner)
 
     async def stop_answering(self) -> None:
         """Refuse new calls, finish those in flight, and transfer all leaderships, within `drain_s`.
@@ -177,7 +177,7 @@ class Host(RecoveryCalls):
     async def call(self, address: str, name: str, body: bytes) -> bytes:
         """Call the handler `name` on the host at `address` and return its reply.
 
-        There is no timeout, and cancelling does not stop the handler. Calls beyond 4,096 in flight wait.
+        There is no timeout, and cancelling does not stop the handler. Calls wait at the limits of `answer`.
         Request and reply may have 256 MiB each, but delay replication, so keep them small.
 
         Raises:

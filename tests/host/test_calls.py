@@ -383,3 +383,24 @@ async def test_gathered_calls_leave_before_a_closing_host_hears_that_none_will_f
             a._scheduler.questions.responds[CLOSES](b._calls.own, b"")  # in the same turn
             assert frames_sent(a) == before + 1
             assert [await each for each in calls] == [b"LONE", b"GATHERED"]
+
+
+async def test_a_backlog_of_large_calls_for_a_link_lets_other_calls_pass(tmp_path: Path) -> None:
+    heard: list[int] = []
+
+    def note(body: bytes) -> Later:
+        heard.append(len(body))
+        return Later.of(b"")
+
+    async with cluster(tmp_path, 2) as (a, b):
+        b.answer("large", note)
+        b.answer("small", note)
+        await a.call(b.address, "small", b"")
+        async with trio.open_nursery() as nursery:
+            for _ in range(64):  # an outbox holds 16 MiB
+                nursery.start_soon(a.call, b.address, "large", bytes(MIB))
+            await trio.lowlevel.checkpoint()
+            await trio.lowlevel.checkpoint()
+            await a.call(b.address, "small", b"1")
+            nursery.cancel_scope.cancel()
+    assert heard.index(1) < 40

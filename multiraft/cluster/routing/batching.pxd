@@ -40,7 +40,8 @@ cdef class Batcher:
     cdef public bint scheduled
     cdef public list unsent
     cdef public tuple _open
-    cdef public object _sender, _batch_bytes
+    cdef public object _sender, _batch_bytes, _reserve
+    cdef public dict _reserved
 
     cpdef submit(self, Routed request, Order order=*)
     cpdef schedule(self)

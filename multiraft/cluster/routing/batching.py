@@ -21,6 +21,7 @@ from typing import Any, Final, Protocol
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.errors import OutcomeUnknown, ProposalDropped
 from multiraft.host.unexpected import log_unexpected
+from multiraft.runtime.shares import Reserve
 
 BATCH_REQUESTS: Final = 256
 BATCH_BYTES: Final = 1 << 18
@@ -28,7 +29,9 @@ BATCH_BYTES: Final = 1 << 18
 REQUEST_BYTES: Final = 512
 """What a request counts for beside its data."""
 PENDING_BYTES_MAX: Final = 256 << 20
-"""Requests that a host has accepted and not finished. Further ones are refused."""
+"""Requests that a host has accepted and not finished. Further ones are refused, except for the reserve."""
+RESERVE_PART: Final = 8
+"""The ranges of further requests divide `PENDING_BYTES_MAX` by this among them."""
 CARRIED_MAX: Final = 16
 """A longer run of reads gets a barrier, which is cheaper than logging their results."""
 IDLE_STREAMS_MAX: Final = 16
@@ -133,9 +136,12 @@ class Batcher:
         self.scheduled = False
         """The sender has been told of all that is unsent. It resets this if it decides to wait for more."""
         self.pending_bytes = 0
+        self._reserve = Reserve(PENDING_BYTES_MAX // RESERVE_PART)
+        self._reserved: dict[Routed, tuple[int, int]] = {}
+        """Requests in the reserve, with their groups and bytes."""
 
     def submit(self, request: Routed, order: Order | None = None) -> None:
-        if self.pending_bytes > PENDING_BYTES_MAX:
+        if self.pending_bytes > PENDING_BYTES_MAX and not self._take_reserve(request):
             request.waiter.fail(ProposalDropped("too many requests are in progress on this host"))
             return
         self.pending_bytes += request.size + REQUEST_BYTES
@@ -143,6 +149,12 @@ class Batcher:
             self._add(request, self._ranges.find(request.key))
         elif order.held or not self._start(request, order):
             order.held.append(request)
+
+    def _take_reserve(self, request: Routed) -> bool:
+        share = self._ranges.find(request.key).group, request.size + REQUEST_BYTES
+        if is_taken := self._reserve.take(*share):
+            self._reserved[request] = share
+        return is_taken
 
     def schedule(self) -> None:
         if self.unsent and not self.scheduled:
@@ -286,6 +298,8 @@ class Batcher:
 
     def _ended(self, request: Routed) -> None:
         self.pending_bytes -= request.size + REQUEST_BYTES
+        if self._reserved and request in self._reserved:
+            self._reserve.give_back(*self._reserved.pop(request))
         stream = request.stream
         if stream is None:
             return

@@ -19,6 +19,7 @@ from multiraft.cluster.routing.wire import (
     encode_error,
     encode_value,
     is_elsewhere,
+    owner_of,
 )
 from multiraft.errors import (
     ClusterMismatch,
@@ -84,7 +85,7 @@ class Routes:
         self._direct: dict[GroupId, str] = {}
         """Where leaders answered themselves when they were last asked. What others say of them may be old: a
         host may have moved."""
-        host.answer(CALL, self._asked)
+        host.answer(CALL, self._asked, _owner=owner_of)
 
     def register(self, name: str, method: Verb, *, reads: bool = False, relayed: bool = False) -> None:
         """Serve an RPC method with this host's replicas.

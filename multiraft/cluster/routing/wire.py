@@ -28,6 +28,10 @@ from multiraft.errors import (
 
 VALUE, ELSEWHERE, ERROR = range(3)
 
+_NULL: Final = 0xF6
+_HEAD_BYTES: Final = (0,) * 24 + (1, 2, 4, 8)
+"""Bytes of a number or length that follow the first byte of a CBOR item, by its low five bits."""
+
 NOT_HERE: Final = (
     GroupNotFound,
     MemberRemoved,
@@ -67,6 +71,22 @@ class Elsewhere(Exception):
 def is_elsewhere(error: BaseException) -> bool:
     """Whether another host may be asked, without doing anything twice."""
     return isinstance(error, NOT_HERE) and not isinstance(error, OutcomeUnknown)
+
+
+def owner_of(body: bytes) -> bytes:
+    """The encoded group and verb of `[group, key, verb, arguments]`, whose arguments can be large.
+
+    Each verb has its own share of the calls, so that a group's long polls do not hold up its writes.
+    """
+    try:
+        key = 2 + _HEAD_BYTES[body[1] & 31]
+        verb, size = key + 1, body[key] & 31
+        if body[key] != _NULL:
+            verb += _HEAD_BYTES[size]
+            verb += size if size < 24 else int.from_bytes(body[key + 1 : verb])
+        return body[1:key] + body[verb : verb + 1 + (body[verb] & 31)]
+    except IndexError:
+        return b""
 
 
 def plain(value: object) -> Any:

@@ -133,6 +133,21 @@ def test_pending_requests_are_bounded(monkeypatch):
     assert (first.outcomes, [*map(type, second.outcomes)]) == ([None], [ProposalDropped])
 
 
+def test_the_backlogs_of_some_ranges_leave_room_for_another(monkeypatch):
+    monkeypatch.setattr(batching, "PENDING_BYTES_MAX", 80 * (batching.REQUEST_BYTES + 1) - 1)
+    world = World()
+    for at in (b"b", b"c", b"d"):
+        world.split_or_merge(at)
+    for _ in range(2):
+        taken = [
+            sum(not world.write(None, 0, key).outcomes for _ in range(100))
+            for key in (b"a", b"b", b"c", b"d")
+        ]
+        assert taken == [80 + 9, 5, 3, 2]
+        while world.batcher.pending_bytes:
+            world.serve()
+
+
 def test_a_key_whose_range_is_found_through_another_key_gets_one_stream():
     world, order = World(), Order()
     for value, key in enumerate([b"f", b"g", b"f"]):
