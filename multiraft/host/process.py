@@ -13,17 +13,21 @@ through young ones alone took a quarter of its time, as a thousand of them are m
 writes, most of which are freed without any help a moment later. One that is looked at costs nearly
 a microsecond, since all it refers to is cold. So that is rare, and between passes: see `Young`.
 That keeps Python from ever starting a full collection, so `FullCollector` schedules those. With many groups
-it freezes what has survived one, so that the next pause does not depend on their number.
+it freezes what has survived one, so that the next pause does not depend on their number. Garbage among
+the frozen objects is found in short steps, by `Sweeper`.
 """
 
 from __future__ import annotations
 
 import gc
 import sys
+import threading
 from collections.abc import Iterator, Sized
 from contextlib import contextmanager
 from time import perf_counter, thread_time
 from typing import Final
+
+from multiraft.runtime.frozen import Search, tracking
 
 SWITCH_INTERVAL_S: Final = 0.0005
 GC_THRESHOLDS: Final = (50_000, 10, 20)
@@ -64,7 +68,17 @@ multiple of `UNFROZEN_OBJECTS` stays unfrozen."""
 GROUP_BLOCKS: Final = 60
 """About how many memory blocks a group has."""
 THAW_FACTOR: Final = 2.0
-"""Frozen objects can become garbage too. They are collected when the heap has outgrown its groups by this."""
+"""All frozen objects are collected at once when the heap has outgrown its groups by this."""
+
+SWEEP_S_MIN: Final = 10.0
+SWEEP_FACTOR_MIN, SWEEP_FACTOR_MAX = 50, 400
+"""The interval between searches for frozen garbage, as a multiple of their cost. It doubles while they find
+nothing, and is short again once groups have left or more objects were frozen."""
+STEP_SHARE: Final = 0.1
+STEP_S_MIN, STEP_S_MAX = 0.002, 0.015
+"""While a search runs it gets this share of the time, in steps of this length."""
+SWEPT_BLOCKS_MAX: Final = 1_000_000
+"""One step of a search lists all objects. A larger heap is searched only after groups have left."""
 
 _open = 0
 _before: tuple[float, tuple[int, int, int]] = (0.0, (0, 0, 0))
@@ -102,6 +116,61 @@ def full_collection_is_due(elapsed_s: float, cost_s: float, growth: float) -> bo
     return elapsed_s * max(growth, FULL_GROWTH_MIN) >= FULL_COST_FACTOR * cost_s
 
 
+class Sweeper:
+    """Schedules searches for frozen garbage.
+
+    Attributes:
+        steps: Of the search that is running.
+        is_thawing: It is unfreezing garbage, which must not be frozen again before it is complete.
+    """
+
+    def __init__(self) -> None:
+        self.steps: Iterator[None] | None = None
+        self.is_thawing = self._groups_left = False
+        self._ended_at = self._stepped_at = perf_counter()
+        self._cost_s, self._factor = 0.0, SWEEP_FACTOR_MIN
+        self._stepping = threading.RLock()
+        """Hosts can have different threads."""
+
+    def expect_garbage(self, *, of_groups: bool = False) -> None:
+        self._factor = SWEEP_FACTOR_MIN
+        self._groups_left |= of_groups
+
+    def start_if_due(self, groups: object, blocks: int) -> None:
+        now = perf_counter()
+        is_due = now - self._ended_at >= max(SWEEP_S_MIN, self._factor * self._cost_s)
+        if is_due and self.steps is None and (blocks <= SWEPT_BLOCKS_MAX or self._groups_left) and tracking():
+            self.steps = self._search([sys.modules, groups])
+            self._cost_s, self._stepped_at, self._groups_left = 0.0, now, False
+            self._factor = min(2 * self._factor, SWEEP_FACTOR_MAX)
+
+    def _search(self, roots: list[object]) -> Iterator[None]:
+        search = Search()
+        yield from search.mark(roots)
+        self.is_thawing = True
+        if (yield from search.unfreeze_rest()):
+            yield
+            gc.collect()
+            self.expect_garbage()
+
+    def step(self, now: float) -> None:
+        allowed_s = min(STEP_SHARE * (now - self._stepped_at), STEP_S_MAX)
+        if allowed_s < STEP_S_MIN or not self._stepping.acquire(blocking=False):
+            return
+        try:
+            began, end = thread_time(), now + allowed_s
+            if not any(perf_counter() >= end for _ in self.steps or ()):
+                self.stop()
+            self._cost_s += thread_time() - began
+            self._stepped_at = perf_counter()
+        finally:
+            self._stepping.release()
+
+    def stop(self) -> None:
+        with self._stepping:  # a step that is running may freeze
+            self.steps, self.is_thawing, self._ended_at = None, False, perf_counter()
+
+
 class FullCollector:
     """Frees cycles that reached the oldest generation: closed connections, and the application's own."""
 
@@ -116,9 +185,11 @@ class FullCollector:
         """The most groups at any freeze since the last thaw. 0: nothing is frozen."""
         self._other_blocks = 0
         """Blocks beside those of groups, at the first freeze since the last thaw."""
+        self.sweeper = Sweeper()
 
     def thaw(self) -> None:
         if self._frozen_groups:
+            self.sweeper.stop()
             self._frozen_groups = 0
             gc.unfreeze()
 
@@ -130,14 +201,24 @@ class FullCollector:
             self._other_blocks = max(0, self._blocks - GROUP_BLOCKS * self.groups)
         self._frozen_groups, self._cost_s = max(self._frozen_groups, self.groups), 0.0
         gc.freeze()
+        self.sweeper.expect_garbage()
 
     def freeze_new_groups(self) -> None:
         """They are not garbage, so this needs no collection."""
         if self.groups >= self._frozen_groups + FREEZE_GROUPS:
             self._freeze()
 
-    def collect_if_due(self) -> None:
+    def count_groups(self, more: int) -> None:
+        self.groups += more
+        if more < 0:
+            self.sweeper.expect_garbage(of_groups=True)
+
+    def collect_if_due(self, groups: object) -> None:
+        if self.sweeper.is_thawing:
+            return
         blocks = sys.getallocatedblocks()
+        if self._frozen_groups:
+            self.sweeper.start_if_due(groups, blocks)
         self._blocks = min(self._blocks, blocks)
         # Allocators other than pymalloc do not count blocks.
         growth = blocks / self._blocks - 1 if self._blocks else LONG_PAUSE_GROWTH
@@ -195,25 +276,28 @@ class Young:
         """The longest look."""
 
     def close(self) -> None:
-        _full.groups -= self._counted
+        _full.count_groups(-self._counted)
         self._groups, self._counted = (), 0
 
     def look(self, runs: int) -> None:
         """`runs`: how many were written so far."""
         started = perf_counter()
+        if _full.sweeper.steps is not None and gc.isenabled():
+            _full.sweeper.step(started)
+            self.max_s = max(self.max_s, perf_counter() - started)
         is_full = gc.get_count()[0] >= YOUNG_OBJECTS or runs - self._runs >= YOUNG_RUNS
         if not is_full and started < self._young_at:
             return
         self._runs, self._young_at = runs, started + YOUNG_S
         if gc.isenabled() and gc.get_threshold()[0]:
             middle = (is_full and self._middle) or started >= self._middle_at
-            _full.groups += len(self._groups) - self._counted
+            _full.count_groups(len(self._groups) - self._counted)
             self._counted = len(self._groups)
             _full.freeze_new_groups()
             gc.collect(int(middle))
             if started >= self._full_at:
                 self._full_at = started + YOUNG_S
-                _full.collect_if_due()
+                _full.collect_if_due(self._groups)
             self._middle = not middle
             if middle:
                 self._middle_at = started + MIDDLE_S

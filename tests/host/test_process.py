@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import sys
 import weakref
+from collections import deque
 from collections.abc import Iterator
 
 import pytest
@@ -20,6 +21,7 @@ from multiraft.host.process import (
     Young,
     tuned,
 )
+from multiraft.runtime import frozen
 
 
 def settings() -> tuple[float, tuple[int, int, int]]:
@@ -226,3 +228,89 @@ def test_frozen_garbage_is_freed_when_the_heap_outgrows_the_groups(many):
     del many.groups[:-2000]
     many.look()
     assert freed() is None
+
+
+class Slotted:
+    __slots__ = ("parts",)
+
+
+def cycle(payload):
+    """Of objects without weak references, which are larger than one step of a search."""
+    root = Slotted()
+    root.parts = tuple([[root, payload] for _ in range(3000)])
+    return root
+
+
+def search(many):
+    """Let time pass until a search for frozen garbage has run."""
+    sweeper = process._full.sweeper
+    for _ in range(10):
+        many.look()
+        if sweeper.steps is not None:
+            break
+    assert sweeper.steps is not None
+    deque(sweeper.steps, maxlen=0)
+    sweeper.stop()
+
+
+@pytest.fixture
+def collected():
+    """How many objects each full collection has visited."""
+    sizes = []
+
+    def note(phase, info):
+        if phase == "start" and info["generation"] == 2:
+            sizes.append(len(gc.get_objects()))
+
+    gc.callbacks.append(note)
+    yield sizes
+    gc.callbacks.remove(note)
+
+
+@pytest.mark.slow
+def test_frozen_garbage_is_freed_without_collecting_what_is_in_use(many, collected):
+    payloads = [Node(), Node()]
+    in_use = [[] for _ in range(2 * process.UNFROZEN_OBJECTS)], cycle(payloads[1])  # only by this frame
+    many.groups[0].machine = cycle(payloads[0])
+    dropped, own = map(weakref.ref, payloads)
+    payloads.clear()
+    many.look()
+    collected.clear()
+    del many.groups[0]
+    search(many)
+    assert (dropped(), own() is None) == (None, False)
+    in_use = in_use[0]
+    search(many)
+    assert own() is None
+    assert max(collected) < len(in_use) / 2
+
+
+def test_a_search_advances_between_passes_and_ends_with_the_last_host(many):
+    many.look()
+    many.look()
+    steps = process._full.sweeper.steps = iter(range(3))
+    many.look()
+    assert [*steps] == []
+    process._full.sweeper.steps = iter(range(3))
+    process._full.thaw()
+    assert process._full.sweeper.steps is None
+
+
+def test_a_large_heap_is_searched_only_after_groups_have_left(many, monkeypatch):
+    monkeypatch.setattr(process, "SWEPT_BLOCKS_MAX", many.blocks - 1)
+    for _ in range(5):
+        many.look()
+        assert process._full.sweeper.steps is None
+    many.groups.pop()
+    many.look()
+    assert process._full.sweeper.steps is not None
+
+
+@pytest.mark.usefixtures("many")
+def test_a_search_leaves_alone_a_tuple_that_is_being_filled():
+    def items():
+        gc.freeze()
+        yield next(steps)
+
+    steps = frozen.Search().unfreeze_rest()
+    assert tuple(items()) == (None,)
