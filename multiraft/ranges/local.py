@@ -70,6 +70,10 @@ class LocalBackend:
         polls = LongPolls(sender.replicas)
         self.waiting, self.feeds = Waiting(sender, polls), Feeds(sender, polls)
 
+    def group_at(self, key: object) -> int:
+        """The group whose share a request uses. Its key need not have been checked yet."""
+        return self.sender.router.ranges.find(key).group if type(key) is bytes else 0
+
     def submit(
         self,
         calls: Sequence[Call],

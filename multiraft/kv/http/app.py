@@ -18,7 +18,7 @@ CBOR where a client asks for it (`Accept: application/cbor`). What was not done 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
@@ -53,6 +53,7 @@ from multiraft.kv.ranges import encode_key
 from multiraft.kv.types import keys, strings
 from multiraft.kv.types.tags import STRING
 from multiraft.ranges import KEYS_MAX, Abort, Database, Function, Refused, TransactionTooLarge, serve_clients
+from multiraft.runtime.shares import Slots
 from multiraft.stamps import ATTEMPT_HEADER, stamp_in
 
 POST_BYTES_MAX: Final = 4 << 20
@@ -160,7 +161,7 @@ class _Store:
         self.app, self.db, self.host = app, db, db.cluster.host
         self.not_ready = not_ready
         self.timeout_s = timeout_s
-        self._scans = trio.CapacityLimiter(SCANS_MAX)
+        self._scans = Slots(SCANS_MAX)
         self._stale_reads = trio.CapacityLimiter(STALE_READS_MAX)
         self._threads = trio.CapacityLimiter(THREADS_MAX)
 
@@ -210,15 +211,18 @@ class _Store:
 
     # --- ranges ------------------------------------------------------------------------------
 
-    async def scan(self) -> Answer:
-        async with self._scans:
-            return await self._page()
+    def _scan_slot(self, key: bytes) -> AbstractAsyncContextManager[None]:
+        return self._scans.hold(self.db.cluster.router.ranges.find(key).group)
 
-    async def _page(self) -> Answer:
-        """Group after group, as each needs a barrier of its own, until the page is full."""
+    async def scan(self) -> Answer:
         form = accepted_format(request.headers.get("Accept"))
         arguments = read_arguments(request.query_string, "start", "end", "limit", "consistency")
         start = read_range_end(arguments, "start") or b""
+        async with self._scan_slot(start):
+            return await self._page(form, arguments, start)
+
+    async def _page(self, form: Format, arguments: dict[str, bytes], start: bytes) -> Answer:
+        """Group after group, as each needs a barrier of its own, until the page is full."""
         end = read_range_end(arguments, "end")
         limit = read_count(arguments, "limit", default=PAGE_ROWS, minimum=1, maximum=PAGE_ROWS_MAX)
         stale = wants_stale(arguments)
@@ -322,7 +326,7 @@ class _Store:
             if size > RESULT_BYTES_MAX:
                 raise TransactionTooLarge(f"the values exceed {RESULT_BYTES_MAX >> 20} MiB; read fewer keys")
             await self.app.replies.reserve(self.app.reservation(), reply_bytes_max(size, len(lengths), form))
-        async with self._scans:
+        async with self._scan_slot(min(batch.reads, default=b"")):
             values = (await self.db.batch(batch.calls()))[len(batch.conditions) :]
         for key, value in zip(batch.reads, values, strict=True):
             if isinstance(value, Refused):

@@ -133,7 +133,7 @@ class SnapshotPins(Pinning[_Range]):
                 return dumps([None, _run(pin, arguments[0], None)])
             async with pinned.reading:
                 if method == PAGE:
-                    return await self._tasks.in_thread(partial(_alone, _page, pin, *arguments))
+                    return await self._tasks.in_thread(partial(_alone, _page, pin, *arguments), group)
                 return await self._replicas.in_worker(
                     pin.machine, arguments[0], partial(_alone, _run, pin, *arguments)
                 )

@@ -101,7 +101,7 @@ class Feed:
             return await self._feeds.read(self._cursor.pieces(*span), barrier=not (self._follow or goal))
 
         changes: list[Change] = []
-        async with self._feeds.reading:
+        async with self._feeds.reading.hold(self._feeds.router.ranges.find(self._unread[0][0][0]).group):
             answers = await gather(ask, [*islice(self._unread, RANGES_PER_PAGE)])
         # The cursor moves only after the last await, or a cancellation would lose these changes.
         for pieces, found, present in answers:

@@ -27,9 +27,10 @@ from multiraft.ranges.requests.replica import reachable
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import gather
+from multiraft.runtime.shares import Slots
 
 READERS_MAX: Final = 32
-"""Feeds of this host that collect a page at the same time, which bounds their memory."""
+"""Feeds of this host that collect a page at the same time, which bounds their memory. See `Slots`."""
 READ: Final = "ranges-changes"
 WATCH: Final = "ranges-changes-wait"
 """RPC methods: a page, without waiting; a long poll, without changes, so a slow reader holds no memory."""
@@ -45,7 +46,7 @@ class Feeds:
         self.router, self.tasks = sender.router, sender.tasks
         self._replicas, self._proposer, self._polls = sender.replicas, sender.proposer, polls
         self._peers = sender.peers
-        self.reading = trio.CapacityLimiter(READERS_MAX)
+        self.reading = Slots(READERS_MAX)
         self._watchers: dict[tuple[Piece, ...], dict[Watcher, None]] = {}
         self._replicas.register(READ, self._serve_page)
         self._replicas.register(WATCH, self._serve_watch)
@@ -116,7 +117,7 @@ class Feeds:
             if problem := find_problem(machine.keys, own_pieces(machine, pieces)):
                 return [*problem]
         reader = PageReader(machine.keys, own_pieces(machine, pieces))
-        return [*await self.tasks.in_thread(reader.read), reader.present]
+        return [*await self.tasks.in_thread(reader.read, group.id), reader.present]
 
     # --- waiting ----------------------------------------------------------------------------------
 

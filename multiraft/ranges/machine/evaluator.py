@@ -14,7 +14,6 @@ from multiraft.ranges.machine.execution import packed_effect, run_calls
 from multiraft.ranges.machine.expiry import is_outdated
 from multiraft.ranges.machine.forecast import Forecast, is_predictable
 from multiraft.ranges.machine.loaded import drop_beyond
-from multiraft.ranges.machine.runner import TURN_S
 from multiraft.ranges.model.commands import (
     FORMAT_EFFECTS,
     Body,
@@ -156,7 +155,7 @@ class Evaluator:
 
     def _request(self, forecast: Forecast, id_: bytes, body: Body, stores: bool) -> Body:
         machine, self._sent_back = self._machine, False
-        if machine.machines.runner.spent_s > TURN_S or self._room < 0 <= self._most:
+        if self._room < 0 <= self._most or not machine.machines.runner.admits(machine.group, returns=True):
             return self._send_back(body, AGAIN)
         if forecast.refuses(body):
             return body

@@ -106,7 +106,7 @@ def run_calls(
         Rejected: A call failed.
     """
     results = [] if results is None else results
-    size, deadline_s = 0, inf if runner is None else runner.spent_s + runner.limit_s
+    size, deadline_s = 0, inf if runner is None else runner.turns.spent_s + runner.limit_s
     loaded, changed, kept = 0, 0, None
     for name, key, *arguments in calls:
         item = items.get(key)
@@ -188,7 +188,7 @@ def _call(
     try:
         if runner is None or name in BUILT_IN_NAMES:
             return _call_in_apply(function, item, key, arguments)
-        if runner.spent_s > deadline_s:
+        if runner.turns.spent_s > deadline_s:
             raise Rejected(SLOW)
         return runner.call(function, item, arguments)
     except OverLimit:

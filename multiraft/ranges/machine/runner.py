@@ -18,6 +18,7 @@ import trio
 
 from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import ReadFailed
+from multiraft.ranges.machine.rations import PENALTY_S_MAX, TURN_S, Penalties, Turns
 from multiraft.ranges.machine.safe_points import forget_partial_imports
 from multiraft.ranges.machine.watchdog import TICKS_MIN, Interrupted, Watchdog
 from multiraft.ranges.model.errors import TRACEBACK, Abort
@@ -25,11 +26,8 @@ from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.item import Item, OverLimit
 from multiraft.ranges.model.outcomes import ABORTED, FAILED, SLOW, Rejected
 from multiraft.ranges.model.values import SCALARS, copied, dumps, unshared
+from multiraft.types import GroupId
 
-TURN_S: Final = 0.05
-"""Time for functions in one turn of the event loop."""
-PENALTY_S: Final = 60.0
-"""For so long a function that was interrupted on the event loop runs only in workers."""
 TICK_S: Final = 0.05
 MESSAGE_MAX: Final = 1000
 FRAMES_MAX: Final = 12
@@ -49,7 +47,6 @@ class Runner:
     """For one thread. It has no limits until `start`, which keeps a simulation repeatable.
 
     Attributes:
-        spent_s: By functions in this turn of the event loop.
         limit_s: For one request on the event loop. Infinite in a worker.
     """
 
@@ -57,9 +54,11 @@ class Runner:
         self.usage = defaultdict[str, Usage](Usage)
         self.host = "this host"
         """Its address, for errors."""
-        self.spent_s, self.limit_s = 0.0, inf
+        self.turns, self.limit_s = Turns(), inf
         self._watchdog: Watchdog | None = None
+        self._penalties: dict[str, Penalties] = {}
         self._slow_until: dict[str, float] = {}
+        """Functions that were interrupted in an import, which blocks the loop for much longer."""
         self._loop: trio.lowlevel.TrioToken | None = None
 
     def start(self, limit_s: float) -> None:
@@ -80,8 +79,12 @@ class Runner:
         with closing(Watchdog(TICK_S)) as runner._watchdog:
             return job(runner)
 
+    def admits(self, group: GroupId, *, returns: bool = False) -> bool:
+        """Whether a range may start a request on the event loop now. See `Turns.admits`."""
+        return self.turns.admits(group, perf_counter(), returns)
+
     def _next_turn(self) -> None:
-        self.spent_s = 0.0
+        self.turns.next_turn(perf_counter())
 
     @trio.lowlevel.enable_ki_protection  # Ctrl-C is for the application's main task
     def call(self, function: AnyFunction, item: Item, arguments: Sequence[Any]) -> Any:
@@ -89,6 +92,12 @@ class Runner:
         name, key, watchdog, began = function.name, item.key, self._watchdog, perf_counter()
         if self._slow_until and self._slow_until.get(name, 0.0) > began:
             raise Rejected(SLOW)
+        turns, penalties = self.turns, self._penalties.get(name)
+        if penalties is not None:
+            if penalties.covers(turns.group, key, began):
+                raise Rejected(SLOW)
+            if began > penalties.until:
+                del self._penalties[name]
         usage, failed_reads = self.usage[name], ReadFailed.count
         usage.calls += 1
         try:
@@ -117,9 +126,11 @@ class Runner:
             took_s = perf_counter() - began
             usage.seconds += took_s
             if self._loop is not None:
-                before_s = self.spent_s
-                self.spent_s += took_s
-                if before_s < TURN_S / 10 <= self.spent_s:  # not in every turn: it costs a system call
+                if penalties is not None and took_s < self.limit_s / 2:
+                    penalties.finished(turns.group, key)
+                before_s = turns.spent_s
+                turns.spent_s += took_s
+                if before_s < TURN_S / 10 <= turns.spent_s:  # not in every turn: it costs a system call
                     self._loop.run_sync_soon(self._next_turn)
         raise Rejected(*outcome)
 
@@ -128,9 +139,12 @@ class Runner:
             text = describe(function.name, key, error)
         else:
             was_importing, may_move = forget_partial_imports(error), function.timeout_s > self.limit_s
+            if was_importing and self._loop is not None:
+                self._slow_until[function.name] = perf_counter() + PENALTY_S_MAX
             # Without a timeout, one long call says nothing about the next.
-            if (was_importing and self._loop is not None) or (may_move and function.timeout_s < inf):
-                self._slow_until[function.name] = perf_counter() + PENALTY_S
+            elif may_move and function.timeout_s < inf:
+                penalties = self._penalties.setdefault(function.name, Penalties())
+                penalties.interrupted(self.turns.group, key, perf_counter(), self.limit_s)
             if may_move and not (was_importing and took_s >= function.timeout_s):
                 return Rejected(SLOW)
             text = f"{function.name}({key!r:.100}) ran for more than timeout_s ({function.timeout_s:g} s)"

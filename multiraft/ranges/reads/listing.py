@@ -66,7 +66,7 @@ class Listing:
             span = self._replicas.span(group)
             try:
                 found = await self._sender.tasks.in_thread(
-                    partial(_names, machine.keys.pinned(), now, *arguments)
+                    partial(_names, machine.keys.pinned(), now, *arguments), group.id
                 )
                 return dumps([found, [group.id, span.start, span.end]])
             except Rejected as rejected:

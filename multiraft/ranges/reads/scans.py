@@ -103,7 +103,7 @@ async def serve_page(
         job = partial(
             page_of, machine.keys.pinned(), first, last, limit, max_bytes, tag, now, reverse, values
         )
-        return [*await replicas.tasks.in_thread(job)]
+        return [*await replicas.tasks.in_thread(job, group.id)]
 
     key, footprint = key_before(end) if reverse else start, Footprint(spans=[(start, end, False)])
     return await replicas.consistently(group, key, footprint, age, read, stale=stale)

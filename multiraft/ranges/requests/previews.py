@@ -24,7 +24,7 @@ from multiraft.ranges.machine.expiry import report
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.loaded import drop_beyond
 from multiraft.ranges.machine.machine import RangeMachine
-from multiraft.ranges.machine.runner import TURN_S, Runner
+from multiraft.ranges.machine.runner import Runner
 from multiraft.ranges.model.commands import Call, is_call
 from multiraft.ranges.model.effects import Layer, Packed, check_effect_bytes, field_bytes, is_packed, unpack
 from multiraft.ranges.model.errors import TransactionTooLarge
@@ -123,7 +123,7 @@ class Previews:
             layers[base[0]] = layer
         run, runner = partial(_run, machine, preview.calls, layers, timing, now), machine.machines.runner
         answer = None
-        if preview.name is not None and runner.spent_s <= TURN_S:
+        if preview.name is not None and runner.admits(machine.group):
             try:
                 answer = run(machine.keys, INLINE_FIELDS, runner)
             except Rejected as rejected:

@@ -21,7 +21,7 @@ from multiraft.ranges.machine.execution import run_calls, validate
 from multiraft.ranges.machine.expiry import delaying_expiry, next_expiry, report
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.machine import RangeMachine
-from multiraft.ranges.machine.runner import TURN_S, Runner
+from multiraft.ranges.machine.runner import Runner
 from multiraft.ranges.model.commands import (
     Body,
     Call,
@@ -121,7 +121,7 @@ def read_now(machine: RangeMachine, body: Sequence[Any], now: int, age: bytes = 
     if calls:
         machine.read.append(calls[0][1])
     runner = machine.machines.runner
-    if runner.spent_s > TURN_S and not are_built_in(calls):
+    if not are_built_in(calls) and not runner.admits(machine.group):
         raise Rejected(SLOW)
     return _run_read(machine, keys, body, now, INLINE_FIELDS, runner)
 
@@ -315,7 +315,7 @@ class Replicas:
         called = map(machine.functions.get, {call[0] for call in calls} - BUILT_IN_NAMES)
         in_turn = all(each is None or each.takes_turns for each in called)
         result: T = await self.tasks.in_function_thread(
-            partial(machine.machines.runner.in_worker, job), in_turn
+            partial(machine.machines.runner.in_worker, job), in_turn, machine.group
         )
         return result
 

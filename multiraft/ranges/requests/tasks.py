@@ -13,6 +13,8 @@ from multiraft.groups.later import Later
 from multiraft.host.unexpected import contained, log_unexpected
 from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.partial_reads import PartialReads
+from multiraft.runtime.shares import Lines, Slots
+from multiraft.types import GroupId
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -21,7 +23,8 @@ Ts = TypeVarTuple("Ts")
 PARALLEL_MAX: Final = 256
 READERS_MAX: Final = 2
 FUNCTIONS_MAX: Final = 4
-"""Threads for slow functions. They are apart, so that a runaway one holds up no scan or expiry."""
+"""Threads for slow functions. They are apart, so that a runaway one holds up no scan or expiry. While
+they are all in use, each range can have one of as many more."""
 HEAD_START_S: Final = 0.5
 """How long a slow function waits for the one before it. Each can hold tens of megabytes."""
 
@@ -73,7 +76,9 @@ class Tasks:
         self.running = 0
         self.partial_reads = PartialReads()
         self._readers = trio.CapacityLimiter(READERS_MAX)
-        self._functions, self._in_turn = trio.CapacityLimiter(FUNCTIONS_MAX), trio.CapacityLimiter(1)
+        self._functions, self._in_turn = trio.CapacityLimiter(2 * FUNCTIONS_MAX), trio.CapacityLimiter(1)
+        self._function_slots = Slots(FUNCTIONS_MAX)
+        self._function_lines, self._reader_lines = Lines(), Lines(READERS_MAX)
         self._turn = trio.Semaphore(1)
         self._starting, self._started, self._ended = trio.Semaphore(1), -inf, trio.Event()
 
@@ -107,9 +112,14 @@ class Tasks:
         finally:
             self.running -= 1
 
-    async def in_function_thread(self, job: Callable[[], R], in_turn: bool = False) -> R:
-        if not in_turn:
-            async with self._starting:
+    async def in_function_thread(self, job: Callable[[], R], in_turn: bool = False, group: GroupId = 0) -> R:
+        """Ranges take turns."""
+        if in_turn:
+            # The limiter alone could start the next job while this one's result is still being copied.
+            async with self._function_lines.enter((group, in_turn)), self._turn:
+                return await trio.to_thread.run_sync(job, limiter=self._in_turn, abandon_on_cancel=True)
+        async with self._function_slots.hold(group):
+            async with self._function_lines.enter((group, in_turn)), self._starting:
                 with trio.move_on_at(self._started + HEAD_START_S):
                     await self._ended.wait()
                 self._started, self._ended = trio.current_time(), (ended := trio.Event())
@@ -117,9 +127,8 @@ class Tasks:
                 return await trio.to_thread.run_sync(job, limiter=self._functions, abandon_on_cancel=True)
             finally:
                 ended.set()
-        # The limiter alone could start the next job while this one's result is still being copied.
-        async with self._turn:
-            return await trio.to_thread.run_sync(job, limiter=self._in_turn, abandon_on_cancel=True)
 
-    async def in_thread(self, job: Callable[[], R]) -> R:
-        return await trio.to_thread.run_sync(job, limiter=self._readers, abandon_on_cancel=True)
+    async def in_thread(self, job: Callable[[], R], group: GroupId = 0) -> R:
+        """Ranges take turns. Background work, which names no range, counts as one more."""
+        async with self._reader_lines.enter(group):
+            return await trio.to_thread.run_sync(job, limiter=self._readers, abandon_on_cancel=True)

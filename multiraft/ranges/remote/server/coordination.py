@@ -33,6 +33,7 @@ from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import ReadOnly
 from multiraft.ranges.transactions.rider import Rider
 from multiraft.ranges.transactions.transaction import Transaction
+from multiraft.runtime.shares import Slots
 
 READ_BYTES: Final = 256
 """The memory for recording one read of a transaction, besides its key."""
@@ -44,9 +45,7 @@ ENDED: Final = "this attempt of the transaction has ended"
 
 
 class Coordination:
-    def __init__(
-        self, backend: LocalBackend, sessions: Sessions, arguments: Arguments, scans: trio.CapacityLimiter
-    ) -> None:
+    def __init__(self, backend: LocalBackend, sessions: Sessions, arguments: Arguments, scans: Slots) -> None:
         self._backend, self._sessions, self._arguments, self._scans = backend, sessions, arguments, scans
         self._once = Once(backend)
         self._ends: OrderedDict[bytes, bytes] = OrderedDict()
@@ -157,7 +156,7 @@ class Coordination:
                     if end is not None and end <= start:
                         raise ValueError("the span is empty")
                     self._sessions.charge(session, len(start) + len(end or b"") + READ_BYTES)
-                    async with self._scans:
+                    async with self._scans.hold(self._backend.group_at(start)):
                         page = await tx._page(start, end, min(limit, KEYS_MAX + 1), any(reverse))
                     self._record(session, tx, [key for key, _ in page.items])
                     return page

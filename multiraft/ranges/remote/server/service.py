@@ -30,6 +30,7 @@ from multiraft.ranges.remote.server.once import REPEATED, Once, barred
 from multiraft.ranges.remote.server.sessions import Session, Sessions
 from multiraft.ranges.remote.wire import POLL_S
 from multiraft.ranges.requests.tasks import Tasks
+from multiraft.runtime.shares import Slots
 
 STEP: Final = "ranges-client-step"
 """The call that takes a step of a transaction to its coordinator, if a load balancer chose another host."""
@@ -52,7 +53,7 @@ class Service:
         self._db, self._backend, self._host, self._not_ready = db, db._local, db.cluster.host, not_ready
         self.sessions, self.request_bytes = Sessions(self._backend.tasks, memory), request_bytes
         self._arguments, self._once = Arguments(self._backend, functions), Once(self._backend)
-        self._scans, self._decoding = trio.CapacityLimiter(SCANS_MAX), trio.CapacityLimiter(1)
+        self._scans, self._decoding = Slots(SCANS_MAX), trio.CapacityLimiter(1)
         self._transactions = Coordination(self._backend, self.sessions, self._arguments, self._scans)
         self._host.answer(STEP, self._serve_step)
         self._polls: set[trio.CancelScope] = set()
@@ -136,14 +137,14 @@ class Service:
                 await self.begin_attempt(anchor, stamp)
                 return await self.run(inner)
             case ["scan", start, end, int(limit), int(size), None | int() as tag, bool(stale), *options]:
-                async with self._scans:
+                async with self._scans.hold(self._backend.group_at(start)):
                     return await self._scan(start, end, limit, size, checked_tag(tag), stale, *options)
             case ["boundaries", bytes(first), bytes(last)]:
                 return await self._backend.boundaries(first, last)
             case ["snapshot", *rest]:
                 return await self._snapshot(rest)
             case ["keys", int(cursor), int(count), None | int() as tag]:
-                async with self._scans:
+                async with self._scans.hold("keys"):
                     return await db.list_keys(cursor, min(max(count, 1), KEYS_MAX), tag=checked_tag(tag))
             case ["count"]:
                 return await db.count()
@@ -202,7 +203,7 @@ class Service:
         match request:
             case ["calls", *place, list(calls)]:
                 request = ["calls", *place, self._reads(calls)]
-        async with self._scans if is_read(["snapshot", *request]) else nullcontext():
+        async with self._scans.hold("snapshot") if is_read(["snapshot", *request]) else nullcontext():
             return await self._backend.snapshot(request)
 
     def _reads(self, calls: list[Any]) -> list[Call]:
