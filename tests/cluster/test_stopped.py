@@ -142,6 +142,35 @@ async def test_a_replica_is_rebuilt_elsewhere_if_its_host_is_a_bad_place(fleet, 
     await until(lambda: replica(victim, group) is None)
 
 
+@pytest.mark.parametrize("count", [3, 4])
+@simulated
+async def test_a_replica_that_cannot_be_made_is_named_and_made_later_or_elsewhere(fleet, monkeypatch, count):
+    victim, other, *_ = hosts = await start(fleet, count)
+    await other.node.configure(paused=False)
+    make = Lists.__init__
+
+    def make_elsewhere(self, host, group):
+        if host is victim:
+            raise OSError("bad sector")
+        make(self, host, group)
+
+    monkeypatch.setattr(Lists, "__init__", make_elsewhere)
+    group = await other.node.create_range(b"k", b"l")
+    await trio.sleep(2)
+    for host in (victim, other):
+        (stopped,) = (await host.node.host.health()).stopped_replicas
+        assert (stopped.group, stopped.address, "bad sector" in stopped.reason) == (
+            group,
+            victim.address,
+            True,
+        )
+    await trio.sleep(20)
+    assert victim.calls.count(("make", group)) < 8
+    if count == 3:
+        monkeypatch.setattr(Lists, "__init__", make)
+    await until(lambda: len(working(hosts, group)) == 3 and not other.node.status().warnings)
+
+
 @pytest.mark.parametrize(("copies", "stopped"), [(3, 3), (3, 2), (1, 1)])
 @simulated
 async def test_nothing_is_deleted_without_a_working_majority(fleet, faults, copies, stopped):

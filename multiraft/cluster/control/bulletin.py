@@ -43,6 +43,7 @@ class Bulletin:
         self._heard: dict[str, tuple[Notice, float]] = {}
         """By address, with the time at which each ends."""
         self._unfit: dict[GroupId, float] = {}
+        self._unmade: dict[GroupId, str] = {}
         self._is_filling = False
         self._missing: Callable[[], Mapping[str, tuple[str, ...]]] = dict
         self._own = ALL_WELL
@@ -58,6 +59,13 @@ class Bulletin:
     def note_unfit(self, group: GroupId) -> None:
         self._unfit[group] = trio.current_time() + UNFIT_S
 
+    def note_unmade(self, group: GroupId, reason: str | None) -> None:
+        """A replica that cannot be made counts as stopped, until this is called with None."""
+        if reason is None:
+            del self._unmade[group]
+        else:
+            self._unmade[group] = reason
+
     def notices(self) -> dict[str, Notice]:
         """Of all hosts that have one, including this one, by address."""
         found = {address: notice for address, (notice, _) in self._heard.items()}
@@ -71,10 +79,12 @@ class Bulletin:
         return {number: each.room for number, each in self.by_number().items()}
 
     def stopped_elsewhere(self) -> list[StoppedReplica]:
+        """All but the stopped groups that this host has itself."""
+        heard = [(address, notice.stopped) for address, (notice, _) in sorted(self._heard.items())]
         return [
             StoppedReplica(group, address, reason)
-            for address, (notice, _) in sorted(self._heard.items())
-            for group, reason in notice.stopped.items()
+            for address, stopped in ((self._host.address, self._unmade), *heard)
+            for group, reason in stopped.items()
         ]
 
     def missing_functions(self) -> dict[str, tuple[str, ...]]:
@@ -108,7 +118,7 @@ class Bulletin:
     def _made(self) -> Notice:
         room = Room.NONE if self._host.disk_full else Room.LITTLE if self._is_filling else Room.ENOUGH
         failed = [each for each in self._host.groups.values() if each.failed is not None]
-        stopped = {each.id: str(each.failed) for each in failed if is_stopped(each)}
+        stopped = {each.id: str(each.failed) for each in failed if is_stopped(each)} | self._unmade
         return Notice(room, stopped, frozenset(self._unfit), self._missing())
 
     def _addresses(self) -> list[str]:

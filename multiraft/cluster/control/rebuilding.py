@@ -2,10 +2,12 @@
 
 The stopped member is removed from its group and its data is deleted. The group keeps a target, so the
 reconciler then joins a new replica as in any move. After a repeated failure another host takes its place.
+So it does for a replica that cannot be made here, because the machine factory raises.
 """
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import attrs
@@ -19,6 +21,7 @@ from multiraft.cluster.machine.standing import committed, is_blank, stamp
 from multiraft.cluster.model.table import GroupRow
 from multiraft.cluster.planning.notices import ALL_WELL, Room
 from multiraft.cluster.routing.router import Router
+from multiraft.errors import StateMachineFailed
 from multiraft.groups.checks import mismatch_reason
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
@@ -32,6 +35,10 @@ FORGET_S: Final = 3600.0
 LOOK_S: Final = 0.5
 LOOK_S_MAX: Final = 10.0
 """Between two attempts while the group does not allow it: longer as that goes on."""
+MAKE_S_MAX: Final = 60.0
+"""Between two calls of a factory that raises. It doubles from `LOOK_S`."""
+MAKE_TIMES: Final = 4
+"""After so many, another host is to have the replica."""
 
 log = get_logger("multiraft.cluster")
 
@@ -54,6 +61,8 @@ class Rebuilding:
         self._router, self._host, self._ask, self._bulletin = router, router.host, ask, bulletin
         self._failures: dict[GroupId, _Failure] = {}
         self._pruned_at = 0.0
+        self._unmade: dict[GroupId, tuple[int, float]] = {}
+        """How often the factory has raised, and when to try again."""
 
     def is_rebuilt(self, group: GroupId) -> bool:
         """Whether the replica here took the place of one that stopped, and has no vote yet."""
@@ -61,8 +70,42 @@ class Rebuilding:
         own = None if here is None else here.members.get(here.member_id)
         return here is not None and (own is None or own.role is not Role.VOTER)
 
+    async def attempt(self, group: GroupId, job: Callable[[], Awaitable[str | None]]) -> str | None:
+        """Run any job of the reconciler, and note if it could not make the group's replica."""
+        try:
+            return await job()
+        except StateMachineFailed as error:
+            if error.everywhere or group in self._host.groups:
+                raise
+            times = self._unmade.get(group, (0, 0.0))[0] + 1
+            pause_s = min(LOOK_S * 2 ** min(times - 1, 20), MAKE_S_MAX)
+            self._unmade[group] = times, trio.current_time() + pause_s
+            self._bulletin.note_unmade(group, str(error))
+        table = self._router.table
+        row, own = table.groups.get(group), table.host(self._host.id)
+        if times >= MAKE_TIMES and row is not None and own is not None and own.number in row.target:
+            self._bulletin.note_unfit(group)
+            failed = sum(group in each.stopped for each in self._bulletin.notices().values())
+            target = self._target(row, own.number, repeated=True)
+            if target != row.target and 2 * failed < len(row.target):  # else the fault is the group's
+                await propose(self._router, "plan", [(group, row.target, target)])
+        return "its replica is made again later"
+
+    def may_make_at(self, row: GroupRow, own: int) -> float:
+        """When the factory may be called again, if this host is still to have a replica."""
+        if row.id not in self._unmade:
+            return 0.0
+        is_needed = own in row.target or any(each.address == self._host.address for each in row.members)
+        return self._unmade[row.id][1] if is_needed else 0.0
+
+    def done(self, group: GroupId) -> None:
+        """The group's replica is made, or not wanted here."""
+        if self._unmade.pop(group, None):
+            self._bulletin.note_unmade(group, None)
+
     def due_at(self, group: Group) -> float:
         """When to call `retire` for a stopped replica."""
+        self.done(group.id)
         now, known = trio.current_time(), self._failures.get(group.id)
         if known is None or known.member != group.member_id:
             times = 1 if known is None or now > known.next_at + FORGET_S else known.times + 1

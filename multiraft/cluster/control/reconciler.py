@@ -218,7 +218,7 @@ class Reconciler:
             is_move = self.provisioning.job(group_id, self.own) is None
             async with self._places if is_move else self._provisioning_places:
                 job = self._job(group_id)  # as things are by now
-                waits = None if job is None else await job()
+                waits = None if job is None else await self.rebuilding.attempt(group_id, job)
         except HostClosed:
             return
         except MultiraftError as error:
@@ -242,6 +242,11 @@ class Reconciler:
         group = self._host.groups.get(group_id)
         if group is None or not leads(group):
             self._news.forget(group_id)
+        if group is None and row is not None and own is not None:
+            due_at = self.rebuilding.may_make_at(row, own.number)
+            if due_at and trio.current_time() < due_at:
+                self._due[group_id] = due_at
+                return None
         if (job := self.provisioning.job(group_id, own)) is not None:
             return job
         change = None if group is None else next_address(group, self._host.id, self._router.table)
@@ -318,6 +323,7 @@ class Reconciler:
         """Nothing is awaited for the group."""
         for table in (self.waits, self._waited, self._halves, self._ending, self._patience_s):
             table.pop(group_id, None)
+        self.rebuilding.done(group_id)
 
     def _own_row(self, group: Group) -> GroupRow | None:
         """What this host has to report of a group that it leads."""
