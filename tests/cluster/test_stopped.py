@@ -171,6 +171,19 @@ async def test_a_replica_that_cannot_be_made_is_named_and_made_later_or_elsewher
     await until(lambda: len(working(hosts, group)) == 3 and not other.node.status().warnings)
 
 
+@simulated
+async def test_a_replica_that_cannot_be_deleted_is_named_and_rebuilt_elsewhere(fleet, faults, monkeypatch):
+    group, (a, victim, c), (spare,) = await tenant(fleet, 4)
+
+    def discard():
+        raise OSError("read-only")
+
+    monkeypatch.setattr(replica(victim, group).machine, "discard", discard)
+    await stop(faults, group, victim)
+    await until(lambda: "read-only" in str(a.node.status().warnings))
+    await until(lambda: working(fleet.hosts, group) == {a, c, spare})
+
+
 @pytest.mark.parametrize(("copies", "stopped"), [(3, 3), (3, 2), (1, 1)])
 @simulated
 async def test_nothing_is_deleted_without_a_working_majority(fleet, faults, copies, stopped):

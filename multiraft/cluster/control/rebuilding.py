@@ -2,7 +2,7 @@
 
 The stopped member is removed from its group and its data is deleted. The group keeps a target, so the
 reconciler then joins a new replica as in any move. After a repeated failure another host takes its place.
-So it does for a replica that cannot be made here, because the machine factory raises.
+So it does for a replica that cannot be made here, because the factory or the old one's `discard` raises.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ LOOK_S: Final = 0.5
 LOOK_S_MAX: Final = 10.0
 """Between two attempts while the group does not allow it: longer as that goes on."""
 MAKE_S_MAX: Final = 60.0
-"""Between two calls of a factory that raises. It doubles from `LOOK_S`."""
+"""Between two attempts to make a replica. It doubles from `LOOK_S`."""
 MAKE_TIMES: Final = 4
 """After so many, another host is to have the replica."""
 
@@ -62,7 +62,7 @@ class Rebuilding:
         self._failures: dict[GroupId, _Failure] = {}
         self._pruned_at = 0.0
         self._unmade: dict[GroupId, tuple[int, float]] = {}
-        """How often the factory has raised, and when to try again."""
+        """How often a replica could not be made, and when to try again."""
 
     def is_rebuilt(self, group: GroupId) -> bool:
         """Whether the replica here took the place of one that stopped, and has no vote yet."""
@@ -72,15 +72,17 @@ class Rebuilding:
 
     async def attempt(self, group: GroupId, job: Callable[[], Awaitable[str | None]]) -> str | None:
         """Run any job of the reconciler, and note if it could not make the group's replica."""
+        reason = self._host.deletion_failure(group) if group in self._failures else None
         try:
-            return await job()
+            if reason is None:
+                return await job()
         except StateMachineFailed as error:
             if error.everywhere or group in self._host.groups:
                 raise
-            times = self._unmade.get(group, (0, 0.0))[0] + 1
-            pause_s = min(LOOK_S * 2 ** min(times - 1, 20), MAKE_S_MAX)
-            self._unmade[group] = times, trio.current_time() + pause_s
-            self._bulletin.note_unmade(group, str(error))
+            reason = str(error)
+        times = self._unmade.get(group, (0, 0.0))[0] + 1
+        self._unmade[group] = times, trio.current_time() + min(LOOK_S * 2 ** min(times - 1, 20), MAKE_S_MAX)
+        self._bulletin.note_unmade(group, reason)
         table = self._router.table
         row, own = table.groups.get(group), table.host(self._host.id)
         if times >= MAKE_TIMES and row is not None and own is not None and own.number in row.target:
@@ -92,7 +94,7 @@ class Rebuilding:
         return "its replica is made again later"
 
     def may_make_at(self, row: GroupRow, own: int) -> float:
-        """When the factory may be called again, if this host is still to have a replica."""
+        """When to try again, if this host is still to have a replica."""
         if row.id not in self._unmade:
             return 0.0
         is_needed = own in row.target or any(each.address == self._host.address for each in row.members)
