@@ -237,7 +237,7 @@ async def _serving(
             ):
                 bound = address_of(listeners[0])
                 named = bound if redis.address.endswith(":0") else redis.address
-                port.server.sentinel.listen(redis.advertise or named)
+                port.server.sentinel.listen(redis.advertise or named, siblings)
                 if machine is not None:
                     port.server.scripts.share(host, machine)
                 yield Served(host, door.address, bound, db=db)

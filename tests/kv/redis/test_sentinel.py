@@ -12,9 +12,11 @@ import trio
 from redis.sentinel import MasterNotFoundError, Sentinel
 
 from multiraft.kv.config import RedisPort, members_of
+from multiraft.kv.redis import sentinel as sentinel_module
 from multiraft.kv.serve import open_kv
+from multiraft.storage.reserve import Reserve
 from tests.kv.hosts import three_hosts as three_configs
-from tests.kv.redis.servers import Client, three_hosts, until
+from tests.kv.redis.servers import Client, packed, three_hosts, until
 
 pytestmark = pytest.mark.slow
 
@@ -118,3 +120,62 @@ async def test_a_host_that_is_not_ready_names_another(tmp_path):
         await trio.to_thread.run_sync(names, b"127.0.0.1", b"%d" % port)
         served[0].host.dismissed = "it was removed"
         await trio.to_thread.run_sync(names, b"c.example", b"6379")
+
+
+@pytest.mark.timing
+async def test_clients_leave_a_full_host_once_and_only_for_a_better_one(tmp_path, monkeypatch):
+    """The first two hosts are one machine. Only the first is asked, and only the second has the clients."""
+    configs, full = three_configs(tmp_path), set()
+    members, machine = members_of(each.listen for each in configs), [each.listen for each in configs[:2]]
+    monkeypatch.setattr(Reserve, "free", lambda own: 60 << 20 if str(own._folder) in full else 1 << 40)
+    monkeypatch.setattr(sentinel_module, "CUT_OFF_S", 1)
+
+    def scenario():
+        def named():
+            with suppress(EOFError, ConnectionError):
+                return Client(ports[0])("SENTINEL", "get-master-addr-by-name", "any")
+
+        def names(port):
+            until(lambda: named() == [b"store.example", port])
+
+        def fill(*places):
+            full.update(configs[at].data_dir for at in places)
+            full.intersection_update(configs[at].data_dir for at in places)
+            until(lambda: [at for at, each in enumerate(served) if each.host.disk_full] == [*places])
+
+        until(lambda: not any(trio.from_thread.run(each.host.not_ready) for each in served))
+        names(b"1")
+        subscriber, blocked = Client(ports[1]), Client(ports[1])
+        assert subscriber("SUBSCRIBE", "news")
+        blocked.send(packed(["BLPOP", "jobs", 0]))
+        fill(1)
+        names(b"2")
+        assert blocked.receive() is None
+        for each in (subscriber, blocked):
+            with pytest.raises(EOFError):
+                each.receive()
+
+        returned = Client(ports[1])
+        assert returned("DEL", "key") == 0
+        fill(1, 2)
+        fill(0, 1, 2)
+        names(b"1")
+        assert returned.many([("GET", "key"), ("DEL", "key")]) == [None, 0]
+        fill(0, 1)
+        with pytest.raises(EOFError):
+            returned.receive()
+
+    async with AsyncExitStack() as stack:
+        served = [
+            await stack.enter_async_context(
+                open_kv(
+                    config,
+                    members=members,
+                    redis=RedisPort(address="127.0.0.1:0", advertise=f"store.example:{port}"),
+                    siblings=machine if port == 1 else (),
+                )
+            )
+            for config, port in zip(configs, (1, 1, 2), strict=True)
+        ]
+        ports = [int(each.redis.rpartition(":")[2]) for each in served]
+        await trio.to_thread.run_sync(scenario)
