@@ -79,6 +79,10 @@ class Frames:
         self._batch += id_, body
         self._batch_bytes += len(body)
 
+    def ping(self) -> None:
+        if self._protocol.state is State.OPEN:
+            self._protocol.send_ping(b"")
+
     def take(self) -> bytes:
         """Return all that is to be sent."""
         self._end_message()

@@ -1,7 +1,7 @@
 """A host's end of a client's WebSocket. Simple calls need no task, and replies of one turn share a message.
 
 1. Nothing is read while replies cannot be written, and what is in flight is charged to the host's memory.
-2. The connection's transactions end with it.
+2. The connection's transactions end with it, so pings keep a proxy from closing it as idle.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ REQUESTS_MAX: Final = 4096
 TASK_BYTES: Final = 4 << 10
 STALL_S: Final = 60
 """How long a client may take to send one message, or to read on."""
+PING_S: Final = 5
+"""Without a new request, while others are in flight. With an open transaction, it is every second."""
 BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
@@ -80,16 +82,20 @@ class Connection:
         self._held -= size
 
     async def _watch(self) -> None:
-        visit = self._upgraded.visit
+        visit, last_id, waited_s = self._upgraded.visit, 0, 0
         while visit.stream.socket.fileno() >= 0:
             await trio.sleep(1)
             self._quiet_s += 1
             visit.kept = len(self._requests) + len(self._sessions)
+            last_id, waited_s = self._last_id, waited_s + 1 if last_id == self._last_id else 0
             if self._buffered or self._drained is not None:
                 if self._quiet_s > STALL_S:
                     break
             elif visit.kept:
                 self._quiet_s = 0
+                if waited_s and (self._sessions or not waited_s % PING_S):
+                    self._frames.ping()  # a blocking client sends nothing while the body computes
+                    self._writer.wake()
             elif self._quiet_s > self._upgraded.idle_s:
                 self.close()
         self._scope.cancel()
