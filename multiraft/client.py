@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import time
 from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterable, Iterator, Mapping, Sequence
@@ -30,7 +31,16 @@ import httpx
 from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
 from multiraft.counts import count
 from multiraft.errors import ConfigError, MultiraftError, NoLeader, OutcomeUnknown
-from multiraft.failover import CLUSTER_HEADER, MISDIRECTED, PAUSE_S_MIN, Failover
+from multiraft.failover import (
+    CLUSTER_HEADER,
+    MISDIRECTED,
+    NEXT_ADDRESS_S,
+    PAUSE_S_MIN,
+    Failover,
+    address_of,
+    name_of,
+    split,
+)
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.model.errors import Compacted
 from multiraft.stamps import ATTEMPT_HEADER, TIME_HEADER, Stamps, as_key
@@ -69,7 +79,8 @@ class Client:
     """The store, by way of whichever of its hosts answers.
 
     Args:
-        hosts: `http` addresses of any hosts of the cluster, one at least.
+        hosts: `http` addresses of any hosts of the cluster, one at least. Each address of a DNS name
+            counts as a host.
         tls: Files of a certificate for hosts with `http_tls`. Default: cleartext.
         http_token: The hosts' `kv.http_token`. Default: none.
         http_token_file: A file that contains the token, instead of `http_token`. Default: none.
@@ -342,7 +353,7 @@ class Client:
         writes, unknown = once is not None or not repeatable, False
         with anyio.move_on_after(self._patience_s), closing(self._attempts(conditional)) as attempts:
             while True:
-                host, asked, asked_at = failover.hosts[0], True, time.monotonic()
+                host, asked, asked_at = await self._best_host(), True, time.monotonic()
                 try:
                     return await self._try(host, method, path, once, next(attempts), request)
                 except _NotApplied as error:
@@ -365,6 +376,28 @@ class Client:
             raise OutcomeUnknown(f"no outcome within {self._patience_s:g} s: {reason}")
         raise NoLeader(f"not done within {self._patience_s:g} s: {reason}")
 
+    async def _best_host(self) -> str:
+        host, found = self._failover.hosts[0], list[Any]()
+        if not self._failover.take_lookup(host, time.monotonic()):
+            return host
+        limit_s = self._attempt_s if host == name_of(host) else NEXT_ADDRESS_S
+        with anyio.move_on_after(limit_s), suppress(OSError, UnicodeError):
+            found = await anyio.getaddrinfo(*split(name_of(host)), type=socket.SOCK_STREAM)
+        return self._failover.resolved(host, found)
+
+    def _build(
+        self, host: str, method: str, path: str, headers: dict[str, str], request: dict[str, Any]
+    ) -> httpx.Request:
+        """A request to one address. Its `Host` header and its TLS handshake have the name."""
+        if host == name_of(host):
+            return self._http.build_request(method, host + path, headers=headers, **request)
+        named = httpx.URL(name_of(host))
+        url, headers["Host"] = f"{named.scheme}://{address_of(host)}{path}", named.netloc.decode()
+        built = self._http.build_request(method, url, headers=headers, **request)
+        built.extensions["sni_hostname"] = named.raw_host.decode()
+        built.extensions["timeout"]["connect"] = min(self._attempt_s, self._failover.connect_s(host))
+        return built
+
     async def _try(
         self,
         host: str,
@@ -381,8 +414,7 @@ class Client:
         if attempt is not None:
             headers[ATTEMPT_HEADER] = attempt
         try:
-            built = self._http.build_request(method, host + path, headers=headers, **request)
-            answer = await self._http.send(built, stream=True)
+            answer = await self._http.send(self._build(host, method, path, headers, request), stream=True)
             if (answer.status_code, answer.headers.get("content-type")) != (200, EVENTS):
                 async with aclosing(answer):
                     await answer.aread()

@@ -3,13 +3,16 @@
 1. All calls go to one host until it fails. It then goes to the end of the list, for later calls too.
 2. A host that answers nothing for `attempt_s` has failed, even if no single caller waited that long.
 3. A client stays with the cluster that answered first.
+4. Once a name is looked up, each of its addresses is a host of its own: `NAME:PORT (ADDRESS:PORT)`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import math
+import socket
+from collections.abc import Iterable, Sequence
 from hashlib import blake2b
-from typing import Final
+from typing import Any, Final
 
 CLUSTER_HEADER: Final = "Multiraft-Cluster"
 """In a request, the identity that the client expects. In the response, the host's."""
@@ -18,6 +21,10 @@ MISDIRECTED: Final = 421
 """The HTTP status with which a host refuses a request for another cluster."""
 PAUSE_S_MIN: Final = 0.02
 PAUSE_S_MAX: Final = 0.5
+LOOKUP_S: Final = 5.0
+"""How long a name's addresses are used for new connections, unless one of them fails."""
+NEXT_ADDRESS_S: Final = 1.0
+"""How long a lookup may take if addresses are known, and the first connection to one of several."""
 
 
 def identity(cluster_id: str, *generations: Iterable[int]) -> str:
@@ -37,6 +44,35 @@ def is_same_cluster(expected: str, found: str) -> bool:
     return ours[0] == theirs[0] and (not shared or any(shared))
 
 
+def name_of(host: str) -> str:
+    """The host as the application gave it, for the `Host` header and for TLS."""
+    return host.partition(" ")[0]
+
+
+def address_of(host: str) -> str:
+    """Where to connect. It is a name until that has been looked up."""
+    return host.rpartition(" ")[2].strip("()")
+
+
+def split(address: str) -> tuple[str, int]:
+    """The name or IP address, and the port. It may have a scheme."""
+    name, _, port = address.rpartition(":")
+    return name.rpartition("/")[2].strip("[]"), int(port)
+
+
+def _is_numeric(address: str) -> bool:
+    name = split(address)[0]
+    try:
+        socket.inet_pton(socket.AF_INET6 if ":" in name else socket.AF_INET, name)
+    except OSError:
+        return False
+    return True
+
+
+def _spelled(ip: str, port: int, _flow: int = 0, scope: int = 0) -> str:
+    return f"[{ip}%{scope}]:{port}" if scope else f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
+
+
 class Failover:
     """What a client knows of its hosts. `hosts` has the best first, and is replaced rather than changed."""
 
@@ -45,6 +81,40 @@ class Failover:
         self.cluster = ANY_CLUSTER
         self._attempt_s = attempt_s
         self._silent_since: dict[str, float] = {}
+        self._fresh_until = {host: math.inf for host in self.hosts if _is_numeric(host)}
+        self._unproven = frozenset[str]()
+        """Addresses that have not failed yet, of names that have several."""
+
+    def take_lookup(self, host: str, now: float) -> bool:
+        """Whether the caller is to look up the host's name before it connects, and to call `resolved`."""
+        name = name_of(host)
+        until = self._fresh_until.get(name, 0)
+        if until == math.inf or (now < until and host != name):
+            return False
+        self._fresh_until[name] = now + LOOKUP_S
+        return True
+
+    def resolved(self, host: str, found: Sequence[tuple[Any, ...]]) -> str:
+        """Take the result of `getaddrinfo`, and return the host to use instead of this one.
+
+        A new address goes first, and the others keep their places. An empty result changes nothing.
+        """
+        name, before = name_of(host), self.hosts
+        current = dict.fromkeys(f"{name} ({_spelled(*each[4])})" for each in found)
+        if not current:
+            return host
+        new = [each for each in current if each not in before]
+        at = [*map(name_of, before)].index(name)
+        hosts = self.hosts = tuple(
+            each for each in (*before[:at], *new, *before[at:]) if each in current or name_of(each) != name
+        )
+        self._unproven = self._unproven.union(new if len(current) > 1 else ()).intersection(hosts)
+        self._silent_since = {each: at for each, at in self._silent_since.copy().items() if each in hosts}
+        return host if host in current and not new else next(each for each in hosts if each in current)
+
+    def connect_s(self, host: str) -> float:
+        """How long the host has to accept a connection, apart from the request's own timeout."""
+        return NEXT_ADDRESS_S if host in self._unproven else math.inf
 
     def answered(self, host: str, cluster: str | None) -> bool:
         """Return False if the host belongs to another cluster. Hosts of earlier releases name none."""
@@ -58,6 +128,9 @@ class Failover:
     def failed(self, host: str) -> None:
         self._silent_since.pop(host, None)
         self.hosts = tuple(sorted(self.hosts, key=host.__eq__))
+        self._unproven -= {host}
+        if (name := name_of(host)) != host:
+            self._fresh_until[name] = 0
 
     def abandoned(self, host: str, asked_at: float, now: float) -> None:
         """A caller has stopped waiting, and the reply will never be read."""

@@ -6,9 +6,9 @@ import json
 import socket
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial, wraps
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead
+from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
 from math import isnan
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
@@ -25,6 +25,8 @@ OUTCOME_S: Final = 30.0
 """Timeout of changes, unless --timeout says otherwise."""
 STREAM_S: Final = 60.0
 """Hosts send a line more often than that, whatever happens."""
+PROBE_S: Final = 2.0
+"""How long one of a name's addresses has to answer before the next one is tried."""
 NDJSON: Final = "application/x-ndjson"
 PAGE_GROUPS: Final = 1_000
 
@@ -171,6 +173,33 @@ class _NotConnected(Exception):
     """There is no connection: the cause says why."""
 
 
+class _Dialer:
+    """Stays with the first address of a name that answers, so that a command's requests reach one host."""
+
+    _chosen: tuple[Any, ...] = ()
+
+    def connect(self, place: str, tls: ssl.SSLContext | None) -> HTTPConnection:
+        """Raises: OSError."""
+
+        def opened(address: tuple[Any, ...], timeout_s: float) -> HTTPConnection:
+            connection, sock = HTTPConnection(place), socket.create_connection(address, timeout_s)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            connection.sock = sock if tls is None else tls.wrap_socket(sock, server_hostname=name)
+            return connection
+
+        name, _, port = place.rpartition(":")
+        name = name.strip("[]")
+        found = [each[4][:2] for each in socket.getaddrinfo(name, int(port), type=socket.SOCK_STREAM)]
+        # A hung host still accepts connections. A change must not be sent twice, so a probe goes first.
+        for each in sorted(found, key=self._chosen.__ne__) if len(found) > 1 else ():
+            with suppress(OSError, HTTPException), closing(opened(each, PROBE_S)) as probe:
+                probe.request("GET", "/health", headers={"Connection": "close"})
+                probe.getresponse().read()
+                self._chosen = each
+                break
+        return opened(self._chosen if self._chosen in found else (name, int(port)), TIMEOUT_S)
+
+
 @attrs.frozen
 class Api:
     """The admin API of one host. Raises, wherever it is asked: HostUnreachable, HostRefused, ConfigError.
@@ -187,6 +216,7 @@ class Api:
     """Another host, by its http address, with the same credentials."""
     token: str | None = attrs.field(default=None, repr=False)
     certificates: TlsConfig | None = None
+    _dialer: _Dialer = attrs.field(factory=_Dialer, eq=False)
 
     def with_header(self, name: str, value: str) -> Api:
         return attrs.evolve(self, headers={**self._headers, name: value})
@@ -300,12 +330,8 @@ class Api:
         body = None
         if given is not None:
             headers["Content-Type"], body = "application/json", json.dumps(given)
-        if self._tls is None:
-            connection = HTTPConnection(self.place, timeout=TIMEOUT_S)
-        else:
-            connection = HTTPSConnection(self.place, timeout=TIMEOUT_S, context=self._tls)
         try:
-            connection.connect()
+            connection = self._dialer.connect(self.place, self._tls)
         except OSError as error:
             raise _NotConnected from error
         sock = connection.sock

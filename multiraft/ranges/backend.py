@@ -65,6 +65,11 @@ class Backend(Protocol):
     ) -> Awaitable[Sequence[Any]]:
         """Run calls atomically if the keys in `seen` are unchanged, and return their results."""
 
+    def urgent_request(
+        self, calls: Sequence[Call], seen: Sequence[Seen], hedge_s: float, /
+    ) -> Awaitable[Sequence[Any]]:
+        """`request` for a lock. A client asks one more host after each `hedge_s` without an answer."""
+
     def transact(self, body: Body, key: IdempotencyKey | None, digest: bytes) -> Awaitable[Any]: ...
 
     def wait(self, seen: Sequence[Seen]) -> Awaitable[None]: ...

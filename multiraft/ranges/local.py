@@ -122,6 +122,11 @@ class LocalBackend:
         token = None if key is None else self.token(key, calls[0][1] if calls else seen[0].key, calls)
         return self.sender.request(calls, token is not None or self.peers.writes(calls), seen, token)
 
+    def urgent_request(
+        self, calls: Sequence[Call], seen: Sequence[Seen], _hedge_s: float, /
+    ) -> Awaitable[Sequence[Any]]:
+        return self.request(calls, seen, None)
+
     async def transact(self, body: Body, key: IdempotencyKey | None, digest: bytes) -> Any:
         await trio.lowlevel.checkpoint_if_cancelled()
         if not self.peers.upgraded:  # `tx.put(ttl=)` cannot wait to find out

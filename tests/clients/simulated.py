@@ -8,9 +8,10 @@ from multiraft.ranges import Database
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client.client import RemoteBackend, configure
-from multiraft.ranges.remote.client.driver import TrioDriver
+from multiraft.ranges.remote.client.driver import TrioDriver, wake
 from multiraft.ranges.remote.client.failures import reported
 from multiraft.ranges.remote.client.hosts import Hosts
+from multiraft.ranges.remote.client.link import LEASES
 from multiraft.ranges.remote.server.service import Service
 
 
@@ -25,10 +26,10 @@ class Link:
         self._remote = configure([self.host], timeout_s=3600)
         self._remote.is_current = True
         hosts = Hosts(self._remote, TrioDriver())
-        hosts.link = self._link
+        hosts._link_to = self._link
         self.db = Database(RemoteBackend(self._remote, lambda: hosts))
 
-    def _link(self):
+    def _link(self, _host):
         self._remote.clock_offset_us = 1000 * self._process.server.now_ms() - time.time_ns() // 1000
         return self
 
@@ -50,8 +51,18 @@ class Link:
             return wire.encode_error(error)
 
     def start(self, request):
-        if loads(request.body)[0] != "tx-hold":
+        if request.lane == LEASES:
+            self._process.tasks.start_soon(self._finish, request)
+        elif loads(request.body)[0] != "tx-hold":
             self._process.tasks.start_soon(self._serve, request.body)
+
+    async def _finish(self, request):
+        try:
+            request.result = await self.call(request)
+        except Exception as error:
+            request.error = error
+        request.is_done = True
+        wake(request.signal)
 
     def failed(self):
         pass

@@ -73,10 +73,11 @@ class Lease(ABC):
 
     async def _keep(self, tried: Flag, stop: Flag, ended: Flag) -> None:
         try:
+            began_ms = self._backend.now_ms()
             self._is_held = not self._is_abandoned and await self._take()
             if self._is_held:
                 tried.set()
-                await self._renew_until(stop)
+                await self._renew_until(stop, began_ms)
                 await self._release()
         except Exception as error:
             self._error = error
@@ -84,14 +85,19 @@ class Lease(ABC):
             tried.set()
             ended.set()
 
-    async def _renew_until(self, stop: Flag) -> None:
-        pause_s = self._interval_s
+    async def _renew_until(self, stop: Flag, began_ms: int) -> None:
+        pause_s = self._pause_after(began_ms)
         while not await stop.wait(pause_s):
             try:
+                began_ms = self._backend.now_ms()
                 if not await self._renew():
                     return
-                pause_s = self._interval_s
+                pause_s = self._pause_after(began_ms)
             except HostClosed:
                 raise
             except MultiraftError:
                 pause_s = self._interval_s / RENEWALS
+
+    def _pause_after(self, began_ms: int) -> float:
+        """A lease may run from the start of its request, however late the reply came."""
+        return max(self._interval_s - max(self._backend.now_ms() - began_ms, 0) / 1000, 0)

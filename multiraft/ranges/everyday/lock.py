@@ -9,14 +9,14 @@ from __future__ import annotations
 import os
 import random
 import socket
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from multiraft.errors import MultiraftError
 from multiraft.ranges import keys
 from multiraft.ranges.backend import Backend
-from multiraft.ranges.everyday.lease import Lease
+from multiraft.ranges.everyday.lease import RENEWALS, Lease
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import LockLost, WatchConflict
 from multiraft.ranges.model.functions import GET, PUT, VERSION
@@ -62,9 +62,12 @@ class Lock(Lease):
         if not self._is_released and left_ms > self._valid_until_ms:
             raise LockLost(f"lock {self._key!r} could not be renewed in time") from self._error
 
+    def _request(self, calls: Sequence[Call], seen: Sequence[Seen]) -> Awaitable[Sequence[Any]]:
+        return self._backend.urgent_request(calls, seen, self._interval_s / RENEWALS)
+
     async def _read(self) -> tuple[bytes | None, Seen, Seen]:
         calls = [(GET, self._key), (VERSION, self._key), (VERSION, self._lease)]
-        holder, fence, lease = await self._backend.request(calls, (), None)
+        holder, fence, lease = await self._request(calls, ())
         return holder, Seen(self._key, max(fence, 0)), Seen(self._lease, max(lease, 0))
 
     async def _wait(self) -> None:
@@ -80,7 +83,7 @@ class Lock(Lease):
 
     async def _write(self, calls: Sequence[Call], seen: Sequence[Seen]) -> bool:
         try:
-            await self._backend.request(calls, seen, None)
+            await self._request(calls, seen)
         except WatchConflict:
             return False
         return True
@@ -95,7 +98,10 @@ class Lock(Lease):
         if not await self._extend([(PUT, self._key, self._holder)], self._free):
             return False
         try:
-            return await self._read_fence()
+            # If a failover took up the lease, a waiter could take over as soon as the block begins.
+            return await self._read_fence() and (
+                self._backend.now_ms() < self._valid_until_ms or await self._extend((), [self.seen])
+            )
         except MultiraftError:
             with suppress(MultiraftError):  # if this fails too, the lease expires
                 if await self._read_fence():

@@ -38,6 +38,7 @@ from multiraft.transport.tls import load_tls
 
 TIMEOUT_S: Final = 30.0
 ATTEMPT_S: Final = 5.0
+HEDGE_S_MIN: Final = 0.05
 
 
 @asynccontextmanager
@@ -55,7 +56,8 @@ async def connect(
     When a host fails, calls continue on the next one, and writes are still applied exactly once.
 
     Args:
-        addresses: The `--http` addresses of any hosts of one cluster, in order of preference.
+        addresses: The `--http` addresses of any hosts of one cluster, in order of preference. Each address
+            of a DNS name counts as a host.
         token: The hosts' `kv.http_token`.
         token_file: A file that contains the token, instead of `token`.
         tls: The client's certificate, key and CA, for hosts with `http_tls`.
@@ -168,8 +170,15 @@ class RemoteBackend:
             anchor = calls[0][1] if calls else seen[0].key
             return _keyed(hosts, anchor, ["write", calls, watched, encode_key(key)])
         if self.catalog.writes(calls):
-            return _write(hosts, calls, watched)
+            return _write(hosts, calls, watched, Retry(hosts))
         return hosts.repeat(["read", calls, watched, False])
+
+    def urgent_request(self, calls: Sequence[Call], seen: Sequence[Seen], hedge_s: float) -> Awaitable[Any]:
+        hosts, watched = self._hosts(), [each.encode() for each in seen]
+        retry = Retry(hosts, max(hedge_s, HEDGE_S_MIN))
+        if self.catalog.writes(calls):
+            return _write(hosts, calls, watched, retry)
+        return hosts.repeat(["read", calls, watched, False], retry)
 
     def transact(self, body: Body, key: IdempotencyKey | None, digest: bytes) -> Awaitable[Any]:
         return transact(self._hosts(), self.catalog, body, key, digest)
@@ -228,10 +237,10 @@ class RemoteBackend:
         return time.time_ns() // 1_000_000
 
 
-async def _write(hosts: Hosts, calls: Sequence[Call], watched: Sequence[object]) -> Any:
+async def _write(hosts: Hosts, calls: Sequence[Call], watched: Sequence[object], retry: Retry) -> Any:
     """Apply calls exactly once. Their name changes only after a host has barred the previous one."""
-    retry, remote = Retry(hosts), hosts.remote
-    async with hosts.writes:
+    remote = hosts.remote
+    async with hosts.leases if retry.hedge_s else hosts.writes:
         while True:
             name = hosts.stamp(calls[0][1], calls) if remote.is_current else encode_key(None)
             try:

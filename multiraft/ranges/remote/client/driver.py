@@ -60,8 +60,8 @@ def wake(signal: Signal) -> None:
         signal.set_result(None)
 
 
-async def sleep(driver: Driver, seconds: float) -> None:
-    signal = driver.signal()
+async def sleep(driver: Driver, seconds: float, until: Signal | None = None) -> None:
+    signal = driver.signal() if until is None else until
     cancel = driver.later(seconds, lambda: wake(signal))
     try:
         await signal

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 from multiraft.errors import (
@@ -11,16 +11,18 @@ from multiraft.errors import (
     ConfigError,
     HostClosed,
     HostUnreachable,
+    MultiraftError,
     OutcomeUnknown,
     StorageFull,
     fresh,
 )
+from multiraft.failover import name_of
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client.driver import Driver, Semaphore, sleep
 from multiraft.ranges.remote.client.failures import Failed, broken, uncertain
-from multiraft.ranges.remote.client.link import CALLS, POLLS, Link, Remote, Request
+from multiraft.ranges.remote.client.link import CALLS, LEASES, POLLS, Link, Remote, Request
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.stamps import Stamps
 
@@ -35,6 +37,8 @@ class Hosts:
     def __init__(self, remote: Remote, driver: Driver) -> None:
         self.remote, self.driver, self.stamps = remote, driver, Stamps()
         self.writes, self.transactions = Semaphore(driver, WRITES_MAX), Semaphore(driver, TRANSACTIONS_MAX)
+        self.leases = Semaphore(driver, WRITES_MAX)
+        """For the writes of locks, which must not wait behind others."""
         self._contention = Contention()
         self._current: dict[str, Link] = {}
         self._links: list[Link] = []
@@ -55,20 +59,71 @@ class Hosts:
 
     def link(self) -> Link:
         """The link to the best host."""
-        host = self.remote.failover.hosts[0]
+        return self._link_to(self.remote.failover.hosts[0])
+
+    def _link_to(self, host: str) -> Link:
         link = self._current.get(host)
-        if link is None or link.is_retired:
-            self.check_open()
-            link = Link(self.remote, self.driver, host)
-            self._links = [link, *(each for each in self._links if each.closed is None)]
-            self._current[host] = link
-        return link
+        if link is not None and not link.is_retired and link.host == host:
+            return link
+        self.check_open()
+        self._links, self._current = [each for each in self._links if each.closed is None], {}
+        for each in self._links:  # lookups move links to other hosts, and remove hosts
+            if each.is_retired or each.host in self._current or each.host not in self.remote.failover.hosts:
+                each.retire()
+            else:
+                self._current[each.host] = each
+        if host not in self._current:
+            self._current[host] = Link(self.remote, self.driver, host)
+            self._links.append(self._current[host])
+        return self._current[host]
 
     def send(self, request: Sequence[Any], retry: Retry, *, poll: bool = False) -> Awaitable[Any]:
         """Send a request once. Raises: Failed, or the host's error."""
+        if retry.hedge_s:
+            return self._hedged(request, retry)
         return self.link().call(
             Request(request, POLLS if poll else CALLS, retry.attempt_s + poll * wire.POLL_S)
         )
+
+    async def _hedged(self, request: Sequence[Any], retry: Retry) -> Any:
+        """Send a copy to another host every `hedge_s`, until one is answered or the first one fails.
+
+        This is for reads and stamped writes. A shorter timeout would instead starve them on a slow cluster.
+        """
+        first, failed = Request(request, LEASES, retry.attempt_s), set[str]()
+        copies, is_copied = {self.link(): first}, False
+        try:
+            next(iter(copies)).start(first)
+            while True:
+                signal = self.driver.signal()
+                for copy in copies.values():
+                    copy.signal = signal
+                await sleep(self.driver, retry.hedge_s, signal)
+                if (answered := _answered(copies)) is not None:
+                    if answered.error is not None:
+                        raise answered.error
+                    return answered.result
+                if isinstance(failure := first.error, Failed):
+                    failure.is_unknown |= is_copied  # another copy may still be applied
+                    raise failure
+                ended = {link.host for link, copy in copies.items() if copy.is_done}
+                failed = failed | ended if ended else set()  # they get a copy again after a full pause
+                copies = {link: copy for link, copy in copies.items() if not copy.is_done}
+                if (spare := self._spare(copies, failed)) is not None:
+                    copies[spare], is_copied = Request(request, LEASES, retry.attempt_s), True
+                    spare.start(copies[spare])
+        finally:
+            for link, copy in copies.items():
+                link.abandon(copy)
+
+    def _spare(self, used: Collection[Link], failed: Collection[str]) -> Link | None:
+        for host in self.remote.failover.hosts:
+            if host not in failed and (link := self._link_to(host)) not in used:
+                return link
+        if failed:
+            return None
+        self.link().failed()  # on a new connection, a load balancer may choose another host
+        return None if (link := self.link()) in used else link
 
     async def repeat(self, request: Sequence[Any], retry: Retry | None = None, *, poll: bool = False) -> Any:
         """Send a request that is harmless to repeat until a host answers it."""
@@ -101,20 +156,40 @@ class Hosts:
             link.close()
 
 
+def _answered(copies: Mapping[Link, Request]) -> Request | None:
+    """The copy that has the outcome, if any. Hosts that were asked before its host are left."""
+    for at, copy in enumerate(copies.values()):
+        if copy.is_done and not isinstance(copy.error, Failed):
+            for slower in [*copies][:at]:
+                slower.failed()
+            return copy
+    return None
+
+
 class Retry:
-    """The attempts of one call."""
+    """The attempts of one call. With `hedge_s`, each one is copied to further hosts at that interval."""
 
     _failures = 0
     _deadline: float | None = None
     _refusing = _down = frozenset[str]()
     _refusal: Exception | None = None
+    _answers: Mapping[str, Failed] = {}
+    """By name, the last failure of a host that was reached."""
 
-    def __init__(self, hosts: Hosts) -> None:
-        self._hosts, self.attempt_s = hosts, hosts.remote.attempt_s
+    def __init__(self, hosts: Hosts, hedge_s: float = 0) -> None:
+        self._hosts, self.attempt_s, self.hedge_s = hosts, hosts.remote.attempt_s, hedge_s
+
+    def _error_of(self, failure: Failed) -> MultiraftError:
+        """A name may have addresses where no host listens, such as ::1. Its others then speak for it."""
+        name = name_of(failure.host)
+        if not isinstance(failure.error, HostUnreachable) or failure.is_unknown or failure.timed_out:
+            self._answers = {**self._answers, name: failure}
+        other = self._answers.get(name, failure)
+        return failure.error if other.host == failure.host else other.error
 
     async def after(self, failure: Failed) -> None:
         """Wait for the next attempt. Raises the failure's error `timeout_s` after the first failure."""
-        remote, now, error = self._hosts.remote, time.monotonic(), failure.error
+        remote, now, error = self._hosts.remote, time.monotonic(), self._error_of(failure)
         self._hosts.check_open()
         if self._deadline is None:
             self._deadline = now + remote.timeout_s
@@ -126,9 +201,9 @@ class Retry:
             self._refusal = None  # what follows is another request, which settles this one
         elif isinstance(error, (AccessDenied, StorageFull)):
             self._refusal = error
-        if self._refusal and len(self._refusing | self._down) == len(remote.failover.hosts):
+        if self._refusal and (self._refusing | self._down).issuperset(remote.failover.hosts):
             raise fresh(self._refusal) from None
-        if now >= self._deadline or len(self._refusing) == len(remote.failover.hosts):
+        if now >= self._deadline or self._refusing.issuperset(remote.failover.hosts):
             raise fresh(error) from None
         # The request itself may be what is slow.
         wanted_s = self.attempt_s * (2 if failure.timed_out else 1)

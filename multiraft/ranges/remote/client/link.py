@@ -26,13 +26,13 @@ from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client.driver import Driver, Signal, wake
 from multiraft.ranges.remote.client.failures import Failed, broken, foreign, refused, reported
-from multiraft.ranges.remote.client.sockets import HttpConnection, Outcome, Response
+from multiraft.ranges.remote.client.sockets import HttpConnection, Outcome, Response, Target
 from multiraft.ranges.remote.frames import SUBPROTOCOL, Frames
 
-CALLS, READS, ENDS, POLLS = range(4)
+CALLS, READS, ENDS, POLLS, LEASES = range(5)
 """Lanes, with separate limits: neither polls nor requests that wait for a lock may hold up its release."""
-MULTIPLEXED_MAX: Final = (1024, 1024, 256, 512)
-POSTS_MAX: Final = (64, 64, 256, 512)
+MULTIPLEXED_MAX: Final = (1024, 1024, 256, 512, 1024)
+POSTS_MAX: Final = (64, 64, 256, 512, 64)
 LANE_BYTES: Final = 4 << 20
 """A lane sends more while less than this is in flight."""
 IDLE_MAX: Final = 64
@@ -73,6 +73,7 @@ class Request:
     """0 until it is sent."""
     sent_at = deadline = 0.0
     signal: Signal | None = None
+    is_done = False
     result: Any = None
     error: Exception | None = None
     connection: HttpConnection | None = None
@@ -98,7 +99,7 @@ class Link:
     """
 
     def __init__(self, remote: Remote, driver: Driver, host: str) -> None:
-        self.host, self._remote, self._driver = host, remote, driver
+        self._target, self._remote, self._driver = Target(driver, remote.failover, host), remote, driver
         self.hello: dict[str, Any] | None = None
         self.is_retired = self._is_flushing = self._is_ticking = False
         self.closed: Failed | None = None
@@ -114,6 +115,10 @@ class Link:
         self._opened_at, self._upgrade_pause_s = time.monotonic(), RECONNECT_S
         self._cancel_tick: Callable[[], object] = lambda: None
         self._upgrade()
+
+    @property
+    def host(self) -> str:
+        return self._target.host
 
     # --- requests ---------------------------------------------------------------------------------
 
@@ -209,7 +214,7 @@ class Link:
         self._finish(request, error)
 
     def _finish(self, request: Request, error: Exception | None) -> None:
-        request.error = error
+        request.error, request.is_done = error, True
         if request.signal is not None:
             wake(request.signal)
         if self._sent.pop(request.id, None) is None:
@@ -234,6 +239,10 @@ class Link:
         if not self.is_retired:
             self._remote.failover.failed(self.host)
             self.is_retired = time.monotonic() > self._opened_at + RECONNECT_S
+
+    def retire(self) -> None:
+        self.is_retired = True
+        self._flush_soon()
 
     def _is_busy(self) -> bool:
         return bool(self._sent) or any(lane.queue for lane in self._lanes)
@@ -337,7 +346,7 @@ class Link:
     # --- connections ------------------------------------------------------------------------------
 
     def _connect(self) -> HttpConnection:
-        return HttpConnection(self._driver, self.host, self._remote.tls)
+        return HttpConnection(self._driver, self._target, self._remote.tls)
 
     def _headers(self) -> dict[str, str]:
         headers, token = {CLUSTER_HEADER: self._remote.failover.cluster}, self._remote.token

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import errno
+import math
 import os
 import socket
 import ssl
 import threading
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -15,12 +17,11 @@ from weakref import WeakSet
 
 import h11
 
+from multiraft.failover import NEXT_ADDRESS_S, Failover, address_of, name_of, split
 from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client.driver import Driver
+from multiraft.ranges.remote.client.driver import Callback, Driver
 
 READ_BYTES: Final = 1 << 16
-NEXT_ADDRESS_S: Final = 1.0
-"""How long one of a name's addresses has to accept the connection, unless it is the last."""
 
 _sockets: WeakSet[socket.socket] = WeakSet()
 
@@ -34,6 +35,52 @@ def _close_inherited() -> None:
 os.register_at_fork(after_in_child=_close_inherited)
 
 
+class Target:
+    """The one address that all connections of a link go to.
+
+    Attributes:
+        host: As `Failover` has it. A lookup, which precedes the first connection, can replace it.
+        error: Why the name has no address.
+    """
+
+    def __init__(self, driver: Driver, failover: Failover, host: str) -> None:
+        self.host, self.failover, self._driver = host, failover, driver
+        self.error: OSError | None = None
+        self._waiting: list[Callback] | None = None
+        self._cancel_timer: Callable[[], object] = lambda: None
+        if failover.take_lookup(host, time.monotonic()):
+            self._waiting = []
+            if host != name_of(host):
+                self._cancel_timer = driver.later(NEXT_ADDRESS_S, self._release)
+            threading.Thread(target=self._look_up, name="multiraft-dns", daemon=True).start()
+
+    def when_known(self, callback: Callback) -> None:
+        if self._waiting is None:
+            self._driver.soon(callback)
+        else:
+            self._waiting.append(callback)
+
+    def _look_up(self) -> None:
+        try:
+            found = socket.getaddrinfo(*split(name_of(self.host)), type=socket.SOCK_STREAM)
+        except (OSError, UnicodeError) as error:
+            self._driver.from_thread(partial(self._found, (), str(error)))
+        else:
+            self._driver.from_thread(partial(self._found, found, "the name has no address"))
+
+    def _found(self, found: Sequence[tuple[Any, ...]], otherwise: str) -> None:
+        host = self.failover.resolved(self.host, found)
+        if self._waiting is not None:
+            self.host, self.error = host, OSError(otherwise) if host == name_of(host) else None
+            self._release()
+
+    def _release(self) -> None:
+        self._cancel_timer()
+        waiting, self._waiting = self._waiting, None
+        for callback in waiting or ():
+            callback()
+
+
 class Stream:
     """Connects in the background. What is written meanwhile is sent afterwards.
 
@@ -44,28 +91,21 @@ class Stream:
     def __init__(
         self,
         driver: Driver,
-        address: str,
+        target: Target,
         tls: ssl.SSLContext | None,
         on_data: Callable[[bytes], None],
         on_end: Callable[[OSError | None], None],
     ) -> None:
         self.on_data, self.on_end = on_data, on_end
         self.was_open = self.is_closed = self._is_blocked = False
-        host, _, port = address.rpartition(":")
-        self._driver, self._host, self._port = driver, host.strip("[]"), int(port)
+        self._driver, self._target = driver, target
         self._socket: socket.socket | None = None
         self._cancel_timer: Callable[[], object] = lambda: None
         self._early, self._unsent = b"", bytearray()
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._context = tls
         self._tls: ssl.SSLObject | None = None
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        try:
-            socket.inet_pton(family, self._host)
-        except OSError:
-            threading.Thread(target=self._resolve, name="multiraft-dns", daemon=True).start()
-        else:
-            driver.soon(partial(self._dial, [(family, (self._host, self._port))], None))
+        target.when_known(self._dial)
 
     def write(self, data: bytes) -> None:
         if not self.was_open:
@@ -78,9 +118,6 @@ class Stream:
 
     def close(self) -> None:
         self.is_closed = True
-        self._drop_socket()
-
-    def _drop_socket(self) -> None:
         self._cancel_timer()
         if (sock := self._socket) is not None:
             self._socket = None
@@ -93,37 +130,30 @@ class Stream:
             self.close()
             self.on_end(error)
 
-    def _resolve(self) -> None:
-        try:
-            found = socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
-        except (OSError, UnicodeError) as error:
-            self._driver.from_thread(partial(self._end, OSError(str(error))))
-        else:
-            self._driver.from_thread(partial(self._dial, [(each[0], each[4]) for each in found], None))
-
-    def _dial(self, addresses: list[tuple[int, Any]], error: OSError | None) -> None:
-        self._drop_socket()
-        if self.is_closed or not addresses:
-            self._end(error)
+    def _dial(self) -> None:
+        target = self._target
+        if self.is_closed or target.error is not None:
+            self._end(target.error)
             return
-        (family, address), *rest = addresses
+        ip, port = split(address_of(target.host))
+        ip, _, scope = ip.partition("%")
         try:
-            sock = self._socket = socket.socket(family, socket.SOCK_STREAM)
+            sock = self._socket = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET)
             _sockets.add(sock)
             sock.setblocking(False)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             with suppress(BlockingIOError):
-                sock.connect(address)
+                sock.connect((ip, port, 0, int(scope)) if scope else (ip, port))
         except OSError as refused:
-            self._dial(rest, refused)
+            self._end(refused)
             return
-        self._driver.watch(sock, True, partial(self._connected, sock, rest))
-        if rest:
-            self._cancel_timer = self._driver.later(NEXT_ADDRESS_S, partial(self._dial, rest, None))
+        self._driver.watch(sock, True, partial(self._connected, sock))
+        if (seconds := target.failover.connect_s(target.host)) < math.inf:
+            self._cancel_timer = self._driver.later(seconds, partial(self._end, OSError("timed out")))
 
-    def _connected(self, sock: socket.socket, rest: list[tuple[int, Any]]) -> None:
+    def _connected(self, sock: socket.socket) -> None:
         if number := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-            self._dial(rest, OSError(number, os.strerror(number)))
+            self._end(OSError(number, os.strerror(number)))
             return
         self._cancel_timer()
         self._driver.watch(sock, True, None)
@@ -131,7 +161,8 @@ class Stream:
         if self._context is None:
             self._opened()
         else:
-            self._tls = self._context.wrap_bio(self._incoming, self._outgoing, server_hostname=self._host)
+            name = split(name_of(self._target.host))[0]
+            self._tls = self._context.wrap_bio(self._incoming, self._outgoing, server_hostname=name)
             self._decrypt(self._tls)
 
     def _opened(self) -> None:
@@ -200,9 +231,9 @@ Outcome = Response | Exception
 class HttpConnection:
     """One request at a time. After status 101, the caller takes over `stream`."""
 
-    def __init__(self, driver: Driver, address: str, tls: ssl.SSLContext | None) -> None:
-        self.stream = Stream(driver, address, tls, self._receive, self._ended)
-        self._http, self._address = h11.Connection(h11.CLIENT), address
+    def __init__(self, driver: Driver, target: Target, tls: ssl.SSLContext | None) -> None:
+        self.stream = Stream(driver, target, tls, self._receive, self._ended)
+        self._http, self._address = h11.Connection(h11.CLIENT), name_of(target.host)
         self._done: Callable[[Outcome], None] | None = None
 
     def request(
