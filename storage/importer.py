@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterator
 
 from multiraft.errors import SnapshotInvalid
@@ -11,6 +12,9 @@ from multiraft.storage.files import storage_error
 from multiraft.storage.snapshots import SnapshotFiles, open_snapshot_file, read_chunks
 
 __all__ = ["Importer"]
+
+_EXPORTING = threading.Lock()
+"""Opening the store of exports deletes its unfinished files."""
 
 
 class Importer:
@@ -46,7 +50,8 @@ class Importer:
     def export(self, path: str) -> str:
         """Durably copy a snapshot to where it outlives its group. Raises: SnapshotInvalid, OSError."""
         file = open_snapshot_file(self._files, path)
-        copy = self._store.exports().write(file.group, file.generation, file.snapshot, self._chunks(path))
+        with _EXPORTING:
+            copy = self._store.exports().write(file.group, file.generation, file.snapshot, self._chunks(path))
         return copy.path
 
     def _chunks(self, path: str) -> Iterator[bytes]:

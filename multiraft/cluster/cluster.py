@@ -221,6 +221,7 @@ class Cluster(Joining):
             MembershipRejected: `start` is inside a range, a split or merge of it has not reached all its
                 hosts, or a host is too old.
             NoLeader, OutcomeUnknown: The range or the directory group has no quorum; call again.
+            StorageFailed: The range is dropped, but `discard` keeps failing on a host, which retries it.
         """
         _check_bytes(start, "a key")
         self._check_program("drop_range")

@@ -19,6 +19,7 @@ from multiraft.types import Index
 
 CALLED = ("apply", "restore", "sync", "discard", "check_split", "split", "check_merge", "merge")
 METHODS = (*CALLED, "query", "snapshot")
+DURABLE = ("applied_index", "sync", "discard")
 
 LAZY = (
     "snapshot has a `yield` in it, so that nothing is captured when it is called: it would run "
@@ -37,6 +38,13 @@ class Unmade(StateMachine):
 def inner(machine: StateMachine) -> StateMachine:
     """The program's own machine, where another one stands before it."""
     return getattr(machine, "__wrapped__", machine)
+
+
+def has_store(machine: StateMachine) -> bool:
+    """Whether anything shows that its state is not just in memory."""
+    own = inner(machine)
+    is_plain = all(getattr(type(own), name) is getattr(StateMachine, name) for name in DURABLE)
+    return own.blocking or own.snapshot_on_demand or not is_plain or "applied_index" in vars(own)
 
 
 def hook_of(request: object) -> str:

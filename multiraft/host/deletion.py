@@ -10,6 +10,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+import attrs
+
 from multiraft.environment import Environment
 from multiraft.errors import StorageFailed
 from multiraft.events import GroupRemoved
@@ -32,6 +34,7 @@ class Deletion:
     """One group's: a method for each step, in order. Its id stays reserved until the last.
 
     Attributes:
+        group: It has stopped.
         failure: Why the last attempt to delete the machine's state failed.
     """
 
@@ -47,7 +50,7 @@ class Deletion:
         """`waiter` hears of success or of the first failure. `then` is called after success, however late."""
         self._scheduler, self._env, self._registry = scheduler, environment, registry
         self._access = scheduler.machine_access
-        self._group, self._machine = group, group.machine
+        self.group, self._machine = group, group.machine
         self._waiter, self._then = waiter, then
         self._again_s = AGAIN_S
         self.failure: str | None = None
@@ -61,7 +64,7 @@ class Deletion:
 
     def _make_machine(self) -> None:
         """Only a machine knows where the state is."""
-        group, guard = self._group, self._scheduler.guard
+        group, guard = self.group, self._scheduler.guard
         try:
             machine = self._registry.machine(group.id)
         except Exception as error:
@@ -77,7 +80,7 @@ class Deletion:
         self._discard()
 
     def _discard(self) -> None:
-        group, machine = self._group, self._machine
+        group, machine = self.group, self._machine
         if machine.blocking or machine.snapshot_on_demand or group.restoring or self._access.shared:
             # A worker may be using the machine or waiting for the disk, and state that it restores must not
             # outlive this.
@@ -92,35 +95,47 @@ class Deletion:
             self._discarded(None, None)
 
     def _failed(self, hook: str, error: BaseException) -> None:
-        group_id = self._group.id
+        group_id = self.group.id
         said = f"deleting the state of group {group_id} failed, and is retried: {hook} raised {error!r:.500}"
         self.failure, failure = said, StorageFailed(said)
         failure.__cause__ = error
         self._scheduler.guard.note(group_id, "discard", said)
-        self._scheduler.pending_calls.fail(self._waiter, failure)
+        self._registry.deletion_failed(group_id, failure)
+        self._record_removal(partial(self._scheduler.pending_calls.fail, self._waiter, failure))
         self._access.after(self._again_s, self.attempt)
         self._again_s = min(2 * self._again_s, AGAIN_S_MAX)
+
+    def _record_removal(self, then: Callable[[], None]) -> None:
+        """Otherwise a restart would bring the group back to serve from what is left of its state."""
+        group = self.group
+        if group.meta.removed or group.log.damage or group.id in self._scheduler.merged:
+            then()
+            return
+        group.meta = attrs.evolve(group.meta, removed=True)
+        batch = self._env.store.batch()
+        batch.meta(group.id, group.meta.encode())
+        self._scheduler.submit(batch, then)
 
     def _discarded(self, _: None, error: BaseException | None) -> None:
         if error is not None:
             self._failed("discard", error)
             return
         self.failure = None
-        self._scheduler.guard.recovered(self._group.id, "discard")
+        self._scheduler.guard.recovered(self.group.id, "discard")
         batch = self._env.store.batch()
-        batch.remove(self._group.id)
+        batch.remove(self.group.id)
         self._scheduler.submit(batch, self._delete_files)
 
     def _delete_files(self) -> None:
-        remove = partial(self._env.snapshots.remove, self._group.id)
+        remove = partial(self._env.snapshots.remove, self.group.id)
         self._access.background.at_files(self._machine, remove, self._deleted)
 
     def _deleted(self, _: None, error: BaseException | None) -> None:
         # No background job has the machine any more, and its successor cannot be made yet.
-        self._access.close(self._group.id, self._machine, partial(self._closed, error))
+        self._access.close(self.group.id, self._machine, partial(self._closed, error))
 
     def _closed(self, error: BaseException | None) -> None:
-        group_id, scheduler = self._group.id, self._scheduler
+        group_id, scheduler = self.group.id, self._scheduler
         self._registry.release(group_id)
         if error is not None:
             failure = StorageFailed(f"deleting snapshots of group {group_id} failed: {error}")

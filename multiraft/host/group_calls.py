@@ -219,6 +219,10 @@ class GroupCalls:
         """For the cluster: why the state of a removed replica is still here."""
         return self._registry.deletion_failure(group_id)
 
+    def keys_being_deleted(self) -> list[KeyRange]:
+        """For the cluster: the key ranges of removed replicas whose state is still here."""
+        return self._registry.keys_being_deleted()
+
     def is_changing(self, group_id: GroupId) -> bool:
         """For the cluster: whether a replica is being created or deleted."""
         return self._registry.is_changing(group_id)

@@ -26,10 +26,11 @@ from multiraft.errors import (
 )
 from multiraft.groups.contract import applied_of, captured
 from multiraft.groups.group import Group
-from multiraft.groups.guard import failure_in
+from multiraft.groups.guard import FACTORY, failure_in
 from multiraft.groups.halves import HALF_INDEX, Half, Split
 from multiraft.groups.members import Membership
 from multiraft.groups.meta import GroupMeta, Origin
+from multiraft.host.deletion import AGAIN_S, AGAIN_S_MAX
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
 from multiraft.logs import get_logger
 from multiraft.membership.merges import changes_above
@@ -153,11 +154,11 @@ class Halves(Births):
 
     # --- blank -----------------------------------------------------------------------------------
 
-    def make_blank(self, group: Group, half: Half) -> None:
+    def make_blank(self, group: Group, half: Half, again_s: float = AGAIN_S) -> None:
         # The factory may use the store that machines share, so no worker may be in that.
-        self.scheduler.machine_access.when_idle(partial(self._make_blank, group, half))
+        self.scheduler.machine_access.when_idle(partial(self._make_blank, group, half, again_s))
 
-    def _make_blank(self, group: Group, half: Half) -> None:
+    def _make_blank(self, group: Group, half: Half, again_s: float) -> None:
         new = half.group
         if new in self._making or new in self.scheduler.groups or self.has_left(new, group):
             return
@@ -166,26 +167,39 @@ class Halves(Births):
             self.registry.check_may_be_new([new])
             machine = self.registry.machine(new)
         except Exception as error:
-            self.missing(group, new, error)
+            self.missing(group, half, error, again_s)
             return
-        self._making[new] = _Blank(self, group, half, machine)
+        self._making[new] = _Blank(self, group, half, machine, again_s)
 
-    def missing(self, group: Group, new: GroupId, error: BaseException) -> None:
-        """A blank member could not be made. After the application's errors, a later tick tries again."""
-        if group.warn(("half", new), f"group {new} was split off, and has no member here: {error}"):
+    def missing(self, group: Group, half: Half, error: Exception, again_s: float) -> None:
+        """A blank member could not be made. After the application's errors that is tried again."""
+        new, text = half.group, f"group {half.group} was split off, and has no member here: {error}"
+        if group.warn(("half", new), text):
             log.warning("a member is missing", group=new, reason=str(error))
+
+        def again() -> None:
+            if group.failed is None and half in group.membership.halves:
+                self.make_blank(group, half, min(2 * again_s, AGAIN_S_MAX))
+
         if isinstance(error, StateMachineFailed) or not isinstance(error, MultiraftError):
-            self._joining[new] = group
+            self.scheduler.guard.note(new, FACTORY, text)
+            self.scheduler.machine_access.after(again_s, again)
 
 
 class _Blank:
     """Make a member without state, as this host missed the split."""
 
-    def __init__(self, halves: Halves, parent: Group, half: Half, machine: StateMachine) -> None:
+    def __init__(
+        self, halves: Halves, parent: Group, half: Half, machine: StateMachine, again_s: float
+    ) -> None:
         self.parent = parent
         self._halves = halves
         self._half = half
         self._machine = machine
+        self._again_s = again_s
+        halves.registry.hold(
+            half.group, [half.generation]
+        )  # the discard would delete a joined member's state
         # It may have its part all the same, from a split that a snapshot has overtaken before it was in the
         # log. Others have that too, or there would be no such snapshot.
         halves.scheduler.machine_access.discard(half.group, machine, self._discarded, urgent=True)
@@ -193,7 +207,12 @@ class _Blank:
     def _discarded(self, _: None, error: BaseException | None) -> None:
         new = self._half.group
         then = self._create if error is None else partial(self.fail, failure_in(new, "discard", error))
-        self._halves.scheduler.machine_access.close(new, self._machine, then)
+
+        def closed() -> None:
+            self._halves.registry.release(new)
+            then()
+
+        self._halves.scheduler.machine_access.close(new, self._machine, closed)
 
     def _create(self) -> None:
         new = self._half.group
@@ -214,7 +233,7 @@ class _Blank:
     def fail(self, error: Exception) -> None:
         self._halves.over(self._half.group)
         if self.parent.failed is None:
-            self._halves.missing(self.parent, self._half.group, error)
+            self._halves.missing(self.parent, self._half, error, self._again_s)
 
 
 class _Birth:
@@ -275,7 +294,8 @@ class _Birth:
             )
             scheduler.submit(batch, self._created)
         elif any(isinstance(each, OSError) and each.errno in NO_ROOM for each in (error, error.__cause__)):
-            log.warning("not enough disk space for a group created by a split", group=self._id)
+            text = f"group {self.parent.id} lacks the disk space to complete its split: {error}"
+            scheduler.guard.note(self.parent.id, "split", text)
             self.lacks_room = True
         elif isinstance(error, (OSError, StorageFailed)):
             scheduler.fail(StorageFailed(f"writing the state of group {self._id} failed: {error}"))
@@ -287,6 +307,7 @@ class _Birth:
         new = self._halves.registry.open_new(self._id, self._machine)
         new.snapshot_file = self._file
         scheduler.pending_calls.resolve(self, None)
+        scheduler.guard.recovered(parent.id, "split")
         if new.failed is None:
             # Who leads the old group stands at once: it has what the new one needs, and the others' logs have
             # the split, or are about to.

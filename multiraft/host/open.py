@@ -164,7 +164,7 @@ class _Opening:
             apply_executor=self._executor("apply"),
             snapshot_executor=self._executor("snapshots"),
             file_executor=self._executor("files"),
-            long_executor=self._executor("background", THREADS_MAX),
+            long_executor=self._executor("background", 2 * THREADS_MAX),
             pool_executor=self._executor("machines", threads) if threads > 1 else None,
             machines=self._machines,
             hello=attrs.evolve(hello, address=transport.address),

@@ -33,7 +33,7 @@ from multiraft.messages import HardState, Snapshot
 from multiraft.raft.core import CoreConfig, Raft
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.snapshots.take import INITIAL_INDEX, Standing, restore_machine
-from multiraft.types import DIRECTORY, GroupId, Index, MemberId
+from multiraft.types import DIRECTORY, GroupId, Index, KeyRange, MemberId
 
 log = get_logger("multiraft")
 
@@ -63,6 +63,8 @@ class Registry:
         self._changing: dict[GroupId, Collection[int]] = {}
         """Being made or removed, with their generations."""
         self._deletions: dict[GroupId, Deletion] = {}
+        self._parked: dict[GroupId, list[Waiter]] = {}
+        """Removals that wait for a split or a merge."""
         self._owners: dict[int, GroupId] = {}
         """By the identity of a state machine: the group that has it, if it still does."""
         self._blocking: set[bool] = set()
@@ -98,6 +100,8 @@ class Registry:
             if progress is not None:
                 progress(count, len(logs))
         if unmade is not None and all(each.failed or each.id == DIRECTORY for each in self._groups.values()):
+            if isinstance(unmade, OSError):
+                raise StorageFailed(f"no group could be opened: {FACTORY} raised {unmade!r}") from unmade
             raise unmade
         for group in [*self._groups.values()]:
             self._unions.go_on(group)
@@ -228,9 +232,22 @@ class Registry:
         self._deletions.pop(group_id, None)
 
     def deletion_failure(self, group_id: GroupId) -> str | None:
-        """Why the state of a removed group is still here."""
-        deletion = self._deletions.get(group_id)
-        return None if deletion is None else deletion.failure
+        """Why the state of a removed group is still here, or that of one that was merged into this one."""
+        for id_ in (group_id, *self._unions.taken_in(group_id)):
+            if (deletion := self._deletions.get(id_)) is not None and deletion.failure is not None:
+                return deletion.failure
+        return None
+
+    def keys_being_deleted(self) -> list[KeyRange]:
+        """Of removed groups. Merged ones are left out: their `discard` must not touch the merged state."""
+        groups = (each.group for id_, each in self._deletions.items() if id_ not in self._scheduler.merged)
+        return [keys for group in groups if (keys := group.membership.key_range) is not None]
+
+    def deletion_failed(self, group_id: GroupId, failure: StorageFailed) -> None:
+        """A removal that waits for this group to go, as it was merged into its own, is given up."""
+        if (merged := self._scheduler.merged.get(group_id)) is not None:
+            for waiter in self._parked.pop(merged.into, ()):
+                self._scheduler.pending_calls.fail(waiter, failure)
 
     def give_up(self, group_ids: Iterable[GroupId], waiter: Waiter, error: MultiraftError) -> None:
         """Release ids that were reserved, as their groups are not made."""
@@ -333,6 +350,7 @@ class Registry:
         if self._halves.finish_first(group_id, later) or self._unions.finish_first(group_id, later):
             # Until they are in the log themselves, only its log has the split that makes them; and until they
             # are gone, what ended the groups that it took in.
+            self._parked.setdefault(group_id, []).append(waiter)
             self._scheduler.pending_calls[waiter] = True
             return
         self._scheduler.drop_group(group, GroupNotFound(group_id))
@@ -349,7 +367,11 @@ class Registry:
 
     def keep(self, group: Group) -> None:
         """A group that is not here any more is to be deleted: until then nobody makes one of its id."""
-        self._changing[group.id] = (group.generation, *group.meta.former)
+        self.hold(group.id, (group.generation, *group.meta.former))
+
+    def hold(self, group_id: GroupId, generations: Collection[int]) -> None:
+        """Keep others from making a group of this id, until `release`."""
+        self._changing[group_id] = generations
 
     def delete(self, group: Group, waiter: Waiter, then: Callable[[], None] = lambda: None) -> None:
         """Delete the data of a group that has left. See `Deletion`."""
@@ -357,6 +379,12 @@ class Registry:
         deletion.attempt()
 
     def _remove_later(self, group_id: GroupId, waiter: Waiter) -> None:
+        parked = self._parked.get(group_id, [])
+        if waiter not in parked:
+            return
+        parked.remove(waiter)
+        if not parked:
+            del self._parked[group_id]
         try:
             self.remove_group(group_id, waiter)
         except GroupNotFound as error:

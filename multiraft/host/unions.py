@@ -71,7 +71,11 @@ class Unions(Endings):
 
     def is_taking_in(self, group_id: GroupId) -> bool:
         """Whether a group that ended in this one is not deleted yet."""
-        return any(each.into == group_id for each in self._ending.values())
+        return bool(self.taken_in(group_id))
+
+    def taken_in(self, group_id: GroupId) -> list[GroupId]:
+        """The groups that ended in this one, and are not deleted yet."""
+        return [id_ for id_, each in self._ending.items() if each.into == group_id]
 
     def tick(self) -> None:
         for each in [*self._ending.values()]:

@@ -16,7 +16,7 @@ from multiraft.groups.machine_pool import Done, MachinePool
 from multiraft.interfaces import Executor, StateMachine
 
 THREADS_MAX: Final = 8
-"""Long jobs in progress on a host."""
+"""Jobs in progress in each of the two queues of `Background`."""
 PATIENCE_S: Final = 0.25
 
 
@@ -64,14 +64,17 @@ class Background:
         self._host = host
         self._order = MachinePool(None, shared=False)
         self.long = _Overtaking(host)
-        """For jobs that may take as long as a group's state is large, or its machine is slow."""
+        """For jobs that read a group's whole state."""
+        self.stores = _Overtaking(host)
+        """For syncs, restores and discards. Apart, so that removing a group waits for no other's snapshot."""
+
+    def tick(self) -> None:
+        self.long.start()
+        self.stores.start()
 
     def run(self, machine: StateMachine, job: Callable[[], object], done: Done, on: Executor) -> None:
         """Run `job` on an executor, after the earlier jobs of this machine."""
         self._order.submit([machine], job, done, on)
-
-    def run_long(self, machine: StateMachine, job: Callable[[], object], done: Done) -> None:
-        self.run(machine, job, done, self.long)
 
     def at_files(self, machine: StateMachine, job: Callable[[], object], done: Done) -> None:
         """For a short job that calls no hook."""

@@ -9,7 +9,7 @@ from inspect import iscoroutinefunction
 from typing import Final
 
 from multiraft.errors import StorageFailed
-from multiraft.groups.contract import inner
+from multiraft.groups.contract import has_store, inner
 from multiraft.groups.group import Group
 from multiraft.groups.guard import failure_in
 from multiraft.groups.host_state import HostState
@@ -88,8 +88,20 @@ class MachineAccess:
         self, group: GroupId, machine: StateMachine, job: Callable[[], object], done: Done
     ) -> None:
         """Have `job` use the store of `machine` while machines are fed. Such jobs share one thread."""
-        on = self.background.long if self._is_separate(group, machine) else self._host.snapshot_executor
+        on = self.background.stores if self._is_separate(group, machine) else self._host.snapshot_executor
         self.background.run(machine, job, done, on)
+
+    def read_state(self, group: Group, job: Callable[[], object], done: Done, *, lazy: bool) -> None:
+        """Have `job` read a captured state. `lazy`: that runs the machine's code.
+
+        A machine with a store may count on doing that in the thread of all syncs, restores and discards.
+        """
+        machine = group.machine
+        is_free = not lazy or machine.syncs_any_time or self._is_separate(group.id, machine)
+        if is_free or not (self.shared or has_store(machine)):
+            self.background.run(machine, job, done, self.background.long)
+        else:
+            self.background.run(machine, job, done, self._host.snapshot_executor)
 
     def submit(self, job: Callable[[], object], done: Done) -> None:
         """Run a job during which no batch may be open."""
@@ -205,7 +217,7 @@ class MachineAccess:
 
     def tick(self) -> None:
         """A tick interval is over."""
-        self.background.long.start()
+        self.background.tick()
         self._sync_discarded()
         if self._later:
             later, self._later = self._later, []

@@ -54,7 +54,7 @@ INITIAL_INDEX = 1
 WRITES_MAX = 2
 """Snapshots of a host captured at a time; a captured state may hold memory until it is written."""
 SLOW_WRITES_MAX = THREADS_MAX - 1
-"""The same while all of them are slow (`has_room`). One thread is left for restores and discards."""
+"""The same while all of them are slow (`has_room`). One thread is left for consistency checks."""
 
 CHECKED_BYTES = 64 * 1024
 """Entries read at a time where a log is looked through."""
@@ -266,7 +266,7 @@ class Snapshots:
                 raise
 
         job = partial(self._host.guard.watch, group.id, "writing its snapshot", write)
-        self._background.run_long(group.machine, job, partial(self._written, group))
+        self._access.read_state(group, job, partial(self._written, group), lazy=not isinstance(chunks, list))
 
     def start(self) -> None:
         """Capture as many as may be under way. Called now and then: groups that stopped make room."""
@@ -288,12 +288,12 @@ class Snapshots:
         return self._host.ticks * self._host.config.tick_interval_s
 
     def _has_room(self) -> bool:
-        """A group that waits behind its own slow call in the pool does not count."""
+        """A group that waits for its capture behind a slow call in the pool does not count."""
         busy = self._host.pool.queues
         began = [
             since
             for group, since in self._writing.items()
-            if not ("slow" in group.warnings and id(group.machine) in busy)
+            if group in self._told or not ("slow" in group.warnings and id(group.machine) in busy)
         ]
         return has_room(began, self._now(), WRITES_MAX, SLOW_WRITES_MAX)
 

@@ -14,7 +14,7 @@ from multiraft.cluster import ClusterConfig, open_cluster
 from tests.api.programs import host_config, until
 
 SLOW_S = 0.1
-SETTINGS = {"machine_threads": 4, "tick_interval_s": 0.02}
+SETTINGS = {"tick_interval_s": 0.02}
 CAUSE = "the volume is read-only"
 STOPS, WARNS, CALLER = "stops the group", "warns", "goes to the caller"
 
@@ -91,8 +91,8 @@ class OneHost:
     """Group 1 is the victim, and group 2 its right neighbour."""
 
     @asynccontextmanager
-    async def opened(self, folder, machines):
-        config = host_config(folder, "a", snapshot_interval_entries=4, **SETTINGS)
+    async def opened(self, folder, machines, threads):
+        config = host_config(folder, "a", snapshot_interval_entries=4, machine_threads=threads, **SETTINGS)
         async with open_host(config, machines) as self.host:
             self.group, self.other = await self.host.create_group(1), await self.host.create_group(2)
             await self.group.set_key_range(KeyRange(b"a", b"m"))
@@ -145,9 +145,9 @@ class TwoHosts:
     """A cluster with one replica of each range. The range from `a` is the victim."""
 
     @asynccontextmanager
-    async def opened(self, folder, machines):
+    async def opened(self, folder, machines, threads):
         def config(name, **more):
-            host = host_config(folder, name, **SETTINGS)
+            host = host_config(folder, name, machine_threads=threads, **SETTINGS)
             return ClusterConfig(host=host, ranges="explicit", **more)
 
         async with open_cluster(config("a"), machines) as self.cluster:
@@ -207,11 +207,13 @@ def rows():
         for kind in ("once", "always", "slow"):
             for blocking in (False, True)[rig is TwoHosts :]:
                 marks = [pytest.mark.full] * (rig is TwoHosts or kind == "slow")
-                yield pytest.param(hook, kind, blocking, marks=marks)
+                yield pytest.param(hook, kind, blocking, 4, marks=marks)
+                if rig is OneHost and kind == "always":  # on one thread, a slow call delays the others
+                    yield pytest.param(hook, kind, blocking, 1)
 
 
-@pytest.mark.parametrize(("hook", "kind", "blocking"), [*rows()])
-async def test_a_faulty_hook_troubles_only_its_group(tmp_path, monkeypatch, hook, kind, blocking):
+@pytest.mark.parametrize(("hook", "kind", "blocking", "threads"), [*rows()])
+async def test_a_faulty_hook_troubles_only_its_group(tmp_path, monkeypatch, hook, kind, blocking, threads):
     for module in ("groups.guard", "liveness.stalls"):
         monkeypatch.setattr(f"multiraft.{module}.SLOW_S", SLOW_S)
     make_rig, trigger, effect, *named = HOOKS[hook]
@@ -236,7 +238,7 @@ async def test_a_faulty_hook_troubles_only_its_group(tmp_path, monkeypatch, hook
         words = [f"group {rig.victim}", *(named or [hook]), "is slow" if kind == "slow" else CAUSE]
         return any(all(word in each for word in words) for each in seen)
 
-    async with rig.opened(tmp_path, lambda group: Hooked(fault, blocking, group)):
+    async with rig.opened(tmp_path, lambda group: Hooked(fault, blocking, group), threads):
         fault.hits = rig.hits
         try:
             async with trio.open_nursery() as nursery:

@@ -4,7 +4,9 @@ import errno
 import threading
 from collections import Counter
 from contextlib import nullcontext
+from functools import partial
 
+import attrs
 import pytest
 import trio
 
@@ -12,12 +14,14 @@ from multiraft import (
     GroupExists,
     KeyRange,
     Member,
+    MemberRemoved,
     ProposalDropped,
     StateMachine,
     StateMachineFailed,
     StorageFailed,
     open_host,
 )
+from multiraft.groups.halves import Half
 from multiraft.queues.background import PATIENCE_S, has_room
 from tests.api.programs import Accounts, host_config, until
 from tests.cluster.tenant_fleet import Lists, restart, start
@@ -100,7 +104,7 @@ def test_a_host_whose_groups_all_fail_to_open_raises_the_first_cause():
     machines = Machines()
     files = bench(machines, 1, 2).power_cut()
     machines.broken = {(1, "factory"), (2, "factory")}
-    with pytest.raises(OSError, match="factory is broken"):
+    with pytest.raises(StorageFailed, match=r"no group could be opened.*factory is broken"):
         BenchHost(files, machines)
 
 
@@ -130,12 +134,12 @@ def test_a_failed_removal_is_retried_with_backoff_and_keeps_the_log_until_it_suc
 
 
 async def test_a_merged_group_whose_discard_fails_is_deleted_later(tmp_path):
-    tries = []
+    tries, broken = [], [True]
 
     class Stubborn(Accounts):
         def discard(self):
             tries.append(self)
-            if len(tries) == 1:
+            if broken:
                 raise OSError(errno.EBUSY, "busy")
 
     async with open_host(host_config(tmp_path, "a"), lambda _: Stubborn()) as host:
@@ -143,10 +147,14 @@ async def test_a_merged_group_whose_discard_fails_is_deleted_later(tmp_path):
         await left.set_key_range(KeyRange())
         right = await left.split(b"m", at=b"m")
         await left.merge(right.id)
-        await until(lambda: tries)
-        with trio.fail_after(30):
-            await host.remove_group(1)  # it waits for what it took in
-        assert tries == [right.machine, right.machine, left.machine]
+        for _ in range(2):  # it waits for what it took in
+            with trio.fail_after(30), pytest.raises(StorageFailed, match=f"group {right.id}.*busy"):
+                await host.remove_group(1)
+        broken.clear()
+        await until(lambda: not host.is_changing(right.id))
+        assert left.machine not in tries
+        await host.remove_group(1)
+        assert tries[-2:] == [right.machine, left.machine]
 
 
 @simulated
@@ -164,8 +172,9 @@ async def test_drop_range_reports_a_failed_discard_and_the_range_can_be_created_
     monkeypatch.setattr(Lists, "discard", failing)
     group = await a.node.create_range(b"a", b"b")
     await b.node.propose(b"a", b"a:1")
-    with pytest.raises(StorageFailed, match=rf"range is dropped.*group {group}.*busy.*at h2:1"):
-        await a.node.drop_range(b"a")
+    for _ in range(2):
+        with pytest.raises(StorageFailed, match=rf"range is dropped.*group {group}.*busy.*at h2:1"):
+            await a.node.drop_range(b"a")
     assert any(f"group {group}" in each for each in b.node.status().warnings)
     again = await a.node.create_range(b"a", b"b")
     await trio.sleep(5)
@@ -220,16 +229,17 @@ def test_jobs_beyond_the_usual_number_begin_only_beside_slow_ones():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("factory", [Machines, Shared])
-async def test_stuck_snapshots_spare_other_groups_with_one_machine_thread(tmp_path, factory):
-    machines = factory(snapshot_on_demand=True)
+@pytest.mark.parametrize(("factory", "threads"), [(Machines, 2), (Shared, 1)])
+async def test_stuck_snapshots_spare_other_groups(tmp_path, factory, threads):
+    machines = factory(snapshot_on_demand=True, syncs_any_time=factory is Shared)
+    config = host_config(tmp_path, "a", machine_threads=threads)
     machines.held = {(group, "chunk") for group in (1, 2, 3)}
 
     async def stuck(group):
         with pytest.raises(Exception, match="group 1") if group.id == 1 else nullcontext():
             await group.snapshot()
 
-    async with open_host(host_config(tmp_path, "a"), machines) as host, trio.open_nursery() as nursery:
+    async with open_host(config, machines) as host, trio.open_nursery() as nursery:
         try:
             for number in (1, 2, 3):
                 nursery.start_soon(stuck, await host.create_group(number))
@@ -287,3 +297,89 @@ async def test_a_backlog_that_fills_the_hosts_budget_leaves_a_margin_for_other_g
             group.start_proposal(bytes(1024), Answer())
         with pytest.raises(ProposalDropped, match="max_host_uncommitted_bytes"):
             await stuck[65].propose(b"x")
+
+
+def test_a_group_whose_discard_failed_serves_nothing_after_a_restart():
+    machines = Machines()
+    host, answer = bench(machines, 1), Answer()
+    machines.broken = {(1, "discard")}
+    host.registry.remove_group(1, answer)
+    host.settle()
+    assert answer.told
+    with pytest.raises(MemberRemoved):
+        BenchHost(host.power_cut(), machines).scheduler.groups[1].start_proposal(b"x", Answer())
+
+
+def test_a_blank_member_keeps_its_id_until_its_leftovers_are_discarded():
+    machines = Machines(snapshot_on_demand=True)
+    host = bench(machines, 1)
+    parent, half = host.scheduler.groups[1], Half(1, 2, 5, (1,))
+    parent.membership = attrs.evolve(parent.membership, halves=(half,))
+    machines.broken = {(2, "discard")}
+    host.scheduler.splits.births.make_blank(parent, half)
+    with pytest.raises(GroupExists):
+        host.start_creating(Answer(), 2)
+    wait(host, 10)
+    assert machines.calls.count((2, "discard")) == 5, "with backoff"
+    assert "discard is broken" in host.scheduler.guard.warnings(2)[0]
+    machines.broken = set()
+    wait(host, 8)
+    assert 2 in host.scheduler.groups
+    assert not host.scheduler.guard.warnings()
+
+
+@simulated
+async def test_a_range_waits_for_the_discard_of_a_moved_replica_with_its_keys(fleet, monkeypatch):
+    a, b = await start(fleet, 2)
+    discard, broken = Lists.discard, [b]
+
+    def failing(machine):
+        if machine.host in broken:
+            raise OSError(errno.EBUSY, "busy")
+        discard(machine)
+
+    monkeypatch.setattr(Lists, "discard", failing)
+    old = await a.node.create_range(b"a", b"z")
+    await a.node.move(old, to=[a.address])
+    await simulation.until(lambda: b.node.host.deletion_failure(old))
+    half = await a.node.split(b"m")
+    await trio.sleep(2)
+    await a.node.move(half, to=[b.address])
+    await trio.sleep(20)
+    assert ("make", half) not in b.calls
+    broken.clear()
+    await simulation.until(lambda: half in b.node.host.groups)
+    assert b.calls[-2:] == [("discard", old), ("make", half)]
+
+
+@pytest.mark.parametrize("attributes", [{}, {"snapshot_on_demand": True}])
+async def test_by_default_one_thread_reads_chunks_and_makes_the_store_calls(tmp_path, attributes):
+    class Placed(Machines):
+        def do(self, _, hook):
+            self.calls.append((hook, threading.current_thread().name))
+
+    machines = Placed(**attributes)
+    async with open_host(host_config(tmp_path, "a"), machines) as host:
+        await (await host.create_group(1)).snapshot()
+    hooks = {"chunk", "sync"} if attributes else {"chunk"}
+    assert {thread for hook, thread in machines.calls if hook in hooks} == {"multiraft-snapshots"}
+
+
+@pytest.mark.slow
+async def test_a_stuck_snapshot_of_a_machine_in_memory_spares_others_by_default(tmp_path):
+    machines = Machines()
+    machines.held = {(1, "chunk")}
+
+    class InMemory(Machine):
+        sync, discard = StateMachine.sync, StateMachine.discard
+
+    config = host_config(tmp_path, "a")
+    async with open_host(config, partial(InMemory, machines)) as host, trio.open_nursery() as nursery:
+        try:
+            nursery.start_soon((await host.create_group(1)).snapshot)
+            await until(lambda: (1, "chunk") in machines.calls)
+            with trio.fail_after(60):
+                await (await host.create_group(2)).snapshot()
+                await host.remove_group(2)
+        finally:
+            machines.go_on.set()

@@ -91,7 +91,7 @@ async def follower_needs_a_snapshot(stage):
     stage.network.block([(leader, follower)])
     await leader.server.put(A, b"new")
     leader.scheduler.want_snapshot(group_of_a(leader), None)
-    await trio.sleep(2)
+    await trio.sleep(3.1)  # the stream breaks, and with it the append
     stage.network.unblock_all()
     await trio.sleep(2)
     expect("the follower's value", await follower.server.get(A, stale=True), b"new")

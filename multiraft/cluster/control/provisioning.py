@@ -174,21 +174,27 @@ class Provisioning:
             except StateMachineFailed as error:
                 if not error.everywhere or row is None:  # else it cannot be sealed, and serves nobody
                     raise
-            if row is None:
-                return
-            _check_start(row.key_range, start)
-            try:
-                await self._repeat("drop", row.id, start, row.key_range.end)
-            except NoLeader as error:
-                raise OutcomeUnknown("the drop may complete when the directory group has a leader") from error
-        await self._await_deletion(row)
+            if row is not None:
+                await self._free_keys(row, start)
+        if row is not None:
+            await self._await_deletion(row.id, [each.address for each in row.members])
+        else:  # an earlier call may have failed
+            hosts = [each.address for each in router.table.hosts.values() if each.state is HostState.UP]
+            await self._await_deletion(start, hosts)
 
-    async def _await_deletion(self, row: GroupRow) -> None:
+    async def _free_keys(self, row: GroupRow, start: bytes) -> None:
+        _check_start(row.key_range, start)
+        try:
+            await self._repeat("drop", row.id, start, row.key_range.end)
+        except NoLeader as error:
+            raise OutcomeUnknown("the drop may complete when the directory group has a leader") from error
+
+    async def _await_deletion(self, which: GroupId | bytes, addresses: list[str]) -> None:
         """Raises: StorageFailed: A reachable host could not delete its replica within `leader_wait_s`."""
         failures: list[str] = []
         async with trio.open_nursery() as nursery:
-            for member in row.members:
-                nursery.start_soon(self._ask_deleted, member.address, row.id, failures)
+            for address in addresses:
+                nursery.start_soon(self._ask_deleted, address, which, failures)
         if failures:
             raise StorageFailed(
                 f"the range is dropped, but not all of its data is deleted yet: {min(failures)}"
@@ -234,19 +240,21 @@ class Provisioning:
     async def _repeat(self, *command: object) -> object:
         return await self._router.repeat(partial(propose, self._router, *command))
 
-    async def _ask_deleted(self, address: str, group: GroupId, failures: list[str]) -> None:
+    async def _ask_deleted(self, address: str, which: GroupId | bytes, failures: list[str]) -> None:
         failure = b""
         with trio.move_on_after(self._host.config.leader_wait_s), suppress(MultiraftError):
             while not self._host.is_silent(address):
-                if not (failure := await self._host.call(address, DELETED, cbor2.dumps(group))):
+                if not (failure := await self._host.call(address, DELETED, cbor2.dumps(which))):
                     break
                 await trio.sleep(POLL_S_MAX)
         if failure:
             failures.append(f"{failure.decode(errors='replace')} (at {address})")
 
     async def _wait_deleted(self, body: bytes) -> bytes:
-        """Returns why the replica is not deleted, if an attempt has failed."""
+        """Returns why the replica with this id or first key is not deleted, if an attempt has failed."""
         group = cbor2.loads(body)
+        if isinstance(group, bytes):
+            group = next((id_ for id_, keys in self._deleting.items() if keys and keys.start == group), None)
         with trio.move_on_after(self._host.config.leader_wait_s):
             pause = POLL_S
             while group in self._host.groups or group in self._deleting:
@@ -270,12 +278,14 @@ class Provisioning:
         ):
             del self._deleting[group_id]  # a merge had refused the deletion, or a retry has completed it
         row = table.groups.get(group_id)
-        if row is None or own is None or not table.allocation:
+        if row is None or own is None:
             return None
-        founds = self._founds(row, own)
-        if (founds or own.number in row.target) and self._has_dropped_data(row.key_range):
+        founds = bool(table.allocation) and self._founds(row, own)
+        # A replica of this very group is in the way of its successor anyway, and `Rebuilding` reports that.
+        is_wanted = (founds or own.number in row.target) and not self._host.is_changing(group_id)
+        if is_wanted and self._has_dropped_data(row.key_range):
             # Machines may store data by key: the old one's `discard` must come before the new one.
-            return partial(Later.of, "a dropped range with the same keys is still being deleted")
+            return partial(Later.of, "a replica with the same keys is still being deleted")
         return partial(self._found, row, own) if founds else None
 
     def _founds(self, row: GroupRow, own: HostRow) -> bool:
@@ -286,7 +296,8 @@ class Provisioning:
     def _has_dropped_data(self, keys: KeyRange) -> bool:
         groups, dropped = self._host.groups, self._router.table.allocation.dropped
         here = [key_range(groups[each]) for each in dropped.intersection(groups)] if dropped else []
-        return any(each is not None and each.meets(keys) for each in (*here, *self._deleting.values()))
+        here += [*self._deleting.values(), *self._host.keys_being_deleted()]
+        return any(each is not None and each.meets(keys) for each in here)
 
     async def _found(self, row: GroupRow, own: HostRow) -> None:
         # A host that catches up on the directory must not make ranges that were dropped or moved since.

@@ -159,7 +159,7 @@ class ReplicaService:
             return digest.listing, digest.truncated
         return capture.index, inner(group.machine).canonical_version, digest.blocks
 
-    async def _in_worker(self, group: Group, job: Callable[[], T]) -> T:
+    async def _in_worker(self, group: Group, job: Callable[[], T], *, lazy: bool = True) -> T:
         waiter, pending = TaskWaiter(), self._scheduler.pending_calls
 
         def done(value: object, error: BaseException | None) -> None:
@@ -170,7 +170,7 @@ class ReplicaService:
 
         self._scheduler.check_open()
         pending[waiter] = False
-        self._scheduler.machine_access.background.run_long(group.machine, job, done)
+        self._scheduler.machine_access.read_state(group, job, done, lazy=lazy)
         return cast("T", await waiter.wait())
 
     async def record(self, group: Group, suspects: list[Any], replacing: bool) -> None:
@@ -203,7 +203,7 @@ class ReplicaService:
     async def _export(self, group: Group) -> str:
         snapshot = await group.snapshot()
         try:
-            path = await self._in_worker(group, partial(self._importer.export, snapshot.path))
+            path = await self._in_worker(group, partial(self._importer.export, snapshot.path), lazy=False)
         except OSError as error:
             raise NotChecked(str(error)) from None
         log.warning("exported a replica that differs", group=group.id, path=path)
