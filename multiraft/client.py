@@ -75,6 +75,10 @@ class _NotApplied(Exception):
     reason: str
 
 
+class _NotConnected(_NotApplied):
+    """No host was reached."""
+
+
 class Client:
     """The store, by way of whichever of its hosts answers.
 
@@ -351,11 +355,19 @@ class Client:
         """Ask the best host, and the next one after each failure, until one did it."""
         failover, failures, reason, asked = self._failover, 0, "no host answered", False
         writes, unknown = once is not None or not repeatable, False
+        unreached: dict[str, str] = {}  # kept apart, so that they do not hide the reason that a host gave
         with anyio.move_on_after(self._patience_s), closing(self._attempts(conditional)) as attempts:
             while True:
-                host, asked, asked_at = await self._best_host(), True, time.monotonic()
+                host, asked_at = failover.hosts[0], time.monotonic()
                 try:
+                    if failover.take_lookup(host):
+                        host = await self._look_up(host, is_needed=host in unreached)
+                    asked = True
+                    unreached.pop(host, None)
                     return await self._try(host, method, path, once, next(attempts), request)
+                except _NotConnected as error:
+                    failover.failed(host)
+                    unreached[host], asked = error.reason, False
                 except _NotApplied as error:
                     failover.failed(host)
                     reason, asked = error.reason, False
@@ -372,18 +384,25 @@ class Client:
                     failover.abandoned(host, asked_at, time.monotonic())
                     raise
                 await anyio.sleep(failover.pause_s(failures := failures + 1))
+        reason = "; ".join([reason, *unreached.values()])
         if unknown or (asked and writes):
             raise OutcomeUnknown(f"no outcome within {self._patience_s:g} s: {reason}")
         raise NoLeader(f"not done within {self._patience_s:g} s: {reason}")
 
-    async def _best_host(self) -> str:
-        host, found = self._failover.hosts[0], list[Any]()
-        if not self._failover.take_lookup(host, time.monotonic()):
-            return host
-        limit_s = self._attempt_s if host == name_of(host) else NEXT_ADDRESS_S
-        with anyio.move_on_after(limit_s), suppress(OSError, UnicodeError):
-            found = await anyio.getaddrinfo(*split(name_of(host)), type=socket.SOCK_STREAM)
-        return self._failover.resolved(host, found)
+    async def _look_up(self, host: str, *, is_needed: bool) -> str:
+        """The address to ask. Unless `is_needed`, a known one is used if the resolver is slow."""
+        failover, reason = self._failover, "the lookup of the name timed out"
+        with anyio.move_on_after(
+            self._attempt_s if is_needed or failover.is_unresolved(host) else NEXT_ADDRESS_S
+        ):
+            try:
+                found = await anyio.getaddrinfo(*split(name_of(host)), type=socket.SOCK_STREAM)
+                host, reason = failover.resolved(host, found), "the name has no address"
+            except (OSError, UnicodeError) as error:
+                reason = str(error)
+        if failover.is_unresolved(host):
+            raise _NotConnected(f"{host}: {reason}")
+        return host
 
     def _build(
         self, host: str, method: str, path: str, headers: dict[str, str], request: dict[str, Any]
@@ -419,7 +438,7 @@ class Client:
                 async with aclosing(answer):
                     await answer.aread()
         except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as error:
-            raise _NotApplied(f"{host}: {error or type(error).__name__}") from None
+            raise _NotConnected(f"{host}: {error or type(error).__name__}") from None
         except httpx.TransportError as error:
             reason = f"lost the connection to {host}: {error or type(error).__name__}"
             raise OutcomeUnknown(reason) from None

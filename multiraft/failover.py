@@ -4,6 +4,7 @@
 2. A host that answers nothing for `attempt_s` has failed, even if no single caller waited that long.
 3. A client stays with the cluster that answered first.
 4. Once a name is looked up, each of its addresses is a host of its own: `NAME:PORT (ADDRESS:PORT)`.
+   The name is looked up again only after trouble with one of them.
 """
 
 from __future__ import annotations
@@ -21,8 +22,6 @@ MISDIRECTED: Final = 421
 """The HTTP status with which a host refuses a request for another cluster."""
 PAUSE_S_MIN: Final = 0.02
 PAUSE_S_MAX: Final = 0.5
-LOOKUP_S: Final = 5.0
-"""How long a name's addresses are used for new connections, unless one of them fails."""
 NEXT_ADDRESS_S: Final = 1.0
 """How long a lookup may take if addresses are known, and the first connection to one of several."""
 
@@ -81,36 +80,50 @@ class Failover:
         self.cluster = ANY_CLUSTER
         self._attempt_s = attempt_s
         self._silent_since: dict[str, float] = {}
-        self._fresh_until = {host: math.inf for host in self.hosts if _is_numeric(host)}
+        self._names = frozenset(host for host in self.hosts if not _is_numeric(host))
+        self._doubted: dict[str, bool] = {}
+        self._is_working: dict[str, bool] = {}
+        """For each host that has ever answered, whether it has done so since its last failure."""
         self._unproven = frozenset[str]()
-        """Addresses that have not failed yet, of names that have several."""
+        """Addresses that have neither answered nor failed yet, of names that have several."""
 
-    def take_lookup(self, host: str, now: float) -> bool:
+    def is_unresolved(self, host: str) -> bool:
+        return host in self._names
+
+    def has_answered(self, host: str) -> bool:
+        return host in self._is_working
+
+    def doubt(self, host: str) -> None:
+        """Have the host's name looked up again, without changing the order of hosts."""
+        if (name := name_of(host)) != host:
+            self._doubted[name] = True
+
+    def take_lookup(self, host: str) -> bool:
         """Whether the caller is to look up the host's name before it connects, and to call `resolved`."""
-        name = name_of(host)
-        until = self._fresh_until.get(name, 0)
-        if until == math.inf or (now < until and host != name):
-            return False
-        self._fresh_until[name] = now + LOOKUP_S
-        return True
+        return self._doubted.pop(name_of(host), False) or self.is_unresolved(host)
 
     def resolved(self, host: str, found: Sequence[tuple[Any, ...]]) -> str:
         """Take the result of `getaddrinfo`, and return the host to use instead of this one.
 
-        A new address goes first, and the others keep their places. An empty result changes nothing.
+        A first host that works stays, because a resolver may return only some addresses. Otherwise a new
+        address goes before the name's others, which keep their order. An empty result changes nothing.
         """
         name, before = name_of(host), self.hosts
         current = dict.fromkeys(f"{name} ({_spelled(*each[4])})" for each in found)
         if not current:
             return host
         new = [each for each in current if each not in before]
-        at = [*map(name_of, before)].index(name)
-        hosts = self.hosts = tuple(
-            each for each in (*before[:at], *new, *before[at:]) if each in current or name_of(each) != name
-        )
+        kept = before[:1] if self._is_working.get(before[0]) else ()
+        at = max([*map(name_of, before)].index(name), len(kept))
+        rest = [each for each in before[at:] if each in current or name_of(each) != name]
+        hosts = self.hosts = (*before[:at], *new, *rest)
         self._unproven = self._unproven.union(new if len(current) > 1 else ()).intersection(hosts)
-        self._silent_since = {each: at for each, at in self._silent_since.copy().items() if each in hosts}
-        return host if host in current and not new else next(each for each in hosts if each in current)
+        for gone in {*before}.difference(hosts):
+            self._silent_since.pop(gone, None)
+            self._is_working.pop(gone, None)
+        if host in kept or (host in current and not new):
+            return host
+        return new[0] if new else next(each for each in hosts if each in current)
 
     def connect_s(self, host: str) -> float:
         """How long the host has to accept a connection, apart from the request's own timeout."""
@@ -123,14 +136,17 @@ class Failover:
             if not is_same_cluster(self.cluster, cluster):
                 return False
             self.cluster = cluster
+        self._is_working[host] = True
+        self._unproven -= {host}
         return True
 
     def failed(self, host: str) -> None:
         self._silent_since.pop(host, None)
         self.hosts = tuple(sorted(self.hosts, key=host.__eq__))
         self._unproven -= {host}
-        if (name := name_of(host)) != host:
-            self._fresh_until[name] = 0
+        if self.has_answered(host):
+            self._is_working[host] = False
+        self.doubt(host)
 
     def abandoned(self, host: str, asked_at: float, now: float) -> None:
         """A caller has stopped waiting, and the reply will never be read."""

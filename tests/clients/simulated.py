@@ -67,5 +67,7 @@ class Link:
     def failed(self):
         pass
 
+    doubt, is_retired = failed, False
+
     def abandon(self, _request):
         pass

@@ -99,7 +99,7 @@ class Hosts:
                 for copy in copies.values():
                     copy.signal = signal
                 await sleep(self.driver, retry.hedge_s, signal)
-                if (answered := _answered(copies)) is not None:
+                if (answered := self._answered(copies)) is not None:
                     if answered.error is not None:
                         raise answered.error
                     return answered.result
@@ -120,10 +120,23 @@ class Hosts:
         for host in self.remote.failover.hosts:
             if host not in failed and (link := self._link_to(host)) not in used:
                 return link
-        if failed:
-            return None
-        self.link().failed()  # on a new connection, a load balancer may choose another host
-        return None if (link := self.link()) in used else link
+        for link in used:
+            if not link.is_retired and link.host not in failed:
+                link.doubt()  # on a new connection, a load balancer may choose another host
+                if (new := self._link_to(link.host)) not in used:
+                    return new
+        return None
+
+    def _answered(self, copies: Mapping[Link, Request]) -> Request | None:
+        """The copy that has the outcome, if any. Other hosts that were asked before its host are left."""
+        for at, (link, copy) in enumerate(copies.items()):
+            if copy.is_done and not isinstance(copy.error, Failed):
+                for slower in [*copies][:at]:
+                    if slower.host != link.host:
+                        self.remote.failover.failed(slower.host)
+                        slower.doubt()
+                return copy
+        return None
 
     async def repeat(self, request: Sequence[Any], retry: Retry | None = None, *, poll: bool = False) -> Any:
         """Send a request that is harmless to repeat until a host answers it."""
@@ -156,16 +169,6 @@ class Hosts:
             link.close()
 
 
-def _answered(copies: Mapping[Link, Request]) -> Request | None:
-    """The copy that has the outcome, if any. Hosts that were asked before its host are left."""
-    for at, copy in enumerate(copies.values()):
-        if copy.is_done and not isinstance(copy.error, Failed):
-            for slower in [*copies][:at]:
-                slower.failed()
-            return copy
-    return None
-
-
 class Retry:
     """The attempts of one call. With `hedge_s`, each one is copied to further hosts at that interval."""
 
@@ -180,12 +183,13 @@ class Retry:
         self._hosts, self.attempt_s, self.hedge_s = hosts, hosts.remote.attempt_s, hedge_s
 
     def _error_of(self, failure: Failed) -> MultiraftError:
-        """A name may have addresses where no host listens, such as ::1. Its others then speak for it."""
+        """A name may have addresses where no host ever answers, such as ::1. Its others speak for those."""
         name = name_of(failure.host)
         if not isinstance(failure.error, HostUnreachable) or failure.is_unknown or failure.timed_out:
             self._answers = {**self._answers, name: failure}
         other = self._answers.get(name, failure)
-        return failure.error if other.host == failure.host else other.error
+        is_own = other.host == failure.host or self._hosts.remote.failover.has_answered(failure.host)
+        return failure.error if is_own else other.error
 
     async def after(self, failure: Failed) -> None:
         """Wait for the next attempt. Raises the failure's error `timeout_s` after the first failure."""

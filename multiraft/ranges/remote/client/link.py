@@ -238,7 +238,13 @@ class Link:
     def failed(self) -> None:
         if not self.is_retired:
             self._remote.failover.failed(self.host)
-            self.is_retired = time.monotonic() > self._opened_at + RECONNECT_S
+            self.doubt()
+
+    def doubt(self) -> None:
+        """Retire, unless the link is new. The host keeps its place."""
+        if not self.is_retired and time.monotonic() > self._opened_at + RECONNECT_S:
+            self.is_retired = True
+            self._remote.failover.doubt(self.host)
 
     def retire(self) -> None:
         self.is_retired = True
@@ -287,7 +293,7 @@ class Link:
             return
         hello: dict[str, Any]
         match ping.result:
-            case None if not remote.is_current:
+            case None if not remote.is_current and remote.failover.answered(self.host, None):
                 hello = {}
             case {
                 "cluster": str(cluster),

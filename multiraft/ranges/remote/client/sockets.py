@@ -8,7 +8,6 @@ import os
 import socket
 import ssl
 import threading
-import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -48,7 +47,7 @@ class Target:
         self.error: OSError | None = None
         self._waiting: list[Callback] | None = None
         self._cancel_timer: Callable[[], object] = lambda: None
-        if failover.take_lookup(host, time.monotonic()):
+        if failover.take_lookup(host):
             self._waiting = []
             if host != name_of(host):
                 self._cancel_timer = driver.later(NEXT_ADDRESS_S, self._release)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.ranges.model.commands import Call
@@ -24,6 +25,9 @@ from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.transaction import Catalog, Transaction
 
+QUIET_S: Final = 1.0
+"""If a body sends nothing for this long, its link is checked before the first step."""
+
 
 async def transact(
     hosts: Hosts, catalog: Catalog, body: Body, key: IdempotencyKey | None, digest: bytes
@@ -33,7 +37,8 @@ async def transact(
     try:
         while True:
             async with hosts.transactions:
-                session = await _open(hosts, retry, [raw, None, digest])
+                link = await _greeted(hosts, retry)
+                session = _kind_for(link)(hosts, link, retry, [raw, None, digest])
                 try:
                     return await session.run(catalog, body)
                 except Failed as failure:
@@ -51,13 +56,17 @@ async def transact(
         raise
 
 
-async def _open(hosts: Hosts, retry: Retry, token: list[bytes | None]) -> _Session:
+async def _greeted(hosts: Hosts, retry: Retry) -> Link:
     while (link := hosts.link()).hello is None:
         try:
             await link.call(Request(["ping"], CALLS, retry.attempt_s))
         except Failed as failure:
             await retry.after(failure)
-    return (_Session if link.hello.get("current") else _LegacySession)(hosts, link, retry, token)
+    return link
+
+
+def _kind_for(link: Link) -> type[_Session]:
+    return _Session if (link.hello or {}).get("current") else _LegacySession
 
 
 class _Session:
@@ -66,13 +75,14 @@ class _Session:
     def __init__(self, hosts: Hosts, link: Link, retry: Retry, token: list[bytes | None]) -> None:
         self.result: Any = None
         self.stamp: list[Any] | None = None
-        self.is_committing = self._has_sent = False
+        self.is_committing = self._has_sent = self.is_bound = False
+        self._began_at = time.monotonic()
         self._moved: list[bytes] | None = None
         """The anchor that the host has named for this attempt, if any. None in the first attempt."""
         self.hosts, self._link, self._retry = hosts, link, retry
         self._token, self._has_key = token, token[0] is not None
         self._owner, self._name = (link.hello or {}).get("host"), os.urandom(16)
-        self._failure: Failed | None = None
+        self._failure: Failed | MultiraftError | None = None
         self._hold: Request | None = None
 
     async def run(self, catalog: Catalog, body: Body) -> Any:
@@ -85,10 +95,31 @@ class _Session:
                 state, value, error = await self._attempt(_ClientTransaction(catalog, self, value), body)
         finally:
             self._link.transactions -= 1
+            self.is_bound = True
             self._close(is_open=self._has_sent and state == "again")
         if state == "failed" and error is not None:
             raise error
         return value if self._has_key else self.result
+
+    async def bind(self) -> None:
+        """Before the first step, move to a link that works.
+
+        The host does not know of the transaction yet, so it has not kept a proxy from closing the link as
+        idle. The client may notice that only when it sends, and a ping, unlike a commit, is safe to repeat.
+        """
+        if self._link.is_retired or time.monotonic() >= self._began_at + QUIET_S:
+            try:
+                await self.hosts.repeat(["ping"], retry := Retry(self.hosts))
+                link = await _greeted(self.hosts, retry)
+            except MultiraftError as error:
+                self._failure = self._failure or error  # even if the body catches it
+            else:
+                # A concurrent read may have been sent meanwhile.
+                if not self.is_bound and _kind_for(link) in (type(self), _Session):
+                    self._link.transactions -= 1
+                    link.transactions += 1
+                    self._link, self._owner = link, (link.hello or {}).get("host")
+        self.is_bound = True
 
     async def _attempt(self, tx: _ClientTransaction, body: Body) -> tuple[str, Any, Exception | None]:
         error: Exception | None
@@ -98,6 +129,8 @@ class _Session:
             error = raised
         finally:
             tx._is_open = False
+        if not self.is_bound:
+            await self.bind()
         calls: Sequence[Call] = ()
         if tx.must_restart or error is not None:
             verdict, stored = "restart" if tx.must_restart else "fail", None
@@ -230,6 +263,9 @@ class _ClientTransaction(Transaction):
         await self._session.hosts.driver.checkpoint()
 
     async def _send(self, method: str, near: bytes | None, *arguments: object) -> Any:
+        if not self._session.is_bound:
+            await self._session.bind()
+            self._use(())  # the body may have ended meanwhile
         try:
             return await self._session.step(self, method, near, *arguments)
         except (Failed, Restart) as error:
