@@ -223,6 +223,12 @@ class GroupCalls:
         """For the cluster: the key ranges of removed replicas whose state is still here."""
         return self._registry.keys_being_deleted()
 
+    def stopped_at(self, keys: KeyRange) -> GroupId | None:
+        """For the cluster: a stopped replica that still has some of these keys."""
+        stopped = self._scheduler.stopped_groups()
+        found = (each.id for each in stopped if (own := each.membership.key_range) and own.meets(keys))
+        return min(found, default=None)
+
     def is_changing(self, group_id: GroupId) -> bool:
         """For the cluster: whether a replica is being created or deleted."""
         return self._registry.is_changing(group_id)

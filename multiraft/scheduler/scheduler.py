@@ -558,6 +558,11 @@ class Scheduler(HostState):
         self._requests.forget(group)
         self._committed.forget(group)
 
+    def stopped_groups(self) -> set[Group]:
+        """Those that are still here."""
+        self._stopped = {group for group in self._stopped if self.groups.get(group.id) is group}
+        return self._stopped
+
     def record_meta(self, group: Group, then: Callable[[], None]) -> None:
         """Write the group's metadata with the next pass, and call `then` when it is durable."""
         self._log.record_meta(group, then)
@@ -618,12 +623,11 @@ class Scheduler(HostState):
     def statistics(self) -> SchedulerStatistics:
         """How much went through since the host was opened. Costs no more with more groups at rest."""
         leading = len(self.leading)
-        self._stopped = {group for group in self._stopped if self.groups.get(group.id) is group}
         return SchedulerStatistics(
             groups=len(self.groups),
             at_rest=self._quiescence.count_at_rest(self._pulses.attached, leading),
             leading=leading,
-            stopped=len(self._stopped),
+            stopped=len(self.stopped_groups()),
             passes=self._plan.histogram.count,
             pass_ms_max=self._plan.histogram.max_ms,
             pass_histogram_ms=self._plan.histogram.buckets(),

@@ -9,6 +9,7 @@ from multiraft import StateMachineFailed
 from multiraft.admin.health import host_health
 from multiraft.cli.status import trouble_lines, verdict_line
 from multiraft.cluster.control import rebuilding
+from multiraft.cluster.control.reconciler import HALF_S
 from multiraft.cluster.machine.standing import is_member, leads, present
 from multiraft.cluster.planning.notices import NOT_SAID, REASONS_MAX, Notice
 from multiraft.types import DIRECTORY, Role
@@ -207,12 +208,20 @@ async def test_a_replica_stays_until_a_majority_has_applied_the_entry_that_stopp
     assert "it is kept until a majority" in victim.node.status().groups[0].waits
 
 
+@pytest.mark.parametrize("paused", [False, True])
 @simulated
-async def test_a_stopped_replica_is_discarded_before_a_range_split_from_it_arrives(fleet, faults):
+async def test_a_stopped_replica_is_discarded_before_a_range_split_from_it_arrives(fleet, faults, paused):
     """Machines may store data by key, and the old one still covers the new range's keys."""
-    group, hosts, _ = await tenant(fleet, 3)
+    group, hosts, _ = await tenant(fleet, 3, paused=paused)
     await stop(faults, group, victim := hosts[1])
     half = await hosts[0].node.split(b"km")
+    if paused:
+        await trio.sleep(HALF_S + 10)
+        assert ("make", half) not in victim.calls
+        for host in hosts:
+            waits = {each.id: each.waits for each in host.node.status(await host.node.overview()).groups}
+            assert f"stopped replica of group {group} at {victim.address}" in waits[half]
+        await victim.node.configure(paused=False)
     await until(lambda: working(hosts, group) == working(hosts, half) == {*hosts})
     assert victim.calls.index(("discard", group)) < victim.calls.index(("make", half))
 

@@ -282,10 +282,14 @@ class Provisioning:
             return None
         founds = bool(table.allocation) and self._founds(row, own)
         # A replica of this very group is in the way of its successor anyway, and `Rebuilding` reports that.
-        is_wanted = (founds or own.number in row.target) and not self._host.is_changing(group_id)
-        if is_wanted and self._has_dropped_data(row.key_range):
+        is_listed = table.lists(row, own) and self._host.taken_into(group_id) is None
+        if (founds or is_listed or own.number in row.target) and not self._host.is_changing(group_id):
             # Machines may store data by key: the old one's `discard` must come before the new one.
-            return partial(Later.of, "a replica with the same keys is still being deleted")
+            if self._has_dropped_data(row.key_range):
+                return partial(Later.of, "a replica with the same keys is still being deleted")
+            if (old := self._host.stopped_at(row.key_range)) is not None:
+                waits = f"the stopped replica of group {old} at {self._host.address} still has its keys"
+                return partial(Later.of, f"{waits}, and must be rebuilt or removed first")
         return partial(self._found, row, own) if founds else None
 
     def _founds(self, row: GroupRow, own: HostRow) -> bool:
