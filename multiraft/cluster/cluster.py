@@ -78,7 +78,7 @@ class Cluster(Joining):
         host.keep(self)
         bulletin, rebuilding = self.reconciler.bulletin, self.reconciler.rebuilding
         host.upper.attach_cluster(
-            bulletin.stopped_elsewhere, bulletin.missing_functions, rebuilding.is_rebuilt
+            bulletin.stopped_elsewhere, bulletin.missing_functions, rebuilding.is_excused, rebuilding.rebuilds
         )
 
     # --- what programs call -----------------------------------------------------------------------

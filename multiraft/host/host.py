@@ -240,12 +240,12 @@ class Host(RecoveryCalls):
         """Return the reasons why this host should get no traffic, as `GET /ready` does. Empty means ready.
 
         A host is not ready while it is catching up or cut off, or after its cluster has removed it. A group
-        that is stopped, or has lost its quorum on other hosts, does not count while the rest works; `health`
+        that is stopped, or has lost its quorum on other hosts, does not count while most work; `health`
         reports it. Wait for readiness between the steps of a rolling restart.
         """
         reason = self.upper.serves_nothing()
         await self._health.look(KEPT_S)
-        of_groups = await self._readiness.reasons(self._health.unwell, self.upper.is_rebuilt)
+        of_groups = await self._readiness.reasons(self._health.unwell, self.upper)
         return (*filter(None, (reason, self._scheduler.stalled)), *of_groups)
 
     @property

@@ -7,7 +7,7 @@ on all its hosts: if it counted, a load balancer would have none left for the ot
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from itertools import islice
 from typing import Final, cast
@@ -21,6 +21,7 @@ from multiraft.errors import MemberForgotten, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.waiters import TaskWaiter
+from multiraft.host.upper import UpperLayers
 from multiraft.messages import Hello
 from multiraft.peers.questions import Questions
 from multiraft.types import DIRECTORY, GroupId, MemberId
@@ -32,7 +33,8 @@ ASKED_MAX: Final = 2048
 ANSWER_S: Final = 0.25
 """How long a probe waits for another host. After that its previous answer holds."""
 PATIENCE_TIMEOUTS: Final = 4
-"""Election timeouts for a group to replace its leader, and for a started host to reach the others."""
+"""Election timeouts for a group to replace its leader, and for a started host to reach the others.
+An `apply` that takes longer counts as hung."""
 
 
 class Readiness:
@@ -48,47 +50,54 @@ class Readiness:
         self._reasons: tuple[str, ...] = ()
         questions.responds[NOT_RUNNING] = self._answer
 
-    async def reasons(
-        self, unwell: Sequence[Group], is_rebuilt: Callable[[GroupId], bool]
-    ) -> tuple[str, ...]:
+    async def reasons(self, unwell: Sequence[Group], upper: UpperLayers) -> tuple[str, ...]:
         """Each list is judged once, so probes cost no more than the health check allows."""
         async with self._judging:
             if unwell is not self._judged:
-                self._reasons, self._judged = await self._judge(unwell, is_rebuilt), unwell
+                self._reasons, self._judged = await self._judge(unwell, upper), unwell
             return self._reasons
 
-    async def _judge(self, unwell: Sequence[Group], is_rebuilt: Callable[[GroupId], bool]) -> tuple[str, ...]:
-        stopped = [each for each in unwell if each.failed is not None and each.removed is None]
-        running = [each for each in unwell if each.failed is None and not is_rebuilt(each.id)]
+    async def _judge(self, unwell: Sequence[Group], upper: UpperLayers) -> tuple[str, ...]:
+        hung = self._hung()
+        unwell = [each for each in unwell if not upper.is_excused(each.id)]
+        stopped = [each for each in unwell if (each.failed and not each.removed) or each.id in hung]
+        running = [each for each in unwell if each.failed is None and each.id not in hung]
         leaderless = [each for each in running if not each.raft.leader]
         if leaderless and self._takes_part():
-            await self._ask(leaderless[:ASKED_MAX])
+            await self._ask(_other_hosts(leaderless[:ASKED_MAX]))
             excused = {*filter(self._is_excused, leaderless)}
             running = [each for each in running if each not in excused]
-        found = (
+        found = [
             (sum(not each.raft.leader for each in running), "without a leader"),
             (sum(not each.caught_up for each in running), "not caught up"),
-            (len(stopped) if stopped and await self._is_broken(stopped) else 0, "stopped"),
-        )
+        ]
+        down = {**_other_hosts(stopped), **upper.rebuilds()}
+        if down and (self._is_broken(stopped) or await self._is_mostly(down)):
+            found.append((len(down), "stopped"))
         return tuple(f"{count(number, 'group')} {what}" for number, what in found if number)
 
-    async def _is_broken(self, stopped: Sequence[Group]) -> bool:
-        """Whether these stopped replicas say something about the whole host."""
-        groups = self._host.groups
-        if DIRECTORY not in groups:
-            has_lost = any(isinstance(each.failed, MemberForgotten) or each.log.damage for each in stopped)
-            return has_lost or all(each.failed is not None for each in groups.values())
-        if groups[DIRECTORY].failed is not None:
-            return True
-        # Requests go to the other replicas. But a deploy must halt at a host where nothing else runs.
-        if len(stopped) < max(2, len(groups) - 1):
-            return False
-        await self._ask(stopped[:ASKED_MAX])
-        return sum(map(self._runs_elsewhere, stopped)) > 1
+    def _hung(self) -> set[GroupId]:
+        """Groups whose replay is stuck in one call. Waiting for them is of no use, as for stopped ones."""
+        calls, groups = [*self._host.guard.running], self._host.groups  # a copy: workers change it
+        slow = {each.group for each in calls if each.ran_s > self._patience_s} & groups.keys()
+        return {each for each in slow if groups[each].replay_to and not groups[each].restoring}
 
-    def _runs_elsewhere(self, group: Group) -> bool:
-        others = [each for each in group.membership.present if each != group.member_id]
-        return not others or not any(self._is_not_running(group, each) for each in others)
+    def _is_broken(self, stopped: Sequence[Group]) -> bool:
+        """Whether these stopped replicas say something about the whole host, however the others are."""
+        groups = self._host.groups
+        if DIRECTORY in groups:
+            return groups[DIRECTORY] in stopped
+        has_lost = any(isinstance(each.failed, MemberForgotten) or each.log.damage for each in stopped)
+        return has_lost or all(each.failed is not None for each in groups.values())
+
+    async def _is_mostly(self, down: Mapping[GroupId, Collection[str]]) -> bool:
+        """Whether most groups are down only here. They still serve, but a deploy must halt at this host."""
+        groups = self._host.groups
+        half = max(1, (len(groups) - (DIRECTORY in groups) + sum(each not in groups for each in down)) // 2)
+        if len(down) <= half:
+            return False
+        await self._ask(dict(islice(down.items(), ASKED_MAX)))
+        return len(down.keys() - set[GroupId]().union(*self._not_running.values())) > half
 
     def _is_not_running(self, group: Group, id_: MemberId) -> bool:
         member = group.membership.members.get(id_)
@@ -120,12 +129,12 @@ class Readiness:
             return has_settled
         return any(2 * sum(map(may_vote, each)) <= len(each) for each in halves)
 
-    async def _ask(self, groups: Sequence[Group]) -> None:
+    async def _ask(self, groups: Mapping[GroupId, Collection[str]]) -> None:
         asked = defaultdict[str, list[GroupId]](list)
         heard = {peer.address for peer in self._questions.neighbours() if peer.is_heard}
-        for group in groups:
-            for address in heard.intersection(each.address for each in group.members.values()):
-                asked[address].append(group.id)
+        for group, addresses in groups.items():
+            for address in heard.intersection(addresses):
+                asked[address].append(group)
         self._not_running = {each: self._not_running.get(each, frozenset()) for each in asked}
         with trio.move_on_after(ANSWER_S):
             async with trio.open_nursery() as nursery:
@@ -142,11 +151,20 @@ class Readiness:
             self._questions.forget(number)
 
     def _answer(self, _: Hello, body: bytes) -> bytes | None:
-        groups = self._host.groups
+        groups, hung = self._host.groups, self._hung()
         with suppress(cbor2.CBORDecodeError, TypeError, ValueError):
             ids = islice(cbor.loads(body), ASKED_MAX)
-            return cbor2.dumps([id_ for id_ in ids if id_ not in groups or groups[id_].failed is not None])
+            return cbor2.dumps([id_ for id_ in ids if id_ not in groups or groups[id_].failed or id_ in hung])
         return None
+
+
+def _other_hosts(groups: Iterable[Group]) -> dict[GroupId, Collection[str]]:
+    return {
+        group.id: [
+            group.members[each].address for each in group.membership.present if each != group.member_id
+        ]
+        for group in groups
+    }
 
 
 def _is_led(group: Group) -> bool:

@@ -23,6 +23,8 @@ Replaced = Callable[[GroupId], int | None]
 Vacant = Callable[[GroupId], Awaitable[Sequence[KeyRange]]]
 StoppedElsewhere = Callable[[], Sequence[StoppedReplica]]
 MissingFunctions = Callable[[], Mapping[str, tuple[str, ...]]]
+IsExcused = Callable[[GroupId], bool]
+Rebuilds = Callable[[], Mapping[GroupId, Sequence[str]]]
 
 
 @attrs.define
@@ -42,8 +44,10 @@ class UpperLayers:
     """Further fields of `HostStatistics`."""
     stopped_elsewhere: StoppedElsewhere = tuple
     missing_functions: MissingFunctions = dict
-    is_rebuilt: Callable[[GroupId], bool] = frozenset[GroupId]().__contains__
-    """Whether the local replica replaces one that stopped, and is still catching up."""
+    is_excused: IsExcused = frozenset[GroupId]().__contains__
+    """Whether readiness does not wait for the local replica."""
+    rebuilds: Rebuilds = dict
+    """Groups whose replica here has failed and is not back yet, with the addresses of their voters."""
 
     def attach_http(
         self,
@@ -62,9 +66,10 @@ class UpperLayers:
         self.keys_taken, self.replaced, self.vacant = keys_taken, replaced, vacant
 
     def attach_cluster(
-        self, stopped: StoppedElsewhere, missing: MissingFunctions, is_rebuilt: Callable[[GroupId], bool]
+        self, stopped: StoppedElsewhere, missing: MissingFunctions, is_excused: IsExcused, rebuilds: Rebuilds
     ) -> None:
-        self.stopped_elsewhere, self.missing_functions, self.is_rebuilt = stopped, missing, is_rebuilt
+        self.stopped_elsewhere, self.missing_functions = stopped, missing
+        self.is_excused, self.rebuilds = is_excused, rebuilds
 
     def attach_database(self, statistics: Callable[[], Mapping[str, Any]]) -> None:
         self.database_statistics = statistics

@@ -12,6 +12,7 @@ from multiraft.cluster.control import rebuilding
 from multiraft.cluster.control.reconciler import HALF_S
 from multiraft.cluster.machine.standing import is_member, leads, present
 from multiraft.cluster.planning.notices import NOT_SAID, REASONS_MAX, Notice
+from multiraft.groups.guard import Call
 from multiraft.types import DIRECTORY, Role
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
 from tests.ranges.hosts import until
@@ -65,6 +66,19 @@ async def stop(faults, group, *hosts, once=True):
     await until(lambda: all(replica(each, group).failed for each in hosts))
     if once:
         faults.clear()
+
+
+def break_factory(monkeypatch, victim, spared=()):
+    """Returns the working one."""
+    make = Lists.__init__
+
+    def make_elsewhere(self, host, group):
+        if host is victim and group not in spared:
+            raise OSError("bad sector")
+        make(self, host, group)
+
+    monkeypatch.setattr(Lists, "__init__", make_elsewhere)
+    return make
 
 
 async def stay_ready(hosts, seconds):
@@ -148,14 +162,7 @@ async def test_a_replica_is_rebuilt_elsewhere_if_its_host_is_a_bad_place(fleet, 
 async def test_a_replica_that_cannot_be_made_is_named_and_made_later_or_elsewhere(fleet, monkeypatch, count):
     victim, other, *_ = hosts = await start(fleet, count)
     await other.node.configure(paused=False)
-    make = Lists.__init__
-
-    def make_elsewhere(self, host, group):
-        if host is victim:
-            raise OSError("bad sector")
-        make(self, host, group)
-
-    monkeypatch.setattr(Lists, "__init__", make_elsewhere)
+    make = break_factory(monkeypatch, victim)
     group = await other.node.create_range(b"k", b"l")
     await trio.sleep(2)
     for host in (victim, other):
@@ -301,6 +308,78 @@ async def test_a_host_on_which_nothing_runs_is_not_ready_unless_the_others_are_t
         if not reasons:
             faults.clear()
         assert await hosts[2].node.host.not_ready() == reasons
+
+
+@pytest.mark.parametrize(
+    ("count", "spared", "hook"), [(3, 1, "restore"), (4, 1, "factory"), (3, 2, "restore")]
+)
+@simulated
+async def test_a_deploy_halts_at_a_host_where_most_ranges_fail(
+    fleet, faults, monkeypatch, count, spared, hook
+):
+    """Also while they are deleted, made again, or on a spare host."""
+    victim, other, *_ = hosts = await start(fleet, count)
+    groups = []
+    for key in (b"a", b"b", b"c", b"d"):
+        groups.append(await other.node.create_range(key, key + b"~"))
+        await other.node.propose(key, key + b":1")
+    await trio.sleep(1)
+    groups = [each for each in groups if replica(victim, each)][spared:]
+    for group in groups:
+        for host in working(hosts, group):
+            await replica(host, group).snapshot()
+    await other.node.configure(paused=False)
+    with monkeypatch.context() as patch:
+        if hook == "factory":
+            break_factory(patch, victim, victim.node.host.groups.keys() - groups)
+        faults.update((victim, each) for each in groups)
+        await restart(victim)
+        await trio.sleep(3)
+        for _ in range(100):
+            assert bool(await victim.node.host.not_ready()) == (spared == 1)
+            await trio.sleep(0.25)
+    await stay_ready(hosts[1:], 1)
+    faults.clear()
+    await restart(victim)
+    await trio.sleep(15)
+    await stay_ready(hosts, 1)
+
+
+@simulated
+async def test_a_replay_counts_until_one_call_hangs(fleet):
+    """A simulated worker cannot block, so the calls are only registered."""
+    group, (host, *_), _ = await tenant(fleet, 3)
+    here, running = replica(host, group), host.node.host._scheduler.guard.running
+    here.replay_to = here.applied + 10
+    for _ in range(6):
+        running.clear()
+        running[Call(group, "apply")] = None
+        await trio.sleep(1.1)
+        assert await host.node.host.not_ready() == ("1 group not caught up",)
+    await trio.sleep(3)
+    await stay_ready([host], 1)
+
+
+@simulated
+async def test_a_spare_host_stays_ready_while_it_takes_over_a_stopped_replica(fleet, faults, monkeypatch):
+    group, (leader, victim, _), (spare,) = await tenant(fleet, 4)
+    await stop(faults, group, victim, once=False)
+    monkeypatch.setattr(spare.node.host._scheduler._snapshots, "install", lambda *_: None)  # it takes long
+    await replica(leader, group).snapshot()
+    await until(lambda: replica(spare, group))
+    await stay_ready([spare], 6)
+    assert not replica(spare, group).caught_up
+
+
+@simulated
+async def test_a_replica_from_before_a_force_new_leaves_its_host_ready(fleet, faults):
+    group, hosts, _ = await tenant(fleet, 3)
+    await stop(faults, group, *hosts[1:])
+    await trio.sleep(3)
+    await hosts[0].node.host.force_new_group(group)
+    await restart(*hosts[1:])
+    await trio.sleep(10)
+    await stay_ready(hosts, 3)
 
 
 # --- full hosts -------------------------------------------------------------------------------------------

@@ -17,7 +17,8 @@ from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.control.provisioning import choose_hosts, propose
 from multiraft.cluster.control.voters import Ask
 from multiraft.cluster.machine.machines import DIRECTORY
-from multiraft.cluster.machine.standing import committed, is_blank, stamp
+from multiraft.cluster.machine.standing import committed, is_blank, is_member, is_outdated, present, stamp
+from multiraft.cluster.model.moves import voters_for
 from multiraft.cluster.model.table import GroupRow
 from multiraft.cluster.planning.notices import ALL_WELL, Room
 from multiraft.cluster.routing.router import Router
@@ -64,11 +65,32 @@ class Rebuilding:
         self._unmade: dict[GroupId, tuple[int, float]] = {}
         """How often a replica could not be made, and when to try again."""
 
-    def is_rebuilt(self, group: GroupId) -> bool:
-        """Whether the replica here took the place of one that stopped, and has no vote yet."""
-        here = self._host.groups.get(group) if group in self._failures else None
-        own = None if here is None else here.members.get(here.member_id)
-        return here is not None and (own is None or own.role is not Role.VOTER)
+    def is_excused(self, group: GroupId) -> bool:
+        """Whether the replica here is outdated, or replaces one that stopped on any host and has no vote."""
+        here, row = self._host.groups.get(group), self._router.table.groups.get(group)
+        if here is None or row is None:
+            return False
+        if _is_outdated(here, row):
+            return True
+        if here.failed is not None or _votes(here):
+            return False
+        notices = self._bulletin.notices().values()
+        return group in self._failures or any(
+            group in each.stopped or group in each.unfit for each in notices
+        )
+
+    def rebuilds(self) -> dict[GroupId, list[str]]:
+        """See `UpperLayers.rebuilds`. Groups that had to leave count while this host is unfit for them."""
+        table, address, found = self._router.table, self._host.address, {}
+        own, unfit = table.host(self._host.id), self._bulletin.notices().get(address, ALL_WELL).unfit
+        for row in filter(None, map(table.groups.get, {*self._failures, *self._unmade, *unfit})):
+            if (here := self._host.groups.get(row.id)) is not None:
+                is_down = not (_is_back(here) or _is_outdated(here, row))
+            else:
+                is_down = row.id in unfit or (own is not None and _is_needed(row, own.number, address))
+            if is_down:
+                found[row.id] = [each.address for each in row.members if each.role is Role.VOTER]
+        return found
 
     async def attempt(self, group: GroupId, job: Callable[[], Awaitable[str | None]]) -> str | None:
         """Run any job of the reconciler, and note if it could not make the group's replica."""
@@ -97,8 +119,7 @@ class Rebuilding:
         """When to try again, if this host is still to have a replica."""
         if row.id not in self._unmade:
             return 0.0
-        is_needed = own in row.target or any(each.address == self._host.address for each in row.members)
-        return self._unmade[row.id][1] if is_needed else 0.0
+        return self._unmade[row.id][1] if _is_needed(row, own, self._host.address) else 0.0
 
     def done(self, group: GroupId) -> None:
         """The group's replica is made, or not wanted here."""
@@ -168,3 +189,23 @@ class Rebuilding:
         }
         better = choose_hosts(table, len(stay) + 1, avoided | {own}, {}, beside=stay)
         return tuple(better) if len(better) == len(target) and better[-1] not in {*avoided, own} else target
+
+
+def _is_needed(row: GroupRow, own: int, address: str) -> bool:
+    return own in row.target or any(each.address == address for each in row.members)
+
+
+def _is_outdated(group: Group, row: GroupRow) -> bool:
+    return not is_blank(group) and is_outdated(group, row)
+
+
+def _votes(group: Group) -> bool:
+    return is_member(group) and group.members[group.member_id].role is Role.VOTER
+
+
+def _is_back(group: Group) -> bool:
+    """Whether it votes, or works in a group that has no vote left for it."""
+    if _votes(group):
+        return True
+    roles = [each.role for each in present(group)]
+    return is_member(group) and group.caught_up and roles.count(Role.VOTER) >= voters_for(len(roles))
