@@ -65,7 +65,9 @@ class ConfChanges:
         except MembershipRejected:
             pass  # by all alike, below
         except (LaterVersion, ValueError) as error:
-            self._host.stop_group(group, GroupFailed(f"group {group.id}, entry {run.last}: {error}"))
+            failure = GroupFailed(f"group {group.id}, entry {run.last}: {error}")
+            failure.__cause__ = error
+            self._host.stop_group(group, failure)
             return str(error)
         forced = Forced.of(change)
         if forced is not None:

@@ -87,7 +87,9 @@ class Installer:
         except (LaterVersion, ValueError) as error:
             # Its leader would only send the same again, and without it this member cannot know who belongs to
             # the group.
-            self._host.stop_group(group, GroupFailed(f"group {group.id}, a snapshot: {error}"))
+            failure = GroupFailed(f"group {group.id}, a snapshot: {error}")
+            failure.__cause__ = error
+            self._host.stop_group(group, failure)
             raise
         # It may take hours to arrive, and nothing else says how far behind this member is.
         group.raft.heard_commit = max(group.raft.heard_commit, offer.snapshot.index)

@@ -1,11 +1,12 @@
 """Stopped replicas and full hosts: what a cluster shows, rebuilds and avoids."""
 
 from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
 import trio
 
-from multiraft import StateMachineFailed
+from multiraft import LaterVersion, StateMachineFailed
 from multiraft.admin.health import host_health
 from multiraft.cli.status import trouble_lines, verdict_line
 from multiraft.cluster.control import rebuilding
@@ -13,6 +14,7 @@ from multiraft.cluster.control.reconciler import HALF_S
 from multiraft.cluster.machine.standing import is_member, leads, present
 from multiraft.cluster.planning.notices import NOT_SAID, REASONS_MAX, Notice
 from multiraft.groups.guard import Call
+from multiraft.membership import conf_change
 from multiraft.types import DIRECTORY, Role
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
 from tests.ranges.hosts import until
@@ -201,6 +203,31 @@ async def test_nothing_is_deleted_without_a_working_majority(fleet, faults, copi
     await trio.sleep(40)
     assert [present(replica(each, group)) for each in hosts] == [members] * copies
     assert not any(("discard", group) in each.calls for each in hosts)
+
+
+@pytest.mark.parametrize("where", ["restore", "apply", "entry"])
+@simulated
+async def test_a_replica_that_needs_a_later_version_is_kept(fleet, monkeypatch, where):
+    group, (leader, victim, _), _ = await tenant(fleet, 3)
+    scheduler = victim.node.host._scheduler
+
+    def refuse(*_):
+        raise LaterVersion("format 9")
+
+    if where == "restore":
+        await replica(victim, group).snapshot()
+        monkeypatch.setattr(Lists, "restore", refuse)
+        await restart(victim)
+    elif where == "apply":
+        monkeypatch.setattr(replica(victim, group).machine, "apply", refuse)
+    else:
+        with monkeypatch.context() as patch:
+            patch.setattr(conf_change, "ConfChange", SimpleNamespace(decode=refuse))
+            scheduler._conf_changes.apply(replica(victim, group), SimpleNamespace(payloads=[b""], last=9))
+    await leader.node.propose(b"k", b"k:2")
+    await trio.sleep(15)
+    assert ("discard", group) not in victim.calls
+    assert "it is kept for the later version" in victim.node.status().groups[0].waits
 
 
 @simulated

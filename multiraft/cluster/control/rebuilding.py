@@ -22,7 +22,7 @@ from multiraft.cluster.model.moves import voters_for
 from multiraft.cluster.model.table import GroupRow
 from multiraft.cluster.planning.notices import ALL_WELL, Room
 from multiraft.cluster.routing.router import Router
-from multiraft.errors import StateMachineFailed
+from multiraft.errors import LaterVersion, StateMachineFailed
 from multiraft.groups.checks import mismatch_reason
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
@@ -40,6 +40,7 @@ MAKE_S_MAX: Final = 60.0
 """Between two attempts to make a replica. It doubles from `LOOK_S`."""
 MAKE_TIMES: Final = 4
 """After so many, another host is to have the replica."""
+CAUSES_MAX: Final = 8
 
 log = get_logger("multiraft.cluster")
 
@@ -147,6 +148,8 @@ class Rebuilding:
         known.next_at = now + min(max(LOOK_S, (now - known.due) / 4), LOOK_S_MAX)
         if self._router.settings.paused:
             return "the cluster is paused"
+        if _needs_later_version(group.failed):
+            return "it is kept for the later version that wrote its data"
         if reason := mismatch_reason(group):  # this one may be the replica that is right
             return reason
         if not is_blank(group) and stamp(group, row)[0] != row.stamp[0]:
@@ -189,6 +192,14 @@ class Rebuilding:
         }
         better = choose_hosts(table, len(stay) + 1, avoided | {own}, {}, beside=stay)
         return tuple(better) if len(better) == len(target) and better[-1] not in {*avoided, own} else target
+
+
+def _needs_later_version(error: BaseException | None) -> bool:
+    for _ in range(CAUSES_MAX):
+        if error is None or isinstance(error, LaterVersion):
+            break
+        error = error.__cause__
+    return isinstance(error, LaterVersion)
 
 
 def _is_needed(row: GroupRow, own: int, address: str) -> bool:
