@@ -10,9 +10,11 @@ from multiraft import LaterVersion, StateMachineFailed
 from multiraft.admin.health import host_health
 from multiraft.cli.status import trouble_lines, verdict_line
 from multiraft.cluster.control import rebuilding
+from multiraft.cluster.control.provisioning import choose_hosts
 from multiraft.cluster.control.reconciler import HALF_S
 from multiraft.cluster.machine.standing import is_member, leads, present
-from multiraft.cluster.planning.notices import NOT_SAID, REASONS_MAX, Notice
+from multiraft.cluster.model.table import HostState
+from multiraft.cluster.planning.notices import NOT_SAID, REASONS_MAX, Notice, Room
 from multiraft.groups.guard import Call
 from multiraft.membership import conf_change
 from multiraft.types import DIRECTORY, Role
@@ -428,3 +430,21 @@ async def test_new_ranges_avoid_a_full_host_while_others_have_room(fleet, monkey
     full.node.host._scheduler.disk_full = None
     await trio.sleep(1)
     assert full.address in others[0].node.host.hosts_of(await others[0].node.create_range(b"z", None))
+
+
+@pytest.mark.parametrize(("room", "machines"), [(Room.LITTLE, 3), (Room.NONE, 2)])
+def test_only_a_full_disk_puts_two_replicas_on_one_machine(room, machines):
+    hosts = {n: SimpleNamespace(zone="", machine=n // 2, state=HostState.UP, capacity=1) for n in range(6)}
+    table = SimpleNamespace(settings=None, carried_by=lambda n: n, hosts=hosts)
+    chosen = choose_hosts(table, 3, set(), {}, {0: Room.LITTLE, 4: room, 5: room})
+    assert (chosen[0], len({each // 2 for each in chosen})) == (1, machines)
+
+
+@simulated
+async def test_a_replica_is_not_rebuilt_on_the_machine_of_another(fleet, faults):
+    group, (a, victim, _), (spare,) = await tenant(fleet, 4)
+    spare.name = a.name  # its machine
+    await restart(spare)
+    await stop(faults, group, victim, once=False)
+    await until(lambda: victim.calls.count(("discard", group)) == 3)
+    assert ("make", group) not in spare.calls

@@ -76,7 +76,7 @@ def choose_hosts(
     rooms: Mapping[int, Room] | None = None,
     beside: Sequence[int] = (),
 ) -> list[int]:
-    """Place a range: on reachable hosts with disk space, across zones and machines, then on the emptiest.
+    """Place a range: on reachable hosts that are not full, across zones and machines, then on the emptiest.
 
     The first replica goes to one of the `leader_zones`. `beside`: hosts that are chosen already.
     """
@@ -88,13 +88,15 @@ def choose_hosts(
     chosen = [*beside]
     zones = table.settings.leader_zones if table.settings else ()
 
-    def cost(number: int) -> tuple[bool, Room, bool, int, float]:
+    def cost(number: int) -> tuple[bool, bool, bool, int, Room, float]:
         load = (table.carried_by(number) + pending.get(number, 0)) / table.hosts[number].capacity
+        room = (rooms or {}).get(number, Room.ENOUGH)
         return (
             number in silent,
-            (rooms or {}).get(number, Room.ENOUGH),
+            room is Room.NONE,
             not chosen and up[number].zone not in zones,
             crowding(up, [*chosen, number]),
+            room,
             load,
         )
 

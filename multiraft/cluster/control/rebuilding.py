@@ -20,6 +20,7 @@ from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import committed, is_blank, is_member, is_outdated, present, stamp
 from multiraft.cluster.model.moves import voters_for
 from multiraft.cluster.model.table import GroupRow
+from multiraft.cluster.planning.layout import HostView, crowding
 from multiraft.cluster.planning.notices import ALL_WELL, Room
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import LaterVersion, StateMachineFailed
@@ -191,7 +192,10 @@ class Rebuilding:
             if each.room is not Room.ENOUGH or row.id in each.unfit or row.id in each.stopped
         }
         better = choose_hosts(table, len(stay) + 1, avoided | {own}, {}, beside=stay)
-        return tuple(better) if len(better) == len(target) and better[-1] not in {*avoided, own} else target
+        if len(better) != len(target) or better[-1] in {*avoided, own}:
+            return target
+        sites = {number: HostView(host.zone, host.machine) for number, host in table.hosts.items()}
+        return tuple(better) if crowding(sites, better) <= crowding(sites, [*stay, own]) else target
 
 
 def _needs_later_version(error: BaseException | None) -> bool:
