@@ -23,6 +23,7 @@ from multiraft.groups.checks import is_inconsistent
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.waiters import TaskWaiter
+from multiraft.membership.failures import REASON_MAX
 from multiraft.peers.questions import Questions
 from multiraft.raft.core import RaftRole
 from multiraft.raft.progress import ProgressState
@@ -274,7 +275,7 @@ class _Look:
             lag_entries=self._lag_entries,
             inconsistent=tuple(sorted(self._inconsistent)),
             stopped_replicas=tuple(
-                StoppedReplica(each.id, self._address, str(each.failed)) for each in stopped
+                StoppedReplica(each.id, self._address, str(each.failed)[:REASON_MAX]) for each in stopped
             ),
         )
 

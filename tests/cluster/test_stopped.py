@@ -262,6 +262,23 @@ async def test_a_stopped_replica_is_discarded_before_a_range_split_from_it_arriv
     assert victim.calls.index(("discard", group)) < victim.calls.index(("make", half))
 
 
+@simulated
+async def test_a_range_that_stopped_everywhere_costs_no_calls_and_little_text(fleet, monkeypatch):
+    _, hosts, _ = await tenant(fleet, 3)
+
+    def fail(*_):
+        raise OSError("x" * 100_000)
+
+    monkeypatch.setattr(Lists, "apply", fail)
+    await outcome_of(hosts[0].node.propose(b"k", b"k:2"))
+    asked = []
+    monkeypatch.setattr(hosts[0].node.reconciler.rebuilding, "_ask", lambda *call: asked.append(call))
+    await trio.sleep(10)
+    status = hosts[0].node.status()
+    assert (asked, "it is kept until" in status.groups[0].waits) == ([], True)
+    assert len(f"{status.warnings}{await host_health(hosts[0].node.host)}") < 10_000
+
+
 def test_a_notice_is_bounded_and_names_groups_beyond_its_causes():
     notice = Notice(stopped=dict.fromkeys(range(1, 100_000), "\udc80" * 10_000))
     heard = Notice.decoded([*notice.encoded(), "of a later version"])

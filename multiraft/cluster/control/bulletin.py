@@ -16,7 +16,7 @@ import trio
 
 from multiraft import cbor
 from multiraft.cluster.machine.standing import is_stopped, present
-from multiraft.cluster.planning.notices import ALL_WELL, Notice, Room, missing_functions
+from multiraft.cluster.planning.notices import ALL_WELL, REASON_CHARS, Notice, Room, missing_functions
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import MultiraftError
 from multiraft.groups.later import Later
@@ -64,7 +64,7 @@ class Bulletin:
         if reason is None:
             del self._unmade[group]
         else:
-            self._unmade[group] = reason
+            self._unmade[group] = reason[:REASON_CHARS]
 
     def notices(self) -> dict[str, Notice]:
         """Of all hosts that have one, including this one, by address."""
@@ -118,8 +118,8 @@ class Bulletin:
     def _made(self) -> Notice:
         room = Room.NONE if self._host.disk_full else Room.LITTLE if self._is_filling else Room.ENOUGH
         failed = [each for each in self._host.groups.values() if each.failed is not None]
-        stopped = {each.id: str(each.failed) for each in failed if is_stopped(each)} | self._unmade
-        return Notice(room, stopped, frozenset(self._unfit), self._missing())
+        stopped = {each.id: str(each.failed)[:REASON_CHARS] for each in failed if is_stopped(each)}
+        return Notice(room, stopped | self._unmade, frozenset(self._unfit), self._missing())
 
     def _addresses(self) -> list[str]:
         found = {each.address for each in self._router.table.hosts.values()}

@@ -158,7 +158,9 @@ class Rebuilding:
         # An entry that stopped this replica is at or below its commit index. Until a majority is past that,
         # the entry may stop them too, and removing a member would only lose a replica.
         voters = tuple(each for each in row.members if each.role is Role.VOTER)
-        answers = await self._ask(group, voters)
+        stopped = {address for address, each in self._bulletin.notices().items() if row.id in each.stopped}
+        may_run = 2 * sum(each.address not in stopped for each in voters) > len(voters)
+        answers = await self._ask(group, voters) if may_run else {}
         if 2 * sum(each.applied >= committed(group) for each in answers.values()) <= len(voters):
             return "it is kept until a majority runs and has applied all that it had"
         await self._host.group(DIRECTORY).read_barrier()
