@@ -142,6 +142,7 @@ async def running(
         needed = Needed(host.address, machines.functions, prefix, is_new=node.is_new)
         peers = Peers(router, machines, needed, may_be_older=may_be_older)
         node.cluster.reconciler.bulletin.watch_functions(needed.missing)
+        node.watch_fitness(needed.unfit)
         machines.runner.host = host.address
         tasks, proposer = Tasks(nursery), Proposer(router, peers, large_values=large_values)
         recovery = Recovery(proposer, tasks)

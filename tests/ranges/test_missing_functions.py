@@ -1,5 +1,6 @@
 """A host that lacks the application's functions is noticed, and a rolling deploy is not taken for one."""
 
+import attrs
 import pytest
 import trio
 
@@ -56,6 +57,35 @@ async def test_a_host_without_a_needed_function_is_named_and_leads_nothing(fleet
     await restart(c, [add, push])
     assert await verdicts(hosts) == {"healthy"}
     await until(lambda: leaders(c))
+
+
+@simulated
+async def test_only_a_host_that_joins_without_functions_is_not_ready(fleet):
+    hosts = await start(fleet, [add])
+    new = type(hosts[0])(fleet, 4)
+    vars(new).update(
+        wall_clock=fleet, join=("h1:1",), config=attrs.evolve(hosts[0].config, listen=new.address)
+    )
+    fleet.network.add(new)
+    new.start()
+    await until(lambda: new.ready)
+    await trio.sleep(10)
+    assert "joined without functions that the others have: add" in (await new.node.host.not_ready())[0]
+    for host in hosts:  # which removes the last function
+        await restart(host, [])
+        assert await host.node.host.not_ready() == ()
+    assert await new.node.host.not_ready() == ()
+
+
+@pytest.mark.parametrize(
+    ("own", "alone", "is_unfit"), [("a", False, True), ("ac", False, False), ("a", True, False)]
+)
+def test_a_renamed_function_or_a_later_host_leaves_a_new_host_fit(own, alone, is_unfit):
+    needed = Needed("new:1", own, "", is_new=True)
+    needed.started(alone=alone)
+    needed.compare({"old:1": "ab"})
+    needed.called("b")
+    assert bool(needed.unfit()) == is_unfit
 
 
 @simulated

@@ -50,6 +50,7 @@ class Node:
     ) -> None:
         self._host, self._config, self._listener = host, config, report
         self._starting: str | None = "it is not in the cluster yet"
+        self._unfit: Callable[[], str | None] = lambda: None
         self.is_new = not host.groups
         """Whether the host started without any group."""
         self.initial_spans = spans = dict[GroupId, KeyRange]()
@@ -79,7 +80,11 @@ class Node:
 
     def unhealthy(self) -> str | None:
         """Why a load balancer should avoid this host, or None. It may still serve some keys."""
-        return self.not_ready() or (self._peers.unreachable() if self._peers else None)
+        return self.not_ready() or (self._peers.unreachable() if self._peers else None) or self._unfit()
+
+    def watch_fitness(self, unfit: Callable[[], str | None]) -> None:
+        """For the database: a further reason for `unhealthy`."""
+        self._unfit = unfit
 
     def install_admin(self, app: HttpApp, guard: Guard) -> None:
         """Add the `/admin/cluster` routes to an app that the caller serves."""

@@ -17,6 +17,8 @@ class Needed:
         self._address, self._prefix = address, prefix
         self._own = self._of_application(own)
         self._needs_all = is_new or not self._own
+        self._is_new = is_new
+        self._joined_without: set[str] = set()
         self._lacks: dict[str, Set[str]] = {}
         self.uneven: Set[str] = frozenset()
         """Functions that some host lacks."""
@@ -35,10 +37,23 @@ class Needed:
         self._needed &= self.uneven
         if self._needs_all:
             self._needed |= absent
+            if self._is_new:
+                self._joined_without |= absent
+        self._joined_without &= absent
 
-    def started(self) -> None:
+    def started(self, *, alone: bool = False) -> None:
         """The other hosts have been asked. What they gain from now on is a deploy."""
         self._needs_all &= len(self._lacks) <= 1
+        self._is_new &= not alone
+
+    def unfit(self) -> str | None:
+        """Why clients should avoid this host. Calls have no say: an early one would fail all old hosts."""
+        if not self._joined_without or any(
+            self._lacks[each] for each in self._lacks.keys() - {self._address}
+        ):
+            return None  # with functions that others lack, it is of a new release
+        names = sorted(each.removeprefix(self._prefix) for each in self._joined_without)
+        return f"this host joined without functions that the others have: {', '.join(names):.200}"
 
     def called(self, name: str) -> None:
         """`name` may lack the prefix, as clients send it."""

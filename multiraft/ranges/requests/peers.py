@@ -149,7 +149,7 @@ class Peers:
             self._reported.clear()
             if asked := [each for each in addresses if each not in self._names or not self.upgraded]:
                 await gather(self._exchange, asked)
-            self.needed.started()
+            self.needed.started(alone=not addresses)
             # Decided together with `upgraded`, or a new cluster's first calls would run on every replica.
             objections = not (self.current or self._has_switched()) and any(
                 await gather(self._objects, addresses)
