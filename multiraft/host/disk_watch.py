@@ -135,7 +135,7 @@ class DiskWatch:
             host.append_credit = fits - host.log_backlog_bytes
 
     async def _give_way(self) -> None:
-        await give_way(self._host)
+        await give_way(self._host, lambda: self._host.disk_full)
         self._gives_way = False
 
     def guard(self) -> Callable[[], None]:

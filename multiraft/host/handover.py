@@ -46,8 +46,8 @@ async def leave(host: HostState, farewell: Farewell, patience_s: float) -> None:
         await _hand_over(host, partial(_heir, closes=farewell.closes))
 
 
-async def give_way(host: HostState) -> None:
-    """Have others lead the groups led here, for as long as there is no room on the disk.
+async def give_way(host: HostState, lasts: Callable[[], object]) -> None:
+    """Have others lead the groups led here, for as long as a trouble lasts, such as a full disk.
 
     Others may be full, too, and nobody knows which: each turn another voter gets a group, and whoever has
     room keeps it.
@@ -61,7 +61,7 @@ async def give_way(host: HostState) -> None:
             tried[group.id] = turn + 1, trio.current_time() + min(AGAIN_S * 2 ** min(turn, 10), TURN_S)
         return heir
 
-    while host.disk_full is not None and host.failure is None:
+    while lasts() and host.failure is None:
         with trio.move_on_after(TURN_S):
             await _hand_over(host, heir_of, for_good=False)
         await trio.sleep(AGAIN_S)

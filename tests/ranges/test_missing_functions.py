@@ -1,13 +1,23 @@
 """A host that lacks the application's functions is noticed, and a rolling deploy is not taken for one."""
 
+from contextlib import asynccontextmanager
+
 import attrs
 import pytest
 import trio
 
+from multiraft import HostConfig, Member
 from multiraft.admin.health import host_health
 from multiraft.cli.status import verdict_line
+from multiraft.cluster.bootstrap.node import Node
+from multiraft.cluster.bootstrap.peers import PeersConfig
+from multiraft.cluster.model.partition import Ranges
 from multiraft.ranges import UnknownFunction
+from multiraft.ranges.legacy.claims import StoreState
+from multiraft.ranges.open import KIND, running
 from multiraft.ranges.requests.needed import Needed
+from multiraft.testing.simulator.database import DatabaseProcess
+from multiraft.testing.simulator.process import DATA_DIR
 from tests.ranges.hosts import add, push, until
 from tests.ranges.simulated_cluster import simulated
 from tests.ranges.test_reads import exists
@@ -86,6 +96,40 @@ def test_a_renamed_function_or_a_later_host_leaves_a_new_host_fit(own, alone, is
     needed.compare({"old:1": "ab"})
     needed.called("b")
     assert bool(needed.unfit()) == is_unfit
+
+
+class Peer(DatabaseProcess):
+    """A host of a `--peers` store, which has no directory group."""
+
+    @asynccontextmanager
+    async def _running(self, host, config):
+        members = [Member(each.number, each.address) for each in self.fleet.hosts]
+        peers = PeersConfig(host=config.host, state=StoreState(), ranges=Ranges.even(6), members=members)
+        node = Node(host, peers, KIND)
+        async with node.running() as cluster, running(node, self._machines) as self.server:
+            yield cluster
+
+
+@simulated
+async def test_without_a_directory_group_such_a_host_leads_nothing_either(fleet):
+    fleet.boundaries, fleet.hosts = (), [Peer(fleet, number) for number in (1, 2, 3)]
+    a, _, c = fleet.hosts
+    for host in fleet.hosts:
+        config = HostConfig(data_dir=DATA_DIR, listen=host.address, cluster_id="sim", election_ticks=5)
+        vars(host).update(wall_clock=fleet, join=(), functions=[add], config=config)
+        fleet.network.add(host)
+    for host in fleet.hosts:
+        host.start()
+    await trio.sleep(5)
+    await restart(c, [])
+    for _ in range(60):
+        assert not leaders(c)
+        await trio.sleep(0.1)
+    for key in range(0, 256, 32):
+        assert await a.server.call(add, bytes([key]), 1) == 1
+    await restart(c, [add])
+    assert a.node.router.directory is None
+    assert leaders(c)
 
 
 @simulated

@@ -14,7 +14,15 @@ from typing import Final
 import attrs
 import trio
 
-from multiraft.cluster.machine.standing import committed, hand_over, leads, may_ask_to_lead, usual_leader
+from multiraft.cluster.control.bulletin import Bulletin
+from multiraft.cluster.machine.standing import (
+    committed,
+    hand_over,
+    lead_nothing,
+    leads,
+    may_ask_to_lead,
+    usual_leader,
+)
 from multiraft.cluster.planning.writers import (
     BACKOFF_S,
     BACKOFF_S_MAX,
@@ -58,8 +66,8 @@ class _Range:
 
 
 class LocalPlanner:
-    def __init__(self, router: Router) -> None:
-        self._router, self._host = router, router.host
+    def __init__(self, router: Router, bulletin: Bulletin) -> None:
+        self._router, self._host, self._bulletin = router, router.host, bulletin
         self._writers = Writers(ALONE_S)
         self._ranges: dict[GroupId, _Range] = {}
         self._taken: set[GroupId] = set()
@@ -70,6 +78,7 @@ class LocalPlanner:
     async def run(self) -> None:
         """Return when the host has a directory group."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._give_way)
             steps = 1
             while self._router.directory is None:
                 began, cpu_s = trio.current_time(), thread_time()
@@ -81,6 +90,15 @@ class LocalPlanner:
                     self._plan(nursery)
                 self._router.written = {}
             nursery.cancel_scope.cancel()
+
+    def _lacks_functions(self) -> bool:
+        return self._host.address in self._bulletin.missing_functions()
+
+    async def _give_way(self) -> None:
+        while True:
+            await trio.sleep(LOOK_S)
+            if self._lacks_functions() and self._host.groups:
+                await lead_nothing(next(iter(self._host.groups.values())), self._lacks_functions)
 
     def _hear(self, span_s: float, cpu_s: float) -> None:
         own, others, now = {}, {}, trio.current_time()
@@ -139,5 +157,5 @@ class LocalPlanner:
         return b""
 
     async def _ask(self, group: Group) -> None:
-        if may_ask_to_lead(group) and not self._host.is_closing:
+        if may_ask_to_lead(group) and not (self._host.is_closing or self._lacks_functions()):
             await hand_over(group, group.member_id, yields=True)

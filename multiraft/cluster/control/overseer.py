@@ -157,7 +157,7 @@ class Overseer:
         """How often a task was woken since the last report, and by how much too late in all."""
         self._measured = 0.0, 0.0
         """The time and this thread's CPU time at the last report."""
-        self._local_planner = LocalPlanner(router)
+        self._local_planner = LocalPlanner(router, reconciler.bulletin)
         router.register(LEAD, _lead)
         router.register(FOLLOW, _follow)
         self._host.answer(COPIES, self._copies)

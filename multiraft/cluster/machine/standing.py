@@ -3,11 +3,13 @@ what programs see of them."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import islice
 from typing import Final, NamedTuple
 
 from multiraft.cluster.model.table import GroupRow
 from multiraft.groups.group import Group
+from multiraft.host.handover import give_way
 from multiraft.host.host import Host
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
@@ -159,6 +161,13 @@ def key_range(group: Group) -> KeyRange | None:
 def reclaim_leaders(group: Group, *, wanted: bool) -> None:
     """Set whether the group's host asks for its share of leaderships, if `balance_leaders` is on."""
     group.host.reclaims_leaders = wanted
+
+
+async def lead_nothing(group: Group, lasts: Callable[[], bool]) -> None:
+    """Have the group's host transfer all its leaderships, and ask for none, while `lasts`."""
+    reclaim_leaders(group, wanted=False)
+    await give_way(group.host, lasts)
+    reclaim_leaders(group, wanted=True)
 
 
 def placed_by_hand(group: Group) -> list[GroupId]:
