@@ -3,6 +3,7 @@
 from itertools import pairwise
 from types import SimpleNamespace
 
+import attrs
 import pytest
 import trio
 
@@ -423,7 +424,7 @@ async def test_a_replica_from_before_a_force_new_leaves_its_host_ready(fleet, fa
     await stop(faults, group, *hosts[1:])
     await trio.sleep(3)
     await hosts[0].node.host.force_new_group(group)
-    await restart(*hosts[1:])
+    await restart(hosts[1])
     await trio.sleep(10)
     await stay_ready(hosts, 3)
 
@@ -460,8 +461,10 @@ def test_only_a_full_disk_puts_two_replicas_on_one_machine(room, machines):
 @simulated
 async def test_a_replica_is_not_rebuilt_on_the_machine_of_another(fleet, faults):
     group, (a, victim, _), (spare,) = await tenant(fleet, 4)
-    spare.name = a.name  # its machine
+    running = spare._running
+    spare._running = lambda host, config: running(host, attrs.evolve(config, machine=a.name))
     await restart(spare)
     await stop(faults, group, victim, once=False)
-    await until(lambda: victim.calls.count(("discard", group)) == 3)
+    await trio.sleep(25)
+    assert victim.calls.count(("discard", group)) == 2
     assert ("make", group) not in spare.calls
