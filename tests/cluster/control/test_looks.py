@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import pytest
 import trio
@@ -51,6 +51,9 @@ def first_host(zones: str) -> Any:
         answer=lambda *_: None,
         events=lambda: SimpleNamespace(take=list),
         timings=lambda: None,
+        is_changing=lambda _: False,
+        keys_being_deleted=list,
+        stopped_at=lambda _: None,
     )
     directory = Directory()
     directory.table = table
@@ -62,7 +65,7 @@ def planner_of(router: Any, plans: list[Plan], monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(overseer, "_planned", lambda *_: (plans.pop(0), 0.0))
     monkeypatch.setattr(overseer, "run_in_thread", lambda work: Later.of(work()))
     monkeypatch.setattr(overseer, "Loads", lambda _: None)
-    return overseer.Overseer(router, UNUSED, UNUSED, UNUSED)
+    return overseer.Overseer(router, cast("Any", SimpleNamespace(bulletin=UNUSED)), UNUSED, UNUSED)
 
 
 async def look(router: Any, steps: list[object]) -> None:
