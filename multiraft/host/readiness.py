@@ -93,11 +93,13 @@ class Readiness:
     async def _is_mostly(self, down: Mapping[GroupId, Collection[str]]) -> bool:
         """Whether most groups are down only here. They still serve, but a deploy must halt at this host."""
         groups = self._host.groups
-        half = max(1, (len(groups) - (DIRECTORY in groups) + sum(each not in groups for each in down)) // 2)
-        if len(down) <= half:
+        total = len(groups) - (DIRECTORY in groups) + sum(each not in groups for each in down)
+        # No other host could take the traffic of a lone one.
+        most = max(1, total // 2 if any(self._questions.neighbours()) else total - 1)
+        if len(down) <= most:
             return False
         await self._ask(dict(islice(down.items(), ASKED_MAX)))
-        return len(down.keys() - set[GroupId]().union(*self._not_running.values())) > half
+        return len(down.keys() - set[GroupId]().union(*self._not_running.values())) > most
 
     def _is_not_running(self, group: Group, id_: MemberId) -> bool:
         member = group.membership.members.get(id_)

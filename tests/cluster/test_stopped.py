@@ -393,6 +393,18 @@ async def test_a_deploy_halts_at_a_host_where_most_ranges_fail(
 
 
 @simulated
+async def test_a_lone_host_is_ready_while_one_range_works(fleet, faults):
+    (host,) = await start(fleet, 1)
+    groups = {key: await host.node.create_range(key, key + b"~") for key in (b"a", b"b", b"c")}
+    for key, group in groups.items():
+        await stay_ready([host], 1)
+        faults.add((host, group))
+        await outcome_of(host.node.propose(key, key + b":1"))
+    await trio.sleep(1)
+    assert await host.node.host.not_ready() == ("3 groups stopped",)
+
+
+@simulated
 async def test_a_replay_counts_until_one_call_hangs(fleet):
     """A simulated worker cannot block, so the calls are only registered."""
     group, (host, *_), _ = await tenant(fleet, 3)
