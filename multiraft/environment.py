@@ -86,6 +86,13 @@ class Pacer:
         return chunks
 
 
+class Heap:
+    """May help the garbage collector. This one does not."""
+
+    def removed(self, *objects: object) -> None:
+        """These belonged to a group that is deleted."""
+
+
 @attrs.define(kw_only=True)
 class Environment:
     """Everything a scheduler needs from outside; the simulator brings its own."""
@@ -113,4 +120,5 @@ class Environment:
     """None: no proposal is traced."""
     departed: Departed = attrs.field(factory=MemoryDeparted)
     pacer: Pacer = attrs.field(factory=Pacer)
+    heap: Heap = attrs.field(factory=Heap)
     runner: PassRunner

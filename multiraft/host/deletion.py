@@ -15,7 +15,7 @@ import attrs
 from multiraft.environment import Environment
 from multiraft.errors import StorageFailed
 from multiraft.events import GroupRemoved
-from multiraft.groups.contract import Unmade
+from multiraft.groups.contract import Unmade, inner
 from multiraft.groups.group import Group
 from multiraft.groups.guard import FACTORY
 from multiraft.groups.proposals import Waiter
@@ -137,6 +137,7 @@ class Deletion:
     def _closed(self, error: BaseException | None) -> None:
         group_id, scheduler = self.group.id, self._scheduler
         self._registry.release(group_id)
+        self._env.heap.removed(self.group, self._machine, inner(self._machine))
         if error is not None:
             failure = StorageFailed(f"deleting snapshots of group {group_id} failed: {error}")
             scheduler.pending_calls.fail(self._waiter, failure)

@@ -45,7 +45,7 @@ from multiraft.host.identity import (
     note_log_end,
     start_identity,
 )
-from multiraft.host.process import Young, tuned
+from multiraft.host.process import Young, process_heap, tuned
 from multiraft.host.recovery import Recovery
 from multiraft.host.registry import Registry
 from multiraft.host.replace import read_values, replace_values
@@ -172,6 +172,7 @@ class _Opening:
             tracer=tracer,
             departed=tombstones,
             pacer=RightOfWay(),
+            heap=process_heap(),
             runner=self._runner,
         )
         scheduler = Scheduler(config, environment)

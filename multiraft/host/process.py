@@ -22,12 +22,14 @@ from __future__ import annotations
 import gc
 import sys
 import threading
+from collections import deque
 from collections.abc import Iterator, Sized
 from contextlib import contextmanager
 from time import perf_counter, thread_time
 from typing import Final
 
-from multiraft.runtime.frozen import Search, tracking
+from multiraft.environment import Heap
+from multiraft.runtime.frozen import Search, count_unfrozen, tracking, unfreeze_owned
 
 SWITCH_INTERVAL_S: Final = 0.0005
 GC_THRESHOLDS: Final = (50_000, 10, 20)
@@ -75,10 +77,10 @@ SWEEP_FACTOR_MIN, SWEEP_FACTOR_MAX = 50, 400
 """The interval between searches for frozen garbage, as a multiple of their cost. It doubles while they find
 nothing, and is short again once groups have left or more objects were frozen."""
 STEP_SHARE: Final = 0.1
-STEP_S_MIN, STEP_S_MAX = 0.002, 0.015
-"""While a search runs it gets this share of the time, in steps of this length."""
-SWEPT_BLOCKS_MAX: Final = 1_000_000
-"""One step of a search lists all objects. A larger heap is searched only after groups have left."""
+STEP_S_MIN, STEP_S_MAX = 0.002, 0.005
+"""Freeing frozen garbage gets this share of the time, in steps of this length."""
+SWEPT_BLOCKS_MAX: Final = 600_000
+"""One step of a search lists all objects, so a larger heap is not searched."""
 
 _open = 0
 _before: tuple[float, tuple[int, int, int]] = (0.0, (0, 0, 0))
@@ -117,38 +119,34 @@ def full_collection_is_due(elapsed_s: float, cost_s: float, growth: float) -> bo
 
 
 class Sweeper:
-    """Schedules searches for frozen garbage.
+    """Frees frozen garbage: removed groups one by one, and any other by a search.
 
     Attributes:
-        steps: Of the search that is running.
-        is_thawing: It is unfreezing garbage, which must not be frozen again before it is complete.
+        steps: Of the search that is running. What it unfreezes must not be frozen again before its end.
+        removed: The objects of groups that have left, with the time.
     """
 
     def __init__(self) -> None:
         self.steps: Iterator[None] | None = None
-        self.is_thawing = self._groups_left = False
+        self.removed: deque[tuple[float, tuple[object, ...]]] = deque()
         self._ended_at = self._stepped_at = perf_counter()
         self._cost_s, self._factor = 0.0, SWEEP_FACTOR_MIN
         self._stepping = threading.RLock()
         """Hosts can have different threads."""
 
-    def expect_garbage(self, *, of_groups: bool = False) -> None:
+    def expect_garbage(self) -> None:
         self._factor = SWEEP_FACTOR_MIN
-        self._groups_left |= of_groups
 
     def start_if_due(self, groups: object, blocks: int) -> None:
         now = perf_counter()
         is_due = now - self._ended_at >= max(SWEEP_S_MIN, self._factor * self._cost_s)
-        if is_due and self.steps is None and (blocks <= SWEPT_BLOCKS_MAX or self._groups_left) and tracking():
+        if is_due and self.steps is None and blocks <= SWEPT_BLOCKS_MAX and tracking():
             self.steps = self._search([sys.modules, groups])
-            self._cost_s, self._stepped_at, self._groups_left = 0.0, now, False
+            self._cost_s, self._stepped_at = 0.0, now
             self._factor = min(2 * self._factor, SWEEP_FACTOR_MAX)
 
     def _search(self, roots: list[object]) -> Iterator[None]:
-        search = Search()
-        yield from search.mark(roots)
-        self.is_thawing = True
-        if (yield from search.unfreeze_rest()):
+        if (yield from Search().unfreeze_garbage(roots)):
             yield
             gc.collect()
             self.expect_garbage()
@@ -159,19 +157,29 @@ class Sweeper:
             return
         try:
             began, end = thread_time(), now + allowed_s
-            if not any(perf_counter() >= end for _ in self.steps or ()):
-                self.stop()
-            self._cost_s += thread_time() - began
+            if self.steps is None:  # a search would hold them
+                self._free_removed(now, end)
+            else:
+                if not any(perf_counter() >= end for _ in self.steps):
+                    self.steps, self._ended_at = None, perf_counter()
+                self._cost_s += thread_time() - began
             self._stepped_at = perf_counter()
         finally:
             self._stepping.release()
 
+    def _free_removed(self, now: float, end: float) -> None:
+        """After `YOUNG_S`, when the removal itself has let go of them."""
+        while self.removed and now >= self.removed[0][0] + YOUNG_S and perf_counter() < end:
+            unfreeze_owned(self.removed.popleft()[1])
+            gc.collect(0)
+
     def stop(self) -> None:
         with self._stepping:  # a step that is running may freeze
-            self.steps, self.is_thawing, self._ended_at = None, False, perf_counter()
+            self.steps, self._ended_at = None, perf_counter()
+            self.removed.clear()
 
 
-class FullCollector:
+class FullCollector(Heap):
     """Frees cycles that reached the oldest generation: closed connections, and the application's own."""
 
     def __init__(self) -> None:
@@ -208,13 +216,14 @@ class FullCollector:
         if self.groups >= self._frozen_groups + FREEZE_GROUPS:
             self._freeze()
 
-    def count_groups(self, more: int) -> None:
-        self.groups += more
-        if more < 0:
-            self.sweeper.expect_garbage(of_groups=True)
+    def removed(self, *objects: object) -> None:
+        """Frozen, they would keep its state in memory."""
+        if self._frozen_groups and tracking():
+            self.sweeper.removed.append((perf_counter(), objects))
+            self.sweeper.expect_garbage()
 
     def collect_if_due(self, groups: object) -> None:
-        if self.sweeper.is_thawing:
+        if self.sweeper.steps is not None:
             return
         blocks = sys.getallocatedblocks()
         if self._frozen_groups:
@@ -237,12 +246,16 @@ class FullCollector:
         if garbage > CHURN_OBJECTS and self._frozen_groups:
             self._churn_until = self._collected_at + CHURN_S
         limit = UNFROZEN_OBJECTS * (CHURN_FACTOR if self._collected_at < self._churn_until else 1)
-        if self.groups >= FREEZE_GROUPS and (not self._frozen_groups or len(gc.get_objects()) > limit):
+        if self.groups >= FREEZE_GROUPS and (not self._frozen_groups or count_unfrozen() > limit):
             self._freeze()
 
 
 _full = FullCollector()
 """Shared by all hosts of the process, like the heap."""
+
+
+def process_heap() -> Heap:
+    return _full
 
 
 class Young:
@@ -276,14 +289,17 @@ class Young:
         """The longest look."""
 
     def close(self) -> None:
-        _full.count_groups(-self._counted)
+        _full.groups -= self._counted
         self._groups, self._counted = (), 0
 
     def look(self, runs: int) -> None:
         """`runs`: how many were written so far."""
         started = perf_counter()
-        if _full.sweeper.steps is not None and gc.isenabled():
-            _full.sweeper.step(started)
+        if (sweeper := _full.sweeper).steps is not None or sweeper.removed:
+            if gc.isenabled():
+                sweeper.step(started)
+            else:
+                sweeper.stop()
             self.max_s = max(self.max_s, perf_counter() - started)
         is_full = gc.get_count()[0] >= YOUNG_OBJECTS or runs - self._runs >= YOUNG_RUNS
         if not is_full and started < self._young_at:
@@ -291,7 +307,7 @@ class Young:
         self._runs, self._young_at = runs, started + YOUNG_S
         if gc.isenabled() and gc.get_threshold()[0]:
             middle = (is_full and self._middle) or started >= self._middle_at
-            _full.count_groups(len(self._groups) - self._counted)
+            _full.groups += len(self._groups) - self._counted
             self._counted = len(self._groups)
             _full.freeze_new_groups()
             gc.collect(int(middle))

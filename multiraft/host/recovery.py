@@ -207,6 +207,7 @@ class _Forcing:
     def _failed(self, error: MultiraftError) -> None:
         """Nothing was written: the group comes back as it was, stopped."""
         self._recovery.groups[self._id] = self._group
+        self._scheduler.stopped(self._group)
         self._recovery.registry.give_up([self._id], self._waiter, error)
 
 

@@ -1,25 +1,61 @@
 """Finds garbage among the objects that `gc.freeze` has hidden from the collector, in short steps.
 
-Python can only unfreeze all objects, and the collection that follows takes as long as the heap is large. A
-search unfreezes just those that nothing seems to reach. The program runs between its steps, so it can be
-wrong both ways. That is harmless: the collector still decides what is freed, and a later search finds the
-rest.
+Python can only unfreeze all objects, and the collection that follows takes as long as the heap is large. The
+functions here unfreeze just those that seem to be garbage. They can be wrong both ways. That is harmless: the
+collector still decides what is freed.
+
+Programs count on prompt release: a `memoryview` locks its buffer, and a tuple that is still being filled
+cannot be resized while it has a second reference. So between steps only long-lived objects are held, and no
+tuples.
 """
 
 from __future__ import annotations
 
 import gc
 import sys
+import sysconfig
 from collections import Counter, defaultdict, deque
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from functools import cache, partial
+from types import ModuleType
 from typing import Any, Final
 
 from multiraft import native
 
 STEP_OBJECTS: Final = 500
-OWN_REFERENCES: Final = 2
-"""To an object while `sys.getrefcount` is mapped over a list: the list's and the call's."""
+STEP_REFERENTS: Final = 5000
+OWN_REFERENCES: Final = 3
+"""To an object while `sys.getrefcount` is mapped over a slice: the list's, the slice's and the call's."""
+TUPLE_DEPTH: Final = 4
+OWNED_OBJECTS_MAX: Final = 5000
+SHARED_REFERENCES: Final = 200
+"""An object with more references is taken to be shared by many groups."""
+
+
+def count_unfrozen(generation: int | None = None) -> int:
+    """Without letting another thread run while the list of them exists."""
+    return sum(map(len, map(gc.get_objects, [generation])))
+
+
+def unfreeze_owned(owners: Iterable[object]) -> None:
+    """Move these objects, and the nearest that only they seem to use, to the youngest generation."""
+    level = [*filter(gc.is_tracked, owners)]
+    found = {id(each): each for each in level}
+    while level and len(found) < OWNED_OBJECTS_MAX:
+        referents, level = gc.get_referents(*level), []
+        for each in referents[: 4 * OWNED_OBJECTS_MAX]:
+            if gc.is_tracked(each) and id(each) not in found and not _is_shared(each):
+                found[id(each)] = each
+                level.append(each)
+                if len(found) >= OWNED_OBJECTS_MAX:
+                    break
+    _unfreeze([*found.values()])
+
+
+def _is_shared(found: object) -> bool:
+    kind = type(found)
+    is_global = issubclass(kind, (type, ModuleType)) or (kind is dict and "__builtins__" in found)  # type: ignore[operator]  # a dict
+    return is_global or sys.getrefcount(found) > SHARED_REFERENCES
 
 
 class _Marks:
@@ -28,103 +64,113 @@ class _Marks:
     def __init__(self) -> None:
         self._pages = defaultdict[int, bytearray](partial(bytearray, 1 << 13))
 
-    def lacks(self, found: object) -> bool:
+    def has(self, found: object) -> bool:
         at = id(found) >> 5
-        return not self._pages[at >> 13][at & 0x1FFF]
+        return bool(self._pages[at >> 13][at & 0x1FFF])
 
-    def add_new(self, objects: Iterator[object], new: list[object]) -> None:
-        """Add objects, and append those that were missing to `new`."""
-        pages = self._pages
+    def turn(self, objects: Iterable[object], to: int) -> list[object]:
+        """Add objects with 1, or remove them with 0. Returns those for which that was a change."""
+        pages, changed = self._pages, []
         for each in objects:
             at = id(each) >> 5
             page = pages[at >> 13]
-            if not page[at & 0x1FFF]:
-                page[at & 0x1FFF] = 1
-                new.append(each)
+            if page[at & 0x1FFF] != to:
+                page[at & 0x1FFF] = to
+                changed.append(each)
+        return changed
 
 
-def _drain(objects: list[object]) -> Iterator[list[object]]:
+def _drain(objects: list[object], count: int = STEP_OBJECTS) -> Iterator[list[object]]:
     while objects:
-        some = objects[-STEP_OBJECTS:]
-        del objects[-STEP_OBJECTS:]
+        some = objects[-count:]
+        del objects[-count:]
         yield some
 
 
-def _referents(objects: list[object]) -> Iterator[Iterator[object]]:
-    """In parts, because one container can have millions."""
-    return (filter(gc.is_tracked, some) for some in _drain(gc.get_referents(*objects)))
+def _referents(objects: list[object]) -> list[object]:
+    """A tuple counts as a part of the object that holds it."""
+    found: list[object] = []
+    for _ in range(TUPLE_DEPTH):
+        level = [*filter(gc.is_tracked, gc.get_referents(*objects))]
+        found += level
+        if not (objects := [each for each in level if type(each) is tuple]):
+            break
+    return found
+
+
+def _list_frozen() -> list[object]:
+    """This freezes all others. It takes as long as the heap is large, some 20 ms for a million objects."""
+    unfrozen = count_unfrozen(2)
+    gc.unfreeze()  # which appends them to the oldest generation
+    objects = gc.get_objects(2)
+    del objects[:unfrozen]
+    native.replace_tuples(objects)
+    gc.freeze()  # with the list, which young collections would otherwise walk
+    return objects
 
 
 class Search:
-    """One search. Its steps hold references to objects until they have ended or are dropped."""
+    """One search of all frozen objects. It holds them until it has ended or is dropped."""
 
     def __init__(self) -> None:
-        self._reached = _Marks()
+        self._unreached = _Marks()
 
-    def mark(self, roots: list[object]) -> Iterator[None]:
-        """Note what is reachable from `roots`. The more that is, the less memory the second part takes."""
-        todo: list[object] = []
-        for some in _drain(roots):
-            self._reached.add_new(iter(some), todo)
+    def unfreeze_garbage(self, roots: list[object]) -> Generator[None, None, int]:
+        """Returns the number of objects. The more that `roots` reach, the less memory this takes."""
+        frozen, listed, suspects = _list_frozen(), list[object](), list[object]()
+        for some in _drain(frozen):
             yield
-        for some in _drain(todo):
-            for referents in _referents(some):
-                self._reached.add_new(referents, todo)
-                yield
-
-    def unfreeze_rest(self) -> Generator[None, None, int]:
-        """Unfreeze what was not marked and is not in use, and return the number."""
-        suspects: list[object] = []
+            listed += self._unreached.turn(filter(_may_be_held, some), 1)
+        yield from self._reach(roots)
         inner = Counter[int]()
-        yield from self._gather(suspects, inner)
+        for some in _drain(listed):
+            suspects += (left := [*filter(self._unreached.has, some)])
+            inner.update(map(id, filter(self._unreached.has, _referents(left))))
+            del left, some
+            yield
         # As in the collector: an object with more references than the suspects hold is in use. The local
         # variables of running functions, for one, cannot be followed from any root.
         in_use: list[object] = []
         for at in range(0, len(suspects), STEP_OBJECTS):
             counts = [*map(sys.getrefcount, suspects[at : at + STEP_OBJECTS])]
             for place, count in enumerate(counts, at):
-                if count - OWN_REFERENCES - 1 > inner[id(suspects[place])]:  # 1 for the slice
+                if count - OWN_REFERENCES > inner[id(suspects[place])]:
                     in_use.append(suspects[place])
             yield
-        yield from self.mark(in_use)
+        yield from self._reach(in_use)
         count = 0
         for some in _drain(suspects):
-            garbage = [*filter(self._reached.lacks, some)]
-            _unfreeze(garbage)
+            garbage = [*filter(self._unreached.has, some)]
+            _unfreeze(garbage + [each for each in _referents(garbage) if type(each) is tuple])
             count += len(garbage)
             yield
         return count
 
-    def _gather(self, suspects: list[object], inner: Counter[int]) -> Iterator[None]:
-        """List the objects that are not marked, and count their references to each other."""
-        unfrozen = gc.get_objects()
-        gc.unfreeze()
-        old = gc.get_objects(2)
-        gc.freeze()  # with these lists, which young collections would otherwise walk
-        # A tuple that another thread is still filling cannot be resized while it has a second reference.
-        # Finished ones are found through the objects that hold them.
-        native.replace_tuples(unfrozen)
-        native.replace_tuples(old)
-        for some in _drain(unfrozen):
+    def _reach(self, roots: list[object]) -> Iterator[None]:
+        todo: list[object] = []
+        for some in _drain(roots):
+            self._unreached.turn(some, 0)
+            todo += some
             yield
-            some.extend([each for each in gc.get_referents(*some) if type(each) is tuple])
-            _unfreeze([*filter(gc.is_tracked, some)])
-        seen, todo = _Marks(), list[object]()
-        for some in _drain(old):
-            yield
-            seen.add_new(filter(self._reached.lacks, filter(gc.is_tracked, some)), todo)
         for some in _drain(todo):
-            suspects += some
-            for referents in _referents(some):
-                unmarked = [*filter(self._reached.lacks, referents)]
-                inner.update(map(id, unmarked))
-                seen.add_new(iter(unmarked), todo)
+            referents = _referents(some)
+            while len(referents) > STEP_REFERENTS:  # one container can have very many
+                todo += self._unreached.turn(next(_drain(referents, STEP_REFERENTS)), 0)
                 yield
+            todo += self._unreached.turn(referents, 0)
+            del referents
+            yield
+
+
+def _may_be_held(found: object) -> bool:
+    return found is not None and type(found) is not memoryview
 
 
 @cache
 def tracking() -> Any:
-    """Two functions of Python's C API. None if they cannot be called, and then no search is possible."""
+    """Two functions of Python's C API. None if they cannot be called, and then nothing can be unfrozen."""
+    if sysconfig.get_config_var("Py_GIL_DISABLED"):
+        return None
     try:
         import ctypes
 
@@ -137,7 +183,7 @@ def tracking() -> Any:
 def _unfreeze(objects: list[object]) -> None:
     """Move objects to the youngest generation, by having the collector track them again."""
     untrack, track = tracking()
-    addresses = [*map(id, objects)]
+    addresses = [*{*map(id, objects)}]
     # Tracking an object twice aborts the process. So no Python code may run between the two calls: they
     # are made from C, and no collection starts, whose finalizers could switch threads.
     was_enabled = gc.isenabled()

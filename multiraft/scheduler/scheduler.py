@@ -512,6 +512,7 @@ class Scheduler(HostState):
         del self.groups[group.id]
         if group.failed is None:
             group.stop(error)
+        self._stopped.discard(group)
         self._routes.disconnect(group)
         self.elections.forget(group)
 

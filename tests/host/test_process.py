@@ -237,7 +237,7 @@ class Slotted:
 def cycle(payload):
     """Of objects without weak references, which are larger than one step of a search."""
     root = Slotted()
-    root.parts = tuple([[root, payload] for _ in range(3000)])
+    root.parts = (*[[root] for _ in range(3000)], payload)
     return root
 
 
@@ -268,7 +268,8 @@ def collected():
 
 
 @pytest.mark.slow
-def test_frozen_garbage_is_freed_without_collecting_what_is_in_use(many, collected):
+def test_frozen_garbage_is_freed_without_collecting_what_is_in_use(many, collected, monkeypatch):
+    monkeypatch.setattr(process, "SWEPT_BLOCKS_MAX", many.blocks)
     payloads = [Node(), Node()]
     in_use = [[] for _ in range(2 * process.UNFROZEN_OBJECTS)], cycle(payloads[1])  # only by this frame
     many.groups[0].machine = cycle(payloads[0])
@@ -296,14 +297,21 @@ def test_a_search_advances_between_passes_and_ends_with_the_last_host(many):
     assert process._full.sweeper.steps is None
 
 
-def test_a_large_heap_is_searched_only_after_groups_have_left(many, monkeypatch):
+def test_a_removed_group_is_freed_from_a_heap_too_large_to_search(many, monkeypatch, collected):
     monkeypatch.setattr(process, "SWEPT_BLOCKS_MAX", many.blocks - 1)
+    group, payload, shared = Slotted(), Node(), Slotted()
+    shared.parts = [[shared] for _ in range(process.UNFROZEN_OBJECTS)]
+    group.parts = [shared, cycle(payload), group]
+    freed = weakref.ref(payload)
+    many.look()
+    process.process_heap().removed(group, group.parts[1])
+    del group, payload
+    collected.clear()
     for _ in range(5):
         many.look()
         assert process._full.sweeper.steps is None
-    many.groups.pop()
-    many.look()
-    assert process._full.sweeper.steps is not None
+    assert freed() is None
+    assert max(collected, default=0) < 5000
 
 
 @pytest.mark.usefixtures("many")
@@ -312,5 +320,18 @@ def test_a_search_leaves_alone_a_tuple_that_is_being_filled():
         gc.freeze()
         yield next(steps)
 
-    steps = frozen.Search().unfreeze_rest()
+    steps = frozen.Search().unfreeze_garbage([])
     assert tuple(items()) == (None,)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("many")
+def test_a_search_holds_no_short_lived_object():
+    buffer, holder = bytearray(8), [None]
+    gc.freeze()
+    holder[0] = [memoryview(buffer)]
+    for _ in frozen.Search().unfreeze_garbage([holder]):
+        holder[0] = None
+        buffer += b"x"  # a view that is still held would raise BufferError
+        holder[0] = [memoryview(buffer)]
+    assert len(buffer) > 100
