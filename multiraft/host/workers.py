@@ -78,6 +78,7 @@ class ThreadExecutor:
     def _run(self) -> None:
         while (run := self._jobs.get()) is not None:
             run()
+            del run  # or it would keep its group's state in memory until the next job
 
 
 class RightOfWay(Pacer):
