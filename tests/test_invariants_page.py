@@ -51,6 +51,8 @@ CAUGHT_BY: dict[str, str] = {
     "Persist the backup and repaired segment": "test_the_power_fails_at_any_operation_of_a_repair",
     "Mark damaged groups": "test_the_power_fails_at_any_operation_of_a_repair",
     "Discard state durably": "test_the_state_of_a_removed_group_goes_before_its_log",
+    "Finish reading a machine's snapshot": "test_stuck_snapshots_spare_other_groups",
+    "Discard a replica that left": "test_a_blank_member_keeps_its_id_until_its_leftovers_are_discarded",
     "Persist that a member was removed": "test_a_removal_is_durable_before_the_members_state_is_discarded",
     "Submit a group's pending records": "test_a_group_is_removed_behind_what_the_pass_has_of_it",
     "Record an initial member in `departed.json`": "test_a_group_stays_whose_removal_cannot_be_noted",

@@ -101,20 +101,20 @@ class Deletion:
         failure.__cause__ = error
         self._scheduler.guard.note(group_id, "discard", said)
         self._registry.deletion_failed(group_id, failure)
-        self._record_removal(partial(self._scheduler.pending_calls.fail, self._waiter, failure))
+        self._record_removal()
+        self._scheduler.pending_calls.fail(self._waiter, failure)
         self._access.after(self._again_s, self.attempt)
         self._again_s = min(2 * self._again_s, AGAIN_S_MAX)
 
-    def _record_removal(self, then: Callable[[], None]) -> None:
+    def _record_removal(self) -> None:
         """Otherwise a restart would bring the group back to serve from what is left of its state."""
         group = self.group
         if group.meta.removed or group.log.damage or group.id in self._scheduler.merged:
-            then()
             return
         group.meta = attrs.evolve(group.meta, removed=True)
         batch = self._env.store.batch()
         batch.meta(group.id, group.meta.encode())
-        self._scheduler.submit(batch, then)
+        self._scheduler.submit(batch, lambda: None)
 
     def _discarded(self, _: None, error: BaseException | None) -> None:
         if error is not None:

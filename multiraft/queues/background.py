@@ -35,19 +35,19 @@ class _Overtaking:
 
     def __init__(self, host: HostState) -> None:
         self._host = host
-        self._waiting: deque[tuple[Callable[[], object], Done]] = deque()
+        self.waiting: deque[tuple[Callable[[], object], Done]] = deque()
         self._began: dict[object, float] = {}
 
     def submit(self, job: Callable[[], object], done: Done) -> None:
-        self._waiting.append((job, done))
+        self.waiting.append((job, done))
         self.start()
 
     def start(self) -> None:
-        while self._waiting:
+        while self.waiting:
             now = self._host.ticks * self._host.config.tick_interval_s
             if not has_room(self._began.values(), now, 1, THREADS_MAX):
                 return
-            (job, done), token = self._waiting.popleft(), object()
+            (job, done), token = self.waiting.popleft(), object()
             self._began[token] = now
             self._host.long_executor.submit(job, partial(self._finished, token, done))
 
@@ -67,10 +67,6 @@ class Background:
         """For jobs that read a group's whole state."""
         self.stores = _Overtaking(host)
         """For syncs, restores and discards. Apart, so that removing a group waits for no other's snapshot."""
-
-    def tick(self) -> None:
-        self.long.start()
-        self.stores.start()
 
     def run(self, machine: StateMachine, job: Callable[[], object], done: Done, on: Executor) -> None:
         """Run `job` on an executor, after the earlier jobs of this machine."""

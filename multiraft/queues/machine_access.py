@@ -217,8 +217,11 @@ class MachineAccess:
 
     def tick(self) -> None:
         """A tick interval is over."""
-        self.background.tick()
-        self._sync_discarded()
+        for queue in (self.background.long, self.background.stores):
+            if queue.waiting:
+                queue.start()
+        if self._unsynced:
+            self._sync_discarded()
         if self._later:
             later, self._later = self._later, []
             for at, call in later:
@@ -229,7 +232,7 @@ class MachineAccess:
 
     def _sync_discarded(self) -> None:
         """Sync machines that were discarded: the first at once, then all that came within `SYNC_S`."""
-        if self._unsynced and self._host.ticks >= self._sync_at:
+        if self._host.ticks >= self._sync_at:
             self._sync_at = self._host.ticks + int(SYNC_S / self._host.config.tick_interval_s)
             unsynced, self._unsynced = self._unsynced, []
             for group, machine, done in unsynced:

@@ -55,7 +55,7 @@ async def test_groups_that_leave_together_share_a_sync_and_none_is_gone_before_i
     config = HostConfig(data_dir=str(tmp_path), listen="127.0.0.1:0")
     async with open_host(config, machines=lambda _: InStore(store)) as host:
         for machine in [InStore(store) for _ in range(30)]:
-            host._scheduler.machine_access.discard(machine, partial(done, machine), urgent=urgent)
+            host._scheduler.machine_access.discard(1, machine, partial(done, machine), urgent=urgent)
             await trio.sleep(0.01)
         with trio.fail_after(30):
             while len(durable) < 30:  # noqa: ASYNC110 - in a worker

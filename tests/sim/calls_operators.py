@@ -111,7 +111,7 @@ class Operators:
         self._count += 1
         body = b"%d" % self._count
         request = (self._random.choice(self._cluster.hosts).address, "echo", body)
-        if self._count % 10 == 0:
+        if self._count % 5 == 0:
             await self._stop_answering(host)
             return
         try:
