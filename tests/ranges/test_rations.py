@@ -26,7 +26,7 @@ def served(costs, turns=60):
                 if shares.admits(group, now, True):
                     shares.spent_s, now = shares.spent_s + cost_s, now + cost_s
                     found[-1][group] += 1
-        assert 0 < shares.spent_s <= TURN_S + SLICE_S + 2 * max(costs)
+        assert 0 < shares.spent_s <= 2 * TURN_S + max(costs)
         shares.next_turn(now)
     return found
 
@@ -37,7 +37,8 @@ def test_busy_ranges_take_turns_and_a_light_one_hardly_waits(busy, cost_s):
     found = served([cost_s] * busy + [1e-5])
     for at in range(len(found) - 2 * busy):
         assert len(sum(found[at : at + 2 * busy], Counter())) == busy + 1
-    assert sum(each[busy] == 16 for each in found) >= len(found) - busy
+    light = [each[busy] == 16 for each in found]
+    assert sum(light) >= (len(found) - busy if cost_s < TURN_S else len(found) // (busy + 1))
     calls = [sum(each[group] for each in found) for group in range(busy)]
     assert max(calls) <= 3 * min(calls)
 
@@ -48,16 +49,15 @@ def test_a_range_that_is_alone_gets_every_turn_whole():
 
 def test_nobody_waits_long_for_a_request_that_does_not_return():
     shares = Turns()
-    for group in (1, 2):
-        assert shares.admits(group, 0, True)
-        shares.spent_s += 0.2
-    assert not shares.admits(3, 0, True)
+    assert shares.admits(1, 0, True)
+    shares.spent_s += 0.2
+    assert not shares.admits(2, 0, True)
     shares.next_turn(5)
     assert not shares.admits(1, 5, True)
     assert shares.admits(1, 5.001 + RETURN_S, True)
 
 
-def test_a_penalty_spreads_and_grows_only_while_no_call_is_quick():
+def test_a_penalty_spreads_and_grows_until_a_quiet_time():
     penalties = Penalties()
 
     def covered(now):
@@ -72,9 +72,24 @@ def test_a_penalty_spreads_and_grows_only_while_no_call_is_quick():
     for number in range(2000):
         penalties.interrupted(1, b"%d" % number, 0, 0.25)
     assert (covered(PENALTY_S_MAX - 1), covered(PENALTY_S_MAX)) == ([True] * 3, [False] * 3)
-    penalties.finished(1, b"a")
     penalties.interrupted(1, b"a", 100, 0.25)
     assert covered(100) == [True, False, False]
+
+
+@pytest.mark.parametrize("ranges", [1, 2, 8])
+@pytest.mark.parametrize("keys", [1, 1000])
+@pytest.mark.parametrize("pause_s", [0.4, 2.5])
+def test_quick_calls_excuse_no_frequent_slow_ones_and_do_not_pay_for_rare_ones(pause_s, keys, ranges):
+    penalties, interrupts, moved = Penalties(), 0, 0
+    for number in range(100):
+        now, group = number * pause_s, number % ranges
+        key = b"%d %d" % (group, number % keys)
+        if not penalties.covers(group, key, now):
+            penalties.finished(key, now)
+            penalties.interrupted(group, key, now, 0.25)
+            interrupts += 1
+        moved += penalties.covers(group, b"quick", now)
+    assert interrupts <= 16 if pause_s < 1 else not moved
 
 
 @pytest.fixture
@@ -167,3 +182,22 @@ async def test_a_backlog_for_the_threads_lets_another_range_in(kind, monkeypatch
                 await trio.sleep(0.001)
         go_on.set()
     assert order.index(2) < 20
+
+
+async def test_a_cancelled_function_keeps_its_slot_until_its_thread_ends(monkeypatch):
+    monkeypatch.setattr(tasks, "HEAD_START_S", 0)
+    go_on = threading.Event()
+    async with trio.open_nursery() as nursery:
+        threads = tasks.Tasks(nursery)
+        try:
+            for _ in range(20):
+                async with trio.open_nursery() as callers:
+                    callers.start_soon(threads.in_function_thread, go_on.wait, False, 1)
+                    await wait_all_tasks_blocked()
+                    callers.cancel_scope.cancel()
+            with trio.fail_after(10):
+                assert await threads.in_function_thread(int, group=2) == 0
+                go_on.set()
+                assert await threads.in_function_thread(int, group=1) == 0
+        finally:
+            go_on.set()

@@ -13,13 +13,16 @@ from multiraft.types import GroupId
 TURN_S: Final = 0.05
 """Time for functions in one turn of the event loop."""
 SLICE_S: Final = TURN_S / 5
-"""A range that uses more in one round is busy. All other ranges together get this much beyond `TURN_S`."""
+"""A range that uses more in one round is busy. All other ranges together get this much beyond `TURN_S`,
+unless the turn has already taken twice that long: any call may turn out to be slow."""
 RETURN_S: Final = 0.1
 """How long busy ranges wait for a request that was sent back, whose caller may have left. The time that
 functions take does not count."""
 PENALTY_S_MAX: Final = 60.0
 SLOW_KEYS, SLOW_RANGES = 2, 3
 """Interrupts on so many keys extend a penalty to their range, and in so many ranges to all."""
+QUIET_LIMITS: Final = 6
+"""Interrupts add up while each follows the last one, or its penalty, within so many times the time limit."""
 SCOPES_MAX: Final = 1024
 
 
@@ -60,7 +63,7 @@ class Turns:
         has_had = self._used_s.get(group, 0.0) > SLICE_S
         if self.spent_s <= TURN_S:
             may_run = not has_had or now - self.spent_s > self._owed_until
-        elif has_had or group in self._were_busy:
+        elif has_had or group in self._were_busy or self.spent_s > 2 * TURN_S:
             may_run = False
         else:
             self._spare_end_s = min(self._spare_end_s, self.spent_s + SLICE_S)
@@ -88,13 +91,14 @@ class _Strikes:
     sources: set[Hashable] = attrs.Factory(set)
     penalty_s: float = 0.0
     until: float = 0.0
+    quiet_at: float = 0.0
 
 
 class Penalties:
     """Where one function starts in a worker, because its calls keep being interrupted on the event loop.
 
-    A penalty doubles with each further interrupt. The first call after it runs on the loop again, and if that
-    one is quick, the count starts over.
+    A penalty grows with each further interrupt. The count starts over after a quiet time, and for a key only
+    once a call on it is quick. Quick calls alone prove nothing, as slow ones may come between them.
 
     Attributes:
         until: From then on the interrupts can be forgotten.
@@ -112,14 +116,18 @@ class Penalties:
         while len(self._scopes) >= SCOPES_MAX:
             del self._scopes[next(iter(self._scopes))]
         for scope, source, needed in ((key, key, 1), (group, key, SLOW_KEYS), (None, group, SLOW_RANGES)):
-            strikes = self._scopes[scope] = self._scopes.pop(scope, _Strikes())
+            strikes = self._scopes.pop(scope, None)
+            if strikes is None or (scope is not key and now > strikes.quiet_at):
+                strikes = _Strikes()
+            self._scopes[scope] = strikes
             if len(strikes.sources) < needed:
                 strikes.sources.add(source)
             if len(strikes.sources) == needed:
-                strikes.penalty_s = min(2 * (strikes.penalty_s or limit_s), PENALTY_S_MAX)
-                strikes.until = now + strikes.penalty_s
+                strikes.penalty_s = min(2 * needed * (strikes.penalty_s or limit_s), PENALTY_S_MAX)
+            strikes.until = now + strikes.penalty_s
+            strikes.quiet_at = strikes.until + QUIET_LIMITS * limit_s
         self.until = now + 2 * PENALTY_S_MAX
 
-    def finished(self, group: GroupId, key: bytes) -> None:
-        for scope in (key, group, None):
-            self._scopes.pop(scope, None)
+    def finished(self, key: bytes, now: float) -> None:
+        if (strikes := self._scopes.get(key)) is not None and now > strikes.quiet_at:
+            del self._scopes[key]

@@ -127,7 +127,7 @@ class Runner:
             usage.seconds += took_s
             if self._loop is not None:
                 if penalties is not None and took_s < self.limit_s / 2:
-                    penalties.finished(turns.group, key)
+                    penalties.finished(key, began)
                 before_s = turns.spent_s
                 turns.spent_s += took_s
                 if before_s < TURN_S / 10 <= turns.spent_s:  # not in every turn: it costs a system call

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from math import inf
-from typing import Final, TypeVar, TypeVarTuple
+from typing import Any, Final, TypeVar, TypeVarTuple
 
 import trio
 
@@ -13,7 +13,7 @@ from multiraft.groups.later import Later
 from multiraft.host.unexpected import contained, log_unexpected
 from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.partial_reads import PartialReads
-from multiraft.runtime.shares import Lines, Slots
+from multiraft.runtime.shares import Lines, Places
 from multiraft.types import GroupId
 
 A = TypeVar("A")
@@ -67,6 +67,38 @@ async def gather(run: Callable[[A], Awaitable[R]], arguments: Sequence[A]) -> li
     return [results[at] for at in range(len(arguments))]
 
 
+class _FunctionThreads:
+    def __init__(self) -> None:
+        self.places, self.all = Places(FUNCTIONS_MAX, reserve=1), trio.Semaphore(2 * FUNCTIONS_MAX)
+        self.lines, self.starting = Lines(), trio.Semaphore(1)
+        self.started, self.ended = -inf, trio.Event()
+
+
+class _Slot:
+    """The limiter of one job. trio releases it when the thread ends, even long after a cancellation."""
+
+    def __init__(self, threads: _FunctionThreads, group: GroupId) -> None:
+        self._threads, self._group, self._ended = threads, group, trio.Event()
+
+    async def acquire_on_behalf_of(self, _: object) -> None:
+        threads = self._threads
+        self._place = await threads.places.take(self._group)
+        try:
+            async with threads.lines.enter(self._group), threads.starting:
+                with trio.move_on_at(threads.started + HEAD_START_S):
+                    await threads.ended.wait()
+                await threads.all.acquire()
+                threads.started, threads.ended = trio.current_time(), self._ended
+        except BaseException:
+            threads.places.give_back(self._place)
+            raise
+
+    def release_on_behalf_of(self, _: object) -> None:
+        self._ended.set()
+        self._threads.all.release()
+        self._threads.places.give_back(self._place)
+
+
 class Tasks:
     """The background tasks and reader threads of one database."""
 
@@ -76,11 +108,9 @@ class Tasks:
         self.running = 0
         self.partial_reads = PartialReads()
         self._readers = trio.CapacityLimiter(READERS_MAX)
-        self._functions, self._in_turn = trio.CapacityLimiter(2 * FUNCTIONS_MAX), trio.CapacityLimiter(1)
-        self._function_slots = Slots(FUNCTIONS_MAX)
+        self._functions, self._in_turn = _FunctionThreads(), trio.CapacityLimiter(1)
         self._function_lines, self._reader_lines = Lines(), Lines(READERS_MAX)
         self._turn = trio.Semaphore(1)
-        self._starting, self._started, self._ended = trio.Semaphore(1), -inf, trio.Event()
 
     def check_open(self) -> None:
         if self.closed:
@@ -116,17 +146,10 @@ class Tasks:
         """Ranges take turns."""
         if in_turn:
             # The limiter alone could start the next job while this one's result is still being copied.
-            async with self._function_lines.enter((group, in_turn)), self._turn:
+            async with self._function_lines.enter(group), self._turn:
                 return await trio.to_thread.run_sync(job, limiter=self._in_turn, abandon_on_cancel=True)
-        async with self._function_slots.hold(group):
-            async with self._function_lines.enter((group, in_turn)), self._starting:
-                with trio.move_on_at(self._started + HEAD_START_S):
-                    await self._ended.wait()
-                self._started, self._ended = trio.current_time(), (ended := trio.Event())
-            try:
-                return await trio.to_thread.run_sync(job, limiter=self._functions, abandon_on_cancel=True)
-            finally:
-                ended.set()
+        slot: Any = _Slot(self._functions, group)
+        return await trio.to_thread.run_sync(job, limiter=slot, abandon_on_cancel=True)
 
     async def in_thread(self, job: Callable[[], R], group: GroupId = 0) -> R:
         """Ranges take turns. Background work, which names no range, counts as one more."""
