@@ -35,7 +35,7 @@ from multiraft.host.call_frames import CallFrames
 from multiraft.host.farewell import Farewell
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
-from multiraft.runtime.shares import Lines, Places
+from multiraft.runtime.shares import Lines, Places, Windows
 from multiraft.scheduler.scheduler import Scheduler
 
 CALL: Final = "call"
@@ -51,6 +51,13 @@ CALLS_MAX: Final = 4096
 and refuses further ones."""
 RESERVE_PART: Final = 4
 """On both sides, a reserve of `CALLS_MAX` divided by this is shared out among the owners of further calls."""
+WINDOW_BYTES: Final = 4 << 20
+"""Of one group's unanswered calls to one host; further ones wait here. Links are first in, first out, so
+more would only delay other groups, on the way there and where the group replicates it."""
+WINDOW_LOOKS: Final = 4
+"""Looks after which a call no longer counts: it may be waiting for one that is behind it."""
+SMALL_BYTES: Final = 1 << 10
+"""Calls up to this size do not count, as `CALLS_MAX` bounds their bytes."""
 NAME_CHARACTERS_MAX: Final = 64
 REACH_S: Final = 5.0
 """How long a call waits for a link to open, or to have room."""
@@ -76,10 +83,12 @@ log = get_logger("multiraft")
 class _Call:
     """A call that leaves this host, and who waits for its answer."""
 
-    __slots__ = ("_calls", "_waiter", "address", "age_looks", "looks", "number", "share")
+    __slots__ = ("_calls", "_waiter", "address", "age_looks", "load", "looks", "number", "share")
 
     def __init__(self, calls: Calls, address: str, number: int, waiter: Waiter, share: Hashable) -> None:
         self.share = share
+        self.load: tuple[Hashable, int] | None = None
+        """Its window, and the bytes that it holds of that."""
         self._calls = calls
         self._waiter = waiter
         self.address = address
@@ -130,6 +139,7 @@ class Calls:
         self._places = Places(CALLS_MAX, CALLS_MAX // RESERVE_PART)
         self._work_places = Places(CALLS_MAX, CALLS_MAX // RESERVE_PART)
         """Divided here too: a caller that gives up frees its own place, but not this one."""
+        self._windows = Windows(WINDOW_BYTES)
         self._number = own.epoch << 40
         """The number of the last call. It is higher than any of an earlier start, whose answers may still
         come."""
@@ -172,7 +182,19 @@ class Calls:
         if len(body) > ENTRY_BYTES_MAX:
             raise ConfigError("body", f"{len(body)} bytes are more than {ENTRY_BYTES_MAX}")
         owner, waiter = self._owner(name, body), TaskWaiter()
-        call = self._new_call(address, waiter, await self._places.take(owner))
+        load = self._load(address, name, owner, body)
+        is_held_up = False
+        if load is not None and (is_held_up := not self._windows.try_take(*load)):
+            await self._windows.wait(*load)
+        try:
+            if is_held_up and self.is_silent(address):
+                raise HostUnreachable(f"the host at {address} stopped responding to earlier calls")
+            call = self._new_call(address, waiter, await self._places.take(owner))
+        except BaseException:
+            if load is not None:
+                self._windows.give_back(*load)
+            raise
+        call.load = load
         try:
             self._scheduler.check_call()
             if address == self.own.address:
@@ -192,11 +214,17 @@ class Calls:
             return None
         if len(body) > ENTRY_BYTES_MAX or address == self.own.address or self.farewell.closes(address):
             return None
-        share = self._places.try_take(self._owner(name, body))
+        owner = self._owner(name, body)
+        share = self._places.try_take(owner)
         if share is None:
+            return None
+        load = self._load(address, name, owner, body)
+        if load is not None and not self._windows.try_take(*load):
+            self._places.give_back(share)
             return None
         later = Later()
         call = self._new_call(address, later, share)
+        call.load = load
         word = cbor2.dumps([call.number, name, body])
         if len(self._calls) > 1 and self._questions.met(address):
             self._has_left(call)
@@ -211,6 +239,15 @@ class Calls:
     def _owner(self, name: str, body: bytes) -> Hashable:
         owner = self._owners.get(name)
         return name if owner is None else (name, owner(body))
+
+    def _load(self, address: str, name: str, owner: Hashable, body: bytes) -> tuple[Hashable, int] | None:
+        counts = len(body) > SMALL_BYTES and name in self._owners
+        return ((address, owner), len(body)) if counts else None
+
+    def _unload(self, call: _Call) -> None:
+        if call.load is not None:
+            self._windows.give_back(*call.load)
+            call.load = None
 
     def _call_left(self, call: _Call, left: bool) -> None:
         if not left:
@@ -238,6 +275,7 @@ class Calls:
         """The call has its outcome, or nobody waits for that any more. Only the first time counts."""
         if self._calls.pop(call.number, None) is not None:
             self._places.give_back(call.share)
+            self._unload(call)
 
     async def _call_own(self, name: str, body: bytes) -> bytes:
         handler = self._handlers.get(name)
@@ -257,6 +295,8 @@ class Calls:
                     continue  # it has not left, or has its answer
                 call.looks += 1
                 call.age_looks += 1
+                if call.age_looks > WINDOW_LOOKS:
+                    self._unload(call)
                 is_silent = min(call.looks * LOOK_S, self._questions.silent_s(call.address)) > SILENT_S
                 if call.looks > MUTE_LOOKS:
                     self._mute.add(call.address)

@@ -97,6 +97,40 @@ class Slots:
             self._places.give_back(place)
 
 
+class Windows:
+    """Each owner may take more while it holds less than `size`. Its further tasks wait, in order."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._held: dict[Hashable, int] = {}
+        self._waiting: dict[Hashable, trio.lowlevel.ParkingLot] = {}
+        self._wanted: dict[trio.lowlevel.Task, int] = {}
+
+    def try_take(self, owner: Hashable, amount: int) -> bool:
+        held = self._held.get(owner, 0)
+        if held < self._size:
+            self._held[owner] = held + amount
+        return held < self._size
+
+    async def wait(self, owner: Hashable, amount: int) -> None:
+        """Take it after `try_take` has failed."""
+        task = trio.lowlevel.current_task()
+        self._wanted[task] = amount
+        try:
+            await self._waiting.setdefault(owner, trio.lowlevel.ParkingLot()).park()
+        finally:
+            del self._wanted[task]
+
+    def give_back(self, owner: Hashable, amount: int) -> None:
+        held, lot = self._held.pop(owner) - amount, self._waiting.get(owner)
+        while lot and held < self._size:
+            held += self._wanted[lot.unpark()[0]]
+        if held:
+            self._held[owner] = held
+        else:
+            self._waiting.pop(owner, None)
+
+
 class Lines:
     """Lets each owner in with `width` tasks at a time. Before a queue, that makes the owners take turns."""
 

@@ -58,3 +58,41 @@ def test_a_call_belongs_to_its_group_and_verb_whatever_its_key():
             owners.add(owner)
     assert len(owners) == 14
     assert owner_of(b"") == owner_of(b"\x84\x1f") == b""
+
+
+@pytest.mark.parametrize("end", ["answered", "kept waiting", "cancelled", "cut off"])
+@pytest.mark.parametrize("has_task", [False, True])
+@simulated
+async def test_a_groups_large_calls_wait_at_the_sender(fleet, has_task, end, monkeypatch):
+    monkeypatch.setattr(calls, "WINDOW_BYTES", 4000)
+    a, b, _ = [each.node.host for each in await start(fleet, 3)]
+    heard, go_on, outcomes = [], trio.Event(), []
+
+    async def hold(body):
+        heard.append(body[:1])
+        await go_on.wait()
+        return b""
+
+    async def ask(body):
+        later = None if has_task else a.start_call(b.address, "hold", body)
+        outcomes.append(await outcome_of(later or a.call(b.address, "hold", body)))
+
+    for host in (a, b):
+        host.answer("hold", hold, _owner=lambda body: body[:1])
+    async with trio.open_nursery() as nursery:
+        for body in [b"a" * 2000] * 8 + [b"b" * 2000, b"a"]:
+            nursery.start_soon(ask, body)
+        await trio.sleep(1)
+        assert sorted(heard) == [b"a", b"a", b"a", b"b"]
+        if end == "kept waiting":
+            await trio.sleep(4 * calls.WINDOW_LOOKS * calls.LOOK_S)
+            assert len(heard) == 10
+        elif end == "cancelled":
+            nursery.cancel_scope.cancel()
+        elif end == "cut off":
+            monkeypatch.setattr(a._calls, "is_silent", lambda _: True)
+        go_on.set()
+    assert end == "cancelled" or outcomes.count(b"") == (4 if end == "cut off" else 10)
+    await trio.sleep(1)
+    assert not a._calls._windows._held
+    assert not a._calls._windows._waiting
