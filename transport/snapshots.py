@@ -8,6 +8,7 @@ limit on the whole, only on how long nothing may move. Small ones first try it w
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
 
 import httpx
 import trio
@@ -16,6 +17,7 @@ from multiraft.errors import HostClosed, MultiraftError
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
+from multiraft.runtime.shares import Lines
 from multiraft.runtime.threads import run_in_thread
 from multiraft.transport import handshake
 from multiraft.transport.app import Answer, Body, Disconnected
@@ -44,6 +46,19 @@ Done = Callable[[BaseException | None], None]
 # --- out ---------------------------------------------------------------------------------------
 
 
+class _Turns:
+    """Slots for transfers. Peers take turns, as one may hang, and a group leaves a slot to the others."""
+
+    def __init__(self, slots: int) -> None:
+        self._peers, self._groups, self._slots = Lines(slots), Lines(max(1, slots - 1)), trio.Semaphore(slots)
+
+    @asynccontextmanager
+    async def take(self, address: str, group: int) -> AsyncIterator[None]:
+        # The peer comes first, or a group that waits for a hung one would keep its other members waiting.
+        async with self._peers.enter(address), self._groups.enter(group), self._slots:
+            yield
+
+
 class SnapshotSender:
     """The transfers a host has under way or waiting."""
 
@@ -52,7 +67,7 @@ class SnapshotSender:
         self._small = small
         self._nursery = nursery
         most = dialer.bounds.max_snapshots_out
-        self._turns = {False: trio.Semaphore(most), True: trio.Semaphore(SMALL_TIMES * most)}
+        self._turns = {False: _Turns(most), True: _Turns(SMALL_TIMES * most)}
         """Of large and of small files."""
         self._scopes: dict[trio.CancelScope, str] = {}
         self._queued: dict[tuple[str, int], trio.CancelScope] = {}
@@ -91,7 +106,7 @@ class SnapshotSender:
                 pause_s, until = self._pauses.pop((address, offer.group), (0.0, 0.0))
                 if pause_s:
                     await trio.sleep_until(until)
-                async with self._turns[_is_small(offer)]:
+                async with self._turns[_is_small(offer)].take(address, offer.group):
                     self._dequeue(scope, address, offer)
                     if await self._small.send(address, offer, chunks):
                         error = None

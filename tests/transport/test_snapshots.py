@@ -435,3 +435,51 @@ async def test_lanes_pass_while_a_snapshot_is_under_way() -> None:
         await store.until(lambda r: r.count(BULK) == 1)
         source.gate.set()
         assert await source.done() is None
+
+
+async def started(*sources: Source) -> None:
+    with trio.fail_after(5):
+        while not all(source.offsets for source in sources):
+            await trio.testing.wait_all_tasks_blocked(0.001)
+
+
+async def test_a_group_leaves_a_slot_for_the_transfers_of_others() -> None:
+    first, second, other = (Source(some_bytes(1 << 19), group) for group in (1, 1, 2))
+    first.gate = second.gate = other.gate = gate = threading.Event()
+    async with (
+        serve(hello(1), Recorder()) as one,
+        serve(hello(2), Store()) as two,
+        serve(hello(3), Store()) as three,
+        serve(hello(4), Store()) as four,
+    ):
+        first.send(one, two.address)
+        await started(first)
+        second.send(one, three.address)
+        await trio.testing.wait_all_tasks_blocked()
+        other.send(one, four.address)
+        await started(other)
+        gate.set()
+        assert [await source.done() for source in (first, second, other)] == [None] * 3
+
+
+async def test_transfers_that_wait_for_one_peer_let_another_peer_go_first() -> None:
+    first, *backlog, other = (Source(some_bytes(1 << 19), group) for group in range(6))
+    first.gate, gate = threading.Event(), threading.Event()
+    bounds = attrs.evolve(QUICK, max_snapshots_out=1)
+    async with (
+        serve(hello(1), Recorder(), bounds=bounds) as one,
+        serve(hello(2), Store()) as two,
+        serve(hello(3), Store()) as three,
+    ):
+        first.send(one, two.address)
+        await started(first)
+        for source in backlog:
+            source.gate = gate
+            source.send(one, two.address)
+        await trio.testing.wait_all_tasks_blocked()
+        other.send(one, three.address)
+        await trio.testing.wait_all_tasks_blocked()
+        first.gate.set()
+        await started(other)
+        gate.set()
+        assert await other.done() is None
