@@ -10,7 +10,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from multiraft.ranges import function, open_database
 from multiraft.ranges.machine import runner
-from multiraft.ranges.machine.rations import PENALTY_S_MAX, RETURN_S, SLICE_S, TURN_S, Penalties, Turns
+from multiraft.ranges.machine.rations import PENALTY_S_MAX, RETURN_S, TURN_S, Penalties, Turns
 from multiraft.ranges.machine.watchdog import Interrupted
 from multiraft.ranges.requests import tasks
 from tests.ranges.hosts import add, config, listed
