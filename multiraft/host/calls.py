@@ -187,8 +187,6 @@ class Calls:
         if load is not None and (is_held_up := not self._windows.try_take(*load)):
             await self._windows.wait(*load)
         try:
-            if is_held_up and self.is_silent(address):
-                raise HostUnreachable(f"the host at {address} stopped responding to earlier calls")
             call = self._new_call(address, waiter, await self._places.take(owner))
         except BaseException:
             if load is not None:
@@ -199,6 +197,8 @@ class Calls:
             self._scheduler.check_call()
             if address == self.own.address:
                 return await self._call_own(name, body)
+            if is_held_up and self.is_silent(address):
+                raise HostUnreachable(f"the host at {address} stopped responding to earlier calls")
             self.farewell.check(address)
             await self._send(address, CALL, [call.number, name, body], owner)
             self._has_left(call)

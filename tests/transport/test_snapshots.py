@@ -457,8 +457,10 @@ async def test_a_group_leaves_a_slot_for_the_transfers_of_others() -> None:
         second.send(one, three.address)
         await trio.testing.wait_all_tasks_blocked()
         other.send(one, four.address)
-        await started(other)
-        gate.set()
+        try:
+            await started(other)
+        finally:
+            gate.set()
         assert [await source.done() for source in (first, second, other)] == [None] * 3
 
 
@@ -480,6 +482,8 @@ async def test_transfers_that_wait_for_one_peer_let_another_peer_go_first() -> N
         other.send(one, three.address)
         await trio.testing.wait_all_tasks_blocked()
         first.gate.set()
-        await started(other)
-        gate.set()
+        try:
+            await started(other)
+        finally:
+            gate.set()
         assert await other.done() is None
