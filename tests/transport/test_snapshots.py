@@ -465,8 +465,9 @@ async def test_a_group_leaves_a_slot_for_the_transfers_of_others() -> None:
 
 
 async def test_transfers_that_wait_for_one_peer_let_another_peer_go_first() -> None:
-    first, *backlog, other = (Source(some_bytes(1 << 19), group) for group in range(6))
-    first.gate, gate = threading.Event(), threading.Event()
+    first, *backlog, other = (Source(bytes([group]) * (1 << 19), group) for group in range(6))
+    first.gate = threading.Event()
+    other.gate = gate = threading.Event()
     bounds = attrs.evolve(QUICK, max_snapshots_out=1)
     async with (
         serve(hello(1), Recorder(), bounds=bounds) as one,
@@ -484,6 +485,7 @@ async def test_transfers_that_wait_for_one_peer_let_another_peer_go_first() -> N
         first.gate.set()
         try:
             await started(other)
+            assert not any(source.offsets for source in backlog)
         finally:
             gate.set()
         assert await other.done() is None
