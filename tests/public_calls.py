@@ -52,6 +52,7 @@ NOT_FOR_PROGRAMS = {
         "machine_warnings",
         "deletion_failure",
         "is_changing",
+        "stopped_at",
         "keys_being_deleted",
     },  # for `multiraft.cluster`
     EventReader: {"put", "wake"},

@@ -189,20 +189,24 @@ class _Dialer:
 
         name, _, port = place.rpartition(":")
         name = name.strip("[]")
-        if not self._chosen:
-            found = [each[4][:2] for each in socket.getaddrinfo(name, int(port), type=socket.SOCK_STREAM)]
-            if len(found) == 1:
-                return opened((name, int(port)), TIMEOUT_S)
-            # A hung host still accepts connections. A change must not be sent twice, so a probe goes first.
-            for each in found:
-                with suppress(OSError, HTTPException), closing(opened(each, PROBE_S)) as probe:
-                    probe.request("GET", "/health", headers={"Connection": "close"})
-                    probe.getresponse().read()
-                    break
-            else:  # all are slow or down
-                with socket.create_connection((name, int(port)), TIMEOUT_S) as sock:
-                    each = sock.getpeername()[:2]
-            self._chosen = self._chosen or each  # another thread may have chosen meanwhile
+        if self._chosen:
+            try:
+                return opened(self._chosen, TIMEOUT_S)
+            except ConnectionRefusedError:  # that host is down, and a command that polls goes on elsewhere
+                self._chosen = ()
+        found = [each[4][:2] for each in socket.getaddrinfo(name, int(port), type=socket.SOCK_STREAM)]
+        if len(found) == 1:
+            return opened((name, int(port)), TIMEOUT_S)
+        # A hung host still accepts connections. A change must not be sent twice, so a probe goes first.
+        for each in found:
+            with suppress(OSError, HTTPException), closing(opened(each, PROBE_S)) as probe:
+                probe.request("GET", "/health", headers={"Connection": "close"})
+                probe.getresponse().read()
+                break
+        else:  # all are slow or down
+            with socket.create_connection((name, int(port)), TIMEOUT_S) as sock:
+                each = sock.getpeername()[:2]
+        self._chosen = self._chosen or each  # another thread may have chosen meanwhile
         return opened(self._chosen, TIMEOUT_S)
 
 

@@ -29,6 +29,9 @@ AGAIN_S: Final = 0.5
 AGAIN_S_MAX: Final = 16.0
 """A failed `discard` is repeated until it succeeds, after twice as long each time."""
 
+PARTLY_DELETED: Final = "its removal began, and failed"
+"""As `GroupMeta.forgotten`: the next start goes on deleting the group."""
+
 
 class Deletion:
     """One group's: a method for each step, in order. Its id stays reserved until the last.
@@ -109,9 +112,9 @@ class Deletion:
     def _record_removal(self) -> None:
         """Otherwise a restart would bring the group back to serve from what is left of its state."""
         group = self.group
-        if group.meta.removed or group.log.damage or group.id in self._scheduler.merged:
+        if group.meta.forgotten == PARTLY_DELETED or group.log.damage or group.id in self._scheduler.merged:
             return
-        group.meta = attrs.evolve(group.meta, removed=True)
+        group.meta = attrs.evolve(group.meta, forgotten=PARTLY_DELETED)
         batch = self._env.store.batch()
         batch.meta(group.id, group.meta.encode())
         self._scheduler.submit(batch, lambda: None)

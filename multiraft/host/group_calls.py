@@ -219,7 +219,7 @@ class GroupCalls:
         """For the cluster: why the state of a removed replica is still here."""
         return self._registry.deletion_failure(group_id)
 
-    def keys_being_deleted(self) -> list[KeyRange]:
+    def keys_being_deleted(self) -> dict[GroupId, KeyRange]:
         """For the cluster: the key ranges of removed replicas whose state is still here."""
         return self._registry.keys_being_deleted()
 

@@ -72,6 +72,8 @@ class Halves(Births):
         """By the new group's id."""
         self._later: dict[GroupId, list[Callable[[], None]]] = {}
         """Calls that wait until the new groups are in the log, by the old group's id."""
+        self._retried: set[GroupId] = set()
+        """Blank members for which another attempt is scheduled."""
         self._joining: dict[GroupId, Group] = {}
         """New groups that this host was about to join when it came to their split, and the old ones. If that
         was in vain it has missed the split."""
@@ -178,12 +180,15 @@ class Halves(Births):
             log.warning("a member is missing", group=new, reason=str(error))
 
         def again() -> None:
+            self._retried.discard(new)
             if group.failed is None and half in group.membership.halves:
                 self.make_blank(group, half, min(2 * again_s, AGAIN_S_MAX))
 
         if isinstance(error, StateMachineFailed) or not isinstance(error, MultiraftError):
             self.scheduler.guard.note(new, FACTORY, text)
-            self.scheduler.machine_access.after(again_s, again)
+            if new not in self._retried:
+                self._retried.add(new)
+                self.scheduler.machine_access.after(again_s, again)
 
 
 class _Blank:

@@ -6,7 +6,7 @@ take no writes for as long as one disk of three is full.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from typing import Final
 
@@ -46,22 +46,25 @@ async def leave(host: HostState, farewell: Farewell, patience_s: float) -> None:
         await _hand_over(host, partial(_heir, closes=farewell.closes))
 
 
-async def give_way(host: HostState, lasts: Callable[[], object]) -> None:
+async def give_way(
+    host: HostState, lasts: Callable[[], object], unfit: Callable[[], Container[str]] = frozenset
+) -> None:
     """Have others lead the groups led here, for as long as a trouble lasts, such as a full disk.
 
     Others may be full, too, and nobody knows which: each turn another voter gets a group, and whoever has
-    room keeps it.
+    room keeps it. `unfit` gives the addresses of those that are known to have the trouble too.
     """
     tried: dict[GroupId, tuple[int, float]] = {}  # how often, and until when that counts
 
     def heir_of(group: Group) -> MemberId | None:
         turn, until = tried.get(group.id, (0, 0.0))
-        heir = _next_voter(group, turn) if trio.current_time() >= until else None
+        heir = _next_voter(group, turn, avoided) if trio.current_time() >= until else None
         if heir is not None:
             tried[group.id] = turn + 1, trio.current_time() + min(AGAIN_S * 2 ** min(turn, 10), TURN_S)
         return heir
 
     while lasts() and host.failure is None:
+        avoided = unfit()
         with trio.move_on_after(TURN_S):
             await _hand_over(host, heir_of, for_good=False)
         await trio.sleep(AGAIN_S)
@@ -105,8 +108,9 @@ def _heir(group: Group, closes: Callable[[str], bool]) -> MemberId | None:
     return max(ready, key=ready.__getitem__, default=None)
 
 
-def _next_voter(group: Group, turn: int) -> MemberId | None:
+def _next_voter(group: Group, turn: int, avoided: Container[str]) -> MemberId | None:
     """One of those that have nearly all of its log."""
     last = group.raft.last_index
     ready = sorted(id_ for id_, match in group.successors().items() if last - match <= LAG_ENTRIES_MAX)
+    ready = [id_ for id_ in ready if group.membership.members[id_].address not in avoided]
     return ready[(group.id + turn) % len(ready)] if ready else None

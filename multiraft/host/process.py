@@ -170,8 +170,12 @@ class Sweeper:
     def _free_removed(self, now: float, end: float) -> None:
         """After `YOUNG_S`, when the removal itself has let go of them."""
         while self.removed and now >= self.removed[0][0] + YOUNG_S and perf_counter() < end:
-            unfreeze_owned(self.removed.popleft()[1])
+            self._unfreeze_next()
             gc.collect(0)
+
+    def _unfreeze_next(self) -> None:
+        for owner in {id(each): each for each in self.removed.popleft()[1]}.values():
+            unfreeze_owned(owner)
 
     def stop(self) -> None:
         with self._stepping:  # a step that is running may freeze

@@ -34,7 +34,9 @@ ANSWER_S: Final = 0.25
 """How long a probe waits for another host. After that its previous answer holds."""
 PATIENCE_TIMEOUTS: Final = 4
 """Election timeouts for a group to replace its leader, and for a started host to reach the others.
-An `apply` that takes longer counts as hung."""
+An `apply` that takes longer on all of a group's hosts counts as hung."""
+HUNG_TIMES: Final = 30
+"""On one host alone it must take so many times as long: one call of a replay can have many entries."""
 
 
 class Readiness:
@@ -45,6 +47,8 @@ class Readiness:
         self._started = host.clock.now()
         self._patience_s = PATIENCE_TIMEOUTS * host.config.election_ticks * host.config.tick_interval_s
         self._not_running: dict[str, Set[GroupId]] = {}
+        self._is_restarting = any(each != DIRECTORY for each in host.groups)
+        """It started with groups, and has not been ready since."""
         self._judging = trio.Lock()
         self._judged: Sequence[Group] | None = None
         self._reasons: tuple[str, ...] = ()
@@ -55,10 +59,11 @@ class Readiness:
         async with self._judging:
             if unwell is not self._judged:
                 self._reasons, self._judged = await self._judge(unwell, upper), unwell
+                self._is_restarting &= bool(self._reasons)
             return self._reasons
 
     async def _judge(self, unwell: Sequence[Group], upper: UpperLayers) -> tuple[str, ...]:
-        hung = self._hung()
+        hung = await self._hung()
         unwell = [each for each in unwell if not upper.is_excused(each.id)]
         stopped = [each for each in unwell if (each.failed and not each.removed) or each.id in hung]
         running = [each for each in unwell if each.failed is None and each.id not in hung]
@@ -76,11 +81,24 @@ class Readiness:
             found.append((len(down), "stopped"))
         return tuple(f"{count(number, 'group')} {what}" for number, what in found if number)
 
-    def _hung(self) -> set[GroupId]:
+    def _applying(self, seconds: float) -> set[GroupId]:
+        """Groups whose current `apply` has taken longer."""
+        calls = [*self._host.guard.running]  # a copy: workers change it
+        return {each.group for each in calls if each.hook == "apply" and each.ran_s > seconds}
+
+    async def _hung(self) -> set[GroupId]:
         """Groups whose replay is stuck in one call. Waiting for them is of no use, as for stopped ones."""
-        calls, groups = [*self._host.guard.running], self._host.groups  # a copy: workers change it
-        slow = {each.group for each in calls if each.ran_s > self._patience_s} & groups.keys()
-        return {each for each in slow if groups[each].replay_to and not groups[each].restoring}
+        slow = filter(None, map(self._host.groups.get, self._applying(self._patience_s)))
+        others = _other_hosts(each for each in slow if each.replay_to)
+        if not others:
+            return set()
+        await self._ask(others)
+        hung = self._applying(HUNG_TIMES * self._patience_s) & others.keys()
+        return hung | {
+            group
+            for group, addresses in others.items()
+            if addresses and all(group in self._not_running.get(each, ()) for each in addresses)
+        }
 
     def _is_broken(self, stopped: Sequence[Group]) -> bool:
         """Whether these stopped replicas say something about the whole host, however the others are."""
@@ -95,11 +113,15 @@ class Readiness:
         groups = self._host.groups
         total = len(groups) - (DIRECTORY in groups) + sum(each not in groups for each in down)
         # No other host could take the traffic of a lone one.
-        most = max(1, total // 2 if any(self._questions.neighbours()) else total - 1)
+        most = total // 2 if any(self._questions.neighbours()) else max(1, total - 1)
+        if not self._is_restarting:
+            most = max(1, most)  # one group's failure is no reason, unless a new release may be the cause
         if len(down) <= most:
             return False
-        await self._ask(dict(islice(down.items(), ASKED_MAX)))
-        return len(down.keys() - set[GroupId]().union(*self._not_running.values())) > most
+        asked = dict(islice(down.items(), ASKED_MAX))
+        await self._ask(asked)
+        only_here = asked.keys() - set[GroupId]().union(*self._not_running.values())
+        return len(only_here) * len(down) > most * len(asked)
 
     def _is_not_running(self, group: Group, id_: MemberId) -> bool:
         member = group.membership.members.get(id_)
@@ -153,7 +175,7 @@ class Readiness:
             self._questions.forget(number)
 
     def _answer(self, _: Hello, body: bytes) -> bytes | None:
-        groups, hung = self._host.groups, self._hung()
+        groups, hung = self._host.groups, self._applying(self._patience_s)
         with suppress(cbor2.CBORDecodeError, TypeError, ValueError):
             ids = islice(cbor.loads(body), ASKED_MAX)
             return cbor2.dumps([id_ for id_ in ids if id_ not in groups or groups[id_].failed or id_ in hung])

@@ -24,7 +24,7 @@ from multiraft.groups.log_reader import LogReader
 from multiraft.groups.members import MEMBER_ID_MAX, Membership
 from multiraft.groups.meta import GroupMeta, forgotten
 from multiraft.groups.proposals import Waiter
-from multiraft.host.deletion import Deletion
+from multiraft.host.deletion import PARTLY_DELETED, Deletion
 from multiraft.host.halves import Halves
 from multiraft.host.unions import Unions
 from multiraft.interfaces import UNKNOWN_GROUPS, GroupLog, StateMachine
@@ -99,6 +99,10 @@ class Registry:
                 unmade = unmade or error
             if progress is not None:
                 progress(count, len(logs))
+        for group in [each for each in self._groups.values() if each.meta.forgotten == PARTLY_DELETED]:
+            self._scheduler.drop_group(group, GroupNotFound(group.id))
+            self.keep(group)
+            self.delete(group, _Nobody())
         if unmade is not None and all(each.failed or each.id == DIRECTORY for each in self._groups.values()):
             if isinstance(unmade, OSError):
                 raise StorageFailed(f"no group could be opened: {FACTORY} raised {unmade!r}") from unmade
@@ -125,6 +129,9 @@ class Registry:
         if log.damage:
             self._open_damaged(log, machine)
             return unmade
+        if GroupMeta.decode(log.meta).forgotten == PARTLY_DELETED:
+            self.bring_back(log, machine, standing)  # stopped, and not restored
+            return None
         try:
             if unmade is None:
                 self._check_machine(log.group, machine)
@@ -238,10 +245,10 @@ class Registry:
                 return deletion.failure
         return None
 
-    def keys_being_deleted(self) -> list[KeyRange]:
+    def keys_being_deleted(self) -> dict[GroupId, KeyRange]:
         """Of removed groups. Merged ones are left out: their `discard` must not touch the merged state."""
         groups = (each.group for id_, each in self._deletions.items() if id_ not in self._scheduler.merged)
-        return [keys for group in groups if (keys := group.membership.key_range) is not None]
+        return {group.id: keys for group in groups if (keys := group.membership.key_range) is not None}
 
     def deletion_failed(self, group_id: GroupId, failure: StorageFailed) -> None:
         """A removal that waits for this group to go, as it was merged into its own, is given up."""
@@ -477,6 +484,16 @@ class Registry:
                 quiet_ticks=quiet_ticks,
             )
         return known
+
+
+class _Nobody:
+    """Waits for a removal that an earlier start began."""
+
+    def resolve(self, value: object) -> None:
+        """It is gone."""
+
+    def fail(self, error: Exception) -> None:
+        """It is retried."""
 
 
 class _Creation:

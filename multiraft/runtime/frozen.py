@@ -17,6 +17,7 @@ import sysconfig
 from collections import Counter, defaultdict, deque
 from collections.abc import Generator, Iterable, Iterator
 from functools import cache, partial
+from itertools import chain
 from types import ModuleType
 from typing import Any, Final
 
@@ -28,6 +29,7 @@ OWN_REFERENCES: Final = 3
 """To an object while `sys.getrefcount` is mapped over a slice: the list's, the slice's and the call's."""
 TUPLE_DEPTH: Final = 4
 OWNED_OBJECTS_MAX: Final = 5000
+CONTAINERS: Final[tuple[Any, ...]] = (dict, list, tuple, set, frozenset, deque)
 SHARED_REFERENCES: Final = 200
 """An object with more references is taken to be shared by many groups."""
 
@@ -37,14 +39,14 @@ def count_unfrozen(generation: int | None = None) -> int:
     return sum(map(len, map(gc.get_objects, [generation])))
 
 
-def unfreeze_owned(owners: Iterable[object]) -> None:
-    """Move these objects, and the nearest that only they seem to use, to the youngest generation."""
-    level = [*filter(gc.is_tracked, owners)]
+def unfreeze_owned(owner: object) -> None:
+    """Move an object, and the nearest that only it seems to use, to the youngest generation."""
+    level = [*filter(gc.is_tracked, [owner])]
     found = {id(each): each for each in level}
     while level and len(found) < OWNED_OBJECTS_MAX:
-        referents, level = gc.get_referents(*level), []
-        for each in referents[: 4 * OWNED_OBJECTS_MAX]:
-            if gc.is_tracked(each) and id(each) not in found and not _is_shared(each):
+        current, level = level, []
+        for each in chain.from_iterable(map(gc.get_referents, current)):
+            if gc.is_tracked(each) and id(each) not in found and not _stays_frozen(each):
                 found[id(each)] = each
                 level.append(each)
                 if len(found) >= OWNED_OBJECTS_MAX:
@@ -52,10 +54,13 @@ def unfreeze_owned(owners: Iterable[object]) -> None:
     _unfreeze([*found.values()])
 
 
-def _is_shared(found: object) -> bool:
+def _stays_frozen(found: Any) -> bool:
+    """What is shared, or would lengthen collections if it were. A large container goes with its owner."""
     kind = type(found)
-    is_global = issubclass(kind, (type, ModuleType)) or (kind is dict and "__builtins__" in found)  # type: ignore[operator]  # a dict
-    return is_global or sys.getrefcount(found) > SHARED_REFERENCES
+    if issubclass(kind, (type, ModuleType)) or (kind is dict and "__builtins__" in found):
+        return True
+    size = next((base.__len__(found) for base in CONTAINERS if issubclass(kind, base)), 0)
+    return size > OWNED_OBJECTS_MAX or sys.getrefcount(found) > SHARED_REFERENCES
 
 
 class _Marks:

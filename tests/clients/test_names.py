@@ -99,6 +99,24 @@ async def test_a_foreign_address_does_not_speak_for_a_host_that_restarts():
         await retry.after(failure)
 
 
+async def test_a_name_is_tried_again_before_its_refusal_is_final():
+    remote = configure([STORE])
+    remote.failover.resolved(STORE, found("127.0.0.1:1"))
+    (stale,), retry = remote.failover.hosts, Retry(Hosts(remote, TrioDriver()))
+    await retry.after(foreign(stale))
+    with pytest.raises(ClusterMismatch):
+        await retry.after(foreign(stale))
+
+
+async def test_a_command_leaves_an_address_that_has_begun_to_refuse(addresses):
+    async with answering(reply(200, b'{"a": 2}')) as second:
+        async with answering(reply(200, b'{"a": 1}')) as first:
+            addresses += first, second
+            api = admin.open_api(STORE)
+            assert await trio.to_thread.run_sync(api.get, "one") == {"a": 1}
+        assert await trio.to_thread.run_sync(api.get, "two") == {"a": 2}
+
+
 def answering(answer):
     async def handle(stream):
         if await read_message(stream):

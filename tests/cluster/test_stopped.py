@@ -17,6 +17,7 @@ from multiraft.cluster.machine.standing import is_member, leads, present
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.planning.notices import NOT_SAID, REASONS_MAX, Notice, Room
 from multiraft.groups.guard import Call
+from multiraft.host import readiness
 from multiraft.membership import conf_change
 from multiraft.types import DIRECTORY, Role
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
@@ -184,15 +185,22 @@ async def test_a_replica_that_cannot_be_made_is_named_and_made_later_or_elsewher
     await until(lambda: len(working(hosts, group)) == 3 and not other.node.status().warnings)
 
 
+@pytest.mark.parametrize("restarts", [False, True])
 @simulated
-async def test_a_replica_that_cannot_be_deleted_is_named_and_rebuilt_elsewhere(fleet, faults, monkeypatch):
+async def test_a_replica_that_cannot_be_deleted_is_named_and_rebuilt_elsewhere(
+    fleet, faults, monkeypatch, restarts
+):
+    def discard(machine):
+        if machine.host is victim:
+            raise OSError("read-only")
+
+    monkeypatch.setattr(Lists, "discard", discard)
     group, (a, victim, c), (spare,) = await tenant(fleet, 4)
-
-    def discard():
-        raise OSError("read-only")
-
-    monkeypatch.setattr(replica(victim, group).machine, "discard", discard)
     await stop(faults, group, victim)
+    if restarts:
+        await until(lambda: victim.node.host.deletion_failure(group))
+        await trio.sleep(0.2)
+        await restart(victim)
     await until(lambda: "read-only" in str(a.node.status().warnings))
     await until(lambda: working(fleet.hosts, group) == {a, c, spare})
 
@@ -404,10 +412,12 @@ async def test_a_lone_host_is_ready_while_one_range_works(fleet, faults):
     assert await host.node.host.not_ready() == ("3 groups stopped",)
 
 
+@pytest.mark.parametrize("everywhere", [False, True])
 @simulated
-async def test_a_replay_counts_until_one_call_hangs(fleet):
+async def test_a_replay_counts_until_one_call_hangs(fleet, monkeypatch, everywhere):
     """A simulated worker cannot block, so the calls are only registered."""
-    group, (host, *_), _ = await tenant(fleet, 3)
+    monkeypatch.setattr(readiness, "HUNG_TIMES", 6)
+    group, (host, *others), _ = await tenant(fleet, 3)
     here, running = replica(host, group), host.node.host._scheduler.guard.running
     here.replay_to = here.applied + 10
     for _ in range(6):
@@ -415,7 +425,12 @@ async def test_a_replay_counts_until_one_call_hangs(fleet):
         running[Call(group, "apply")] = None
         await trio.sleep(1.1)
         assert await host.node.host.not_ready() == ("1 group not caught up",)
-    await trio.sleep(3)
+    await trio.sleep(5)
+    assert await host.node.host.not_ready() == ("1 group not caught up",), "the call may just be long"
+    if everywhere:
+        for each in others:
+            each.node.host._scheduler.guard.running[Call(group, "apply")] = None
+    await trio.sleep(3 if everywhere else 8)
     await stay_ready([host], 1)
 
 
@@ -471,7 +486,7 @@ def test_only_a_full_disk_puts_two_replicas_on_one_machine(room, machines):
 
 
 @simulated
-async def test_a_replica_is_not_rebuilt_on_the_machine_of_another(fleet, faults):
+async def test_a_replica_is_not_rebuilt_on_the_machine_of_another(fleet, faults, monkeypatch):
     group, (a, victim, _), (spare,) = await tenant(fleet, 4)
     running = spare._running
     spare._running = lambda host, config: running(host, attrs.evolve(config, machine=a.name))
@@ -480,3 +495,32 @@ async def test_a_replica_is_not_rebuilt_on_the_machine_of_another(fleet, faults)
     await trio.sleep(25)
     assert victim.calls.count(("discard", group)) == 2
     assert ("make", group) not in spare.calls
+    break_factory(monkeypatch, victim)  # now that is better than only two replicas
+    await until(lambda: spare in working(fleet.hosts, group))
+
+
+@simulated
+async def test_a_deploy_halts_at_a_host_whose_only_range_fails(fleet, faults):
+    group, (victim, *others), _ = await tenant(fleet, 3)
+    await replica(victim, group).snapshot()
+    faults.add((victim, group))
+    await restart(victim)
+    await trio.sleep(3)
+    assert await victim.node.host.not_ready() == ("1 group stopped",)
+    await stay_ready(others, 1)
+
+
+@simulated
+async def test_groups_beyond_those_asked_about_count_like_the_others(fleet, faults, monkeypatch):
+    monkeypatch.setattr(readiness, "ASKED_MAX", 1)
+    hosts = await start(fleet, 3)
+    for key in (b"a", b"b", b"c", b"d"):
+        group = await hosts[0].node.create_range(key, key + b"~")
+        await hosts[0].node.propose(key, key + b":1")
+        await trio.sleep(1)
+        for host in hosts:
+            await replica(host, group).snapshot()
+            faults.add((host, group))
+    await restart(*hosts)
+    await trio.sleep(4)
+    await stay_ready(hosts, 1)

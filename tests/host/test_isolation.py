@@ -14,7 +14,6 @@ from multiraft import (
     GroupExists,
     KeyRange,
     Member,
-    MemberRemoved,
     ProposalDropped,
     StateMachine,
     StateMachineFailed,
@@ -172,9 +171,12 @@ async def test_drop_range_reports_a_failed_discard_and_the_range_can_be_created_
     monkeypatch.setattr(Lists, "discard", failing)
     group = await a.node.create_range(b"a", b"b")
     await b.node.propose(b"a", b"a:1")
-    for _ in range(2):
+    for restarts in (False, True, False):
         with pytest.raises(StorageFailed, match=rf"range is dropped.*group {group}.*busy.*at h2:1"):
             await a.node.drop_range(b"a")
+        if restarts:
+            await restart(b)
+            await trio.sleep(2)
     assert any(f"group {group}" in each for each in b.node.status().warnings)
     again = await a.node.create_range(b"a", b"b")
     await trio.sleep(5)
@@ -299,15 +301,22 @@ async def test_a_backlog_that_fills_the_hosts_budget_leaves_a_margin_for_other_g
             await stuck[65].propose(b"x")
 
 
-def test_a_group_whose_discard_failed_serves_nothing_after_a_restart():
+@pytest.mark.parametrize("hook", ["discard", "factory"])
+def test_a_failed_removal_goes_on_after_a_restart(hook):
     machines = Machines()
     host, answer = bench(machines, 1), Answer()
     machines.broken = {(1, "discard")}
     host.registry.remove_group(1, answer)
     host.settle()
-    assert answer.told
-    with pytest.raises(MemberRemoved):
-        BenchHost(host.power_cut(), machines).scheduler.groups[1].start_proposal(b"x", Answer())
+    machines.broken = {(1, hook)}
+    host = BenchHost(host.power_cut(), machines)
+    host.settle()
+    assert not host.scheduler.groups, "it would serve from what is left of its state"
+    assert f"{hook} is broken" in host.registry.deletion_failure(1)
+    machines.broken = set()
+    wait(host, 1)
+    assert machines.calls[-1] == (1, "discard")
+    assert not host.store.groups()
 
 
 def test_a_blank_member_keeps_its_id_until_its_leftovers_are_discarded():
@@ -345,7 +354,9 @@ async def test_a_range_waits_for_the_discard_of_a_moved_replica_with_its_keys(fl
     half = await a.node.split(b"m")
     await trio.sleep(2)
     await a.node.move(half, to=[b.address])
-    await trio.sleep(20)
+    await trio.sleep(10)
+    await restart(b)
+    await trio.sleep(10)
     assert ("make", half) not in b.calls
     broken.clear()
     await simulation.until(lambda: half in b.node.host.groups)

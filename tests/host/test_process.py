@@ -301,17 +301,20 @@ def test_a_removed_group_is_freed_from_a_heap_too_large_to_search(many, monkeypa
     monkeypatch.setattr(process, "SWEPT_BLOCKS_MAX", many.blocks - 1)
     group, payload, shared = Slotted(), Node(), Slotted()
     shared.parts = [[shared] for _ in range(process.UNFROZEN_OBJECTS)]
-    group.parts = [shared, cycle(payload), group]
+    machine, cache = cycle(payload), [[] for _ in range(frozen.OWNED_OBJECTS_MAX + 1)]
+    machine.parts += (cache, [[] for _ in range(frozen.OWNED_OBJECTS_MAX)])
+    group.parts = [shared, machine, [[[[group]]]]]
     freed = weakref.ref(payload)
     many.look()
-    process.process_heap().removed(group, group.parts[1])
-    del group, payload
+    process.process_heap().removed(group, machine)
+    del group, payload, machine
     collected.clear()
     for _ in range(5):
         many.look()
         assert process._full.sweeper.steps is None
     assert freed() is None
     assert max(collected, default=0) < 5000
+    assert not any(each is cache or each is shared for each in gc.get_objects())
 
 
 @pytest.mark.usefixtures("many")

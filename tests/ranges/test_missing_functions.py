@@ -130,6 +130,13 @@ async def test_without_a_directory_group_such_a_host_leads_nothing_either(fleet)
     await restart(c, [add])
     assert a.node.router.directory is None
     assert leaders(c)
+    for host in fleet.hosts[1:]:
+        await restart(host, [])
+    a.stop(power_lost=True)
+    await trio.sleep(5)
+    terms = [each.raft.term for each in c.node.host.groups.values()]
+    await trio.sleep(10)
+    assert [each.raft.term for each in c.node.host.groups.values()] == terms, "no better leader is left"
 
 
 @simulated

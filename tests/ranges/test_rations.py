@@ -71,7 +71,8 @@ def test_a_penalty_spreads_and_grows_until_a_quiet_time():
         assert covered(0.4) == [True, True, everywhere]
     for number in range(2000):
         penalties.interrupted(1, b"%d" % number, 0, 0.25)
-    assert (covered(PENALTY_S_MAX - 1), covered(PENALTY_S_MAX)) == ([True] * 3, [False] * 3)
+    assert covered(PENALTY_S_MAX - 1) == [True, True, False], "one range alone prolongs no other's penalty"
+    assert covered(PENALTY_S_MAX) == [False] * 3
     penalties.interrupted(1, b"a", 100, 0.25)
     assert covered(100) == [True, False, False]
 

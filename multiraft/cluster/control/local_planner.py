@@ -98,7 +98,8 @@ class LocalPlanner:
         while True:
             await trio.sleep(LOOK_S)
             if self._lacks_functions() and self._host.groups:
-                await lead_nothing(next(iter(self._host.groups.values())), self._lacks_functions)
+                group = next(iter(self._host.groups.values()))
+                await lead_nothing(group, self._lacks_functions, self._bulletin.missing_functions)
 
     def _hear(self, span_s: float, cpu_s: float) -> None:
         own, others, now = {}, {}, trio.current_time()

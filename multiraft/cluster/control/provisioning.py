@@ -256,10 +256,11 @@ class Provisioning:
         """Returns why the replica with this id or first key is not deleted, if an attempt has failed."""
         group = cbor2.loads(body)
         if isinstance(group, bytes):
-            group = next((id_ for id_, keys in self._deleting.items() if keys and keys.start == group), None)
+            deleting = {**self._deleting, **self._host.keys_being_deleted()}
+            group = next((id_ for id_, keys in deleting.items() if keys and keys.start == group), None)
         with trio.move_on_after(self._host.config.leader_wait_s):
             pause = POLL_S
-            while group in self._host.groups or group in self._deleting:
+            while group in self._host.groups or group in self._deleting or self._host.is_changing(group):
                 if (failure := self._host.deletion_failure(group)) is not None:
                     return failure.encode(errors="replace")
                 await trio.sleep(pause)
@@ -302,7 +303,7 @@ class Provisioning:
     def _has_dropped_data(self, keys: KeyRange) -> bool:
         groups, dropped = self._host.groups, self._router.table.allocation.dropped
         here = [key_range(groups[each]) for each in dropped.intersection(groups)] if dropped else []
-        here += [*self._deleting.values(), *self._host.keys_being_deleted()]
+        here += [*self._deleting.values(), *self._host.keys_being_deleted().values()]
         return any(each is not None and each.meets(keys) for each in here)
 
     async def _found(self, row: GroupRow, own: HostRow) -> None:

@@ -96,7 +96,7 @@ class Rebuilding:
 
     async def attempt(self, group: GroupId, job: Callable[[], Awaitable[str | None]]) -> str | None:
         """Run any job of the reconciler, and note if it could not make the group's replica."""
-        reason = self._host.deletion_failure(group) if group in self._failures else None
+        reason = self._host.deletion_failure(group) if group not in self._host.groups else None
         try:
             if reason is None:
                 return await job()
@@ -112,7 +112,7 @@ class Rebuilding:
         if times >= MAKE_TIMES and row is not None and own is not None and own.number in row.target:
             self._bulletin.note_unfit(group)
             failed = sum(group in each.stopped for each in self._bulletin.notices().values())
-            target = self._target(row, own.number, repeated=True)
+            target = self._target(row, own.number, repeated=True, is_blocked=True)
             if target != row.target and 2 * failed < len(row.target):  # else the fault is the group's
                 await propose(self._router, "plan", [(group, row.target, target)])
         return "its replica is made again later"
@@ -179,8 +179,13 @@ class Rebuilding:
             await self._router.at_group(row.id, "forget", [member], again=True)
         return "it is being rebuilt" if lost else None
 
-    def _target(self, row: GroupRow, own: int, *, repeated: bool) -> tuple[int, ...]:
-        """The group's present hosts. If this one is a bad place, a better one stands in for it."""
+    def _target(
+        self, row: GroupRow, own: int, *, repeated: bool, is_blocked: bool = False
+    ) -> tuple[int, ...]:
+        """The group's present hosts. If this one is a bad place, a better one stands in for it.
+
+        If it can have no replica at all, one that shares a zone or machine with another is better.
+        """
         table, notices = self._router.table, self._bulletin.by_number()
         members = dict.fromkeys(table.numbers(row.members).values())
         target = row.target or tuple(members)
@@ -196,6 +201,8 @@ class Rebuilding:
         better = choose_hosts(table, len(stay) + 1, avoided | {own}, {}, beside=stay)
         if len(better) != len(target) or better[-1] in {*avoided, own}:
             return target
+        if is_blocked or notices.get(own, ALL_WELL).room is Room.NONE:
+            return tuple(better)
         sites = {number: HostView(host.zone, host.machine) for number, host in table.hosts.items()}
         return tuple(better) if crowding(sites, better) <= crowding(sites, [*stay, own]) else target
 

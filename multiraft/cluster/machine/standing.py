@@ -3,7 +3,7 @@ what programs see of them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -163,10 +163,10 @@ def reclaim_leaders(group: Group, *, wanted: bool) -> None:
     group.host.reclaims_leaders = wanted
 
 
-async def lead_nothing(group: Group, lasts: Callable[[], bool]) -> None:
+async def lead_nothing(group: Group, lasts: Callable[[], bool], unfit: Callable[[], Container[str]]) -> None:
     """Have the group's host transfer all its leaderships, and ask for none, while `lasts`."""
     reclaim_leaders(group, wanted=False)
-    await give_way(group.host, lasts)
+    await give_way(group.host, lasts, unfit)
     reclaim_leaders(group, wanted=True)
 
 

@@ -124,8 +124,9 @@ class Penalties:
                 strikes.sources.add(source)
             if len(strikes.sources) == needed:
                 strikes.penalty_s = min(2 * needed * (strikes.penalty_s or limit_s), PENALTY_S_MAX)
-            strikes.until = now + strikes.penalty_s
-            strikes.quiet_at = strikes.until + QUIET_LIMITS * limit_s
+                strikes.sources.clear()  # or one slow key would keep all others in workers
+                strikes.until = now + strikes.penalty_s
+            strikes.quiet_at = max(now, strikes.until) + QUIET_LIMITS * limit_s
         self.until = now + 2 * PENALTY_S_MAX
 
     def finished(self, key: bytes, now: float) -> None:

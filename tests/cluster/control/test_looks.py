@@ -52,7 +52,8 @@ def first_host(zones: str) -> Any:
         events=lambda: SimpleNamespace(take=list),
         timings=lambda: None,
         is_changing=lambda _: False,
-        keys_being_deleted=list,
+        keys_being_deleted=dict,
+        deletion_failure=lambda _: None,
         stopped_at=lambda _: None,
     )
     directory = Directory()

@@ -205,9 +205,12 @@ class Retry:
             self._refusal = None  # what follows is another request, which settles this one
         elif isinstance(error, (AccessDenied, StorageFull)):
             self._refusal = error
-        if self._refusal and (self._refusing | self._down).issuperset(remote.failover.hosts):
+        # The name may have moved, and another cluster have its address. The next attempt looks it up again.
+        may_have_moved = not self._failures and name_of(failure.host) != failure.host
+        hosts = remote.failover.hosts
+        if self._refusal and not may_have_moved and (self._refusing | self._down).issuperset(hosts):
             raise fresh(self._refusal) from None
-        if now >= self._deadline or self._refusing.issuperset(remote.failover.hosts):
+        if now >= self._deadline or (not may_have_moved and self._refusing.issuperset(hosts)):
             raise fresh(error) from None
         # The request itself may be what is slow.
         wanted_s = self.attempt_s * (2 if failure.timed_out else 1)
