@@ -20,6 +20,7 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 FACTORY: Final = "the machine factory"
+WRITING: Final = "writing its snapshot"
 SLOW_S: Final = 1.0
 """A call is slow once it has taken this long."""
 NOTED_S: Final = 60.0

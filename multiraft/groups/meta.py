@@ -47,8 +47,8 @@ class GroupMeta:
     hosts: Mapping[MemberId, int] = attrs.field(factory=dict)
     """The host ids of other members, since the first word from each; see bindings.py."""
     forgotten: str = ""
-    """How it is known that this member forgot what it promised, in an earlier data folder, or that its state is
-    partly deleted (host/deletion.py). It never runs."""
+    """How it is known that this member forgot what it promised, in an earlier data folder, or that its
+    state is partly deleted (host/deletion.py). It never runs."""
     origin: Origin = Origin.LISTED
     spared: Index = 0
     """Where a freeze is in the log of which this host knows that no union follows; see witnesses.py."""

@@ -18,6 +18,7 @@ from multiraft.events import GroupRemoved
 from multiraft.groups.contract import Unmade, inner
 from multiraft.groups.group import Group
 from multiraft.groups.guard import FACTORY
+from multiraft.groups.members import Membership
 from multiraft.groups.proposals import Waiter
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.types import DIRECTORY
@@ -115,8 +116,19 @@ class Deletion:
         if group.meta.forgotten == PARTLY_DELETED or group.log.damage or group.id in self._scheduler.merged:
             return
         group.meta = attrs.evolve(group.meta, forgotten=PARTLY_DELETED)
-        batch = self._env.store.batch()
+        # An empty batch goes first: the log shows a compaction that is on its way only once it is durable.
+        self._scheduler.submit(self._env.store.batch(), self._write_removal)
+
+    def _write_removal(self) -> None:
+        if self.failure is None:
+            return  # a retry has succeeded, and the log goes
+        group, batch = self.group, self._env.store.batch()
         batch.meta(group.id, group.meta.encode())
+        point = group.log.snapshot_point
+        if point.data and (keys := group.membership.key_range) is not None:
+            # Its log is never replayed, and the keys from before a split would include another group's.
+            data = attrs.evolve(Membership.decode(point.data), key_range=keys).encode()
+            batch.compact(group.id, attrs.evolve(point, data=data), group.log.first_index() - 1)
         self._scheduler.submit(batch, lambda: None)
 
     def _discarded(self, _: None, error: BaseException | None) -> None:

@@ -19,6 +19,7 @@ from multiraft import cbor
 from multiraft.counts import count
 from multiraft.errors import MemberForgotten, MultiraftError
 from multiraft.groups.group import Group
+from multiraft.groups.guard import WRITING
 from multiraft.groups.host_state import HostState
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.upper import UpperLayers
@@ -34,7 +35,8 @@ ANSWER_S: Final = 0.25
 """How long a probe waits for another host. After that its previous answer holds."""
 PATIENCE_TIMEOUTS: Final = 4
 """Election timeouts for a group to replace its leader, and for a started host to reach the others.
-An `apply` that takes longer on all of a group's hosts counts as hung."""
+A call that takes longer on all of a group's hosts counts as hung."""
+LONG_HOOKS: Final = ("restore", WRITING)
 HUNG_TIMES: Final = 30
 """On one host alone it must take so many times as long: one call of a replay can have many entries."""
 
@@ -81,19 +83,19 @@ class Readiness:
             found.append((len(down), "stopped"))
         return tuple(f"{count(number, 'group')} {what}" for number, what in found if number)
 
-    def _applying(self, seconds: float) -> set[GroupId]:
-        """Groups whose current `apply` has taken longer."""
+    def _in_one_call(self, seconds: float) -> set[GroupId]:
+        """Groups whose machine has been in one call for longer. Work on its whole state may take any time."""
         calls = [*self._host.guard.running]  # a copy: workers change it
-        return {each.group for each in calls if each.hook == "apply" and each.ran_s > seconds}
+        return {each.group for each in calls if each.hook not in LONG_HOOKS and each.ran_s > seconds}
 
     async def _hung(self) -> set[GroupId]:
         """Groups whose replay is stuck in one call. Waiting for them is of no use, as for stopped ones."""
-        slow = filter(None, map(self._host.groups.get, self._applying(self._patience_s)))
+        slow = filter(None, map(self._host.groups.get, self._in_one_call(self._patience_s)))
         others = _other_hosts(each for each in slow if each.replay_to)
         if not others:
             return set()
         await self._ask(others)
-        hung = self._applying(HUNG_TIMES * self._patience_s) & others.keys()
+        hung = self._in_one_call(HUNG_TIMES * self._patience_s) & others.keys()
         return hung | {
             group
             for group, addresses in others.items()
@@ -175,7 +177,7 @@ class Readiness:
             self._questions.forget(number)
 
     def _answer(self, _: Hello, body: bytes) -> bytes | None:
-        groups, hung = self._host.groups, self._applying(self._patience_s)
+        groups, hung = self._host.groups, self._in_one_call(self._patience_s)
         with suppress(cbor2.CBORDecodeError, TypeError, ValueError):
             ids = islice(cbor.loads(body), ASKED_MAX)
             return cbor2.dumps([id_ for id_ in ids if id_ not in groups or groups[id_].failed or id_ in hung])

@@ -216,7 +216,10 @@ class Registry:
         for group_id in group_ids:
             self._scheduler.check_merged(group_id)
             if group_id in self._groups or group_id in self._changing:
-                raise GroupExists(group_id)
+                error = GroupExists(group_id)
+                if group_id in self._deletions and (failure := self.deletion_failure(group_id)) is not None:
+                    error.args = (f"{error}: {failure}",)
+                raise error
 
     def has(self, group_id: GroupId, generation: int) -> bool:
         """Whether that very group is here, or is being made or removed."""

@@ -30,7 +30,7 @@ from multiraft.errors import (
 from multiraft.events import SnapshotTaken
 from multiraft.groups.contract import applied_of, restore
 from multiraft.groups.group import Group
-from multiraft.groups.guard import failure_in
+from multiraft.groups.guard import WRITING, failure_in
 from multiraft.groups.halves import HALF_INDEX
 from multiraft.groups.host_state import HostState
 from multiraft.groups.machine_pool import Done
@@ -265,7 +265,7 @@ class Snapshots:
                     ) from error
                 raise
 
-        job = partial(self._host.guard.watch, group.id, "writing its snapshot", write)
+        job = partial(self._host.guard.watch, group.id, WRITING, write)
         self._access.read_state(group, job, partial(self._written, group), lazy=not isinstance(chunks, list))
 
     def start(self) -> None:

@@ -429,7 +429,7 @@ async def test_a_replay_counts_until_one_call_hangs(fleet, monkeypatch, everywhe
     assert await host.node.host.not_ready() == ("1 group not caught up",), "the call may just be long"
     if everywhere:
         for each in others:
-            each.node.host._scheduler.guard.running[Call(group, "apply")] = None
+            each.node.host._scheduler.guard.running[Call(group, "snapshot")] = None
     await trio.sleep(3 if everywhere else 8)
     await stay_ready([host], 1)
 

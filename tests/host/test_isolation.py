@@ -319,6 +319,32 @@ def test_a_failed_removal_goes_on_after_a_restart(hook):
     assert not host.store.groups()
 
 
+async def test_a_resumed_removal_has_the_keys_from_after_a_split(tmp_path):
+    seen, broken = [], [True]
+
+    class Stubborn(Accounts):
+        def discard(self):
+            seen.append(self.key_range)
+            if broken:
+                raise OSError(errno.EBUSY, "busy")
+
+    config = host_config(tmp_path, "a", leader_wait_s=1.0)
+    async with open_host(config, lambda _: Stubborn()) as host:
+        left = await host.create_group(1)
+        await left.set_key_range(KeyRange())
+        await left.snapshot()
+        await left.split(b"m", at=b"m")
+        with pytest.raises(StorageFailed):
+            await host.remove_group(1)
+    seen.clear()
+    async with open_host(config, lambda _: Stubborn()) as host:
+        with pytest.raises(GroupExists, match="busy"):
+            await host.create_group(1)
+        broken.clear()
+        await until(lambda: not host.is_changing(1))
+    assert set(seen) == {KeyRange(b"", b"m")}
+
+
 def test_a_blank_member_keeps_its_id_until_its_leftovers_are_discarded():
     machines = Machines(snapshot_on_demand=True)
     host = bench(machines, 1)
