@@ -34,6 +34,16 @@ PARTLY_DELETED: Final = "its removal began, and failed"
 """As `GroupMeta.forgotten`: the next start goes on deleting the group."""
 
 
+class Nobody:
+    """Stands for a step that no caller waits for, so that closing the host does."""
+
+    def resolve(self, value: object) -> None:
+        """It is done."""
+
+    def fail(self, error: Exception) -> None:
+        """A retry or the next start goes on."""
+
+
 class Deletion:
     """One group's: a method for each step, in order. Its id stays reserved until the last.
 
@@ -117,11 +127,15 @@ class Deletion:
             return
         group.meta = attrs.evolve(group.meta, forgotten=PARTLY_DELETED)
         # An empty batch goes first: the log shows a compaction that is on its way only once it is durable.
-        self._scheduler.submit(self._env.store.batch(), self._write_removal)
+        pending, step = self._scheduler.pending_calls, Nobody()
+        pending[step] = True
+        write = partial(self._write_removal, partial(pending.resolve, step, None))
+        self._scheduler.submit(self._env.store.batch(), write)
 
-    def _write_removal(self) -> None:
+    def _write_removal(self, done: Callable[[], None]) -> None:
         if self.failure is None:
-            return  # a retry has succeeded, and the log goes
+            done()  # a retry has succeeded, and the log goes
+            return
         group, batch = self.group, self._env.store.batch()
         batch.meta(group.id, group.meta.encode())
         point = group.log.snapshot_point
@@ -129,7 +143,7 @@ class Deletion:
             # Its log is never replayed, and the keys from before a split would include another group's.
             data = attrs.evolve(Membership.decode(point.data), key_range=keys).encode()
             batch.compact(group.id, attrs.evolve(point, data=data), group.log.first_index() - 1)
-        self._scheduler.submit(batch, lambda: None)
+        self._scheduler.submit(batch, done)
 
     def _discarded(self, _: None, error: BaseException | None) -> None:
         if error is not None:

@@ -24,7 +24,7 @@ from multiraft.groups.log_reader import LogReader
 from multiraft.groups.members import MEMBER_ID_MAX, Membership
 from multiraft.groups.meta import GroupMeta, forgotten
 from multiraft.groups.proposals import Waiter
-from multiraft.host.deletion import PARTLY_DELETED, Deletion
+from multiraft.host.deletion import PARTLY_DELETED, Deletion, Nobody
 from multiraft.host.halves import Halves
 from multiraft.host.unions import Unions
 from multiraft.interfaces import UNKNOWN_GROUPS, GroupLog, StateMachine
@@ -102,7 +102,7 @@ class Registry:
         for group in [each for each in self._groups.values() if each.meta.forgotten == PARTLY_DELETED]:
             self._scheduler.drop_group(group, GroupNotFound(group.id))
             self.keep(group)
-            self.delete(group, _Nobody())
+            self.delete(group, Nobody())
         if unmade is not None and all(each.failed or each.id == DIRECTORY for each in self._groups.values()):
             if isinstance(unmade, OSError):
                 raise StorageFailed(f"no group could be opened: {FACTORY} raised {unmade!r}") from unmade
@@ -487,16 +487,6 @@ class Registry:
                 quiet_ticks=quiet_ticks,
             )
         return known
-
-
-class _Nobody:
-    """Waits for a removal that an earlier start began."""
-
-    def resolve(self, value: object) -> None:
-        """It is gone."""
-
-    def fail(self, error: Exception) -> None:
-        """It is retried."""
 
 
 class _Creation:
