@@ -143,7 +143,7 @@ class Guard:
         """Show a warning for `NOTED_S`. It is logged unless it renews one with the same key."""
         now = self._clock.now()
         if self._notes.pop((group, key), ("", now))[1] <= now:
-            log.warning("a state machine needs attention", group=group, reason=text)
+            log.warning("a state machine needs attention", group=group, error=text)
         self._notes[group, key] = text, now + NOTED_S
         if len(self._notes) > NOTES_MAX:
             del self._notes[next(iter(self._notes))]

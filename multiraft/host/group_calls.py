@@ -408,7 +408,7 @@ class GroupCalls:
         """
         await self._settled([group_id])
         self._scheduler.check_call()
-        if (failure := self.deletion_failure(group_id)) is not None:
+        if isinstance(group_id, int) and (failure := self.deletion_failure(group_id)) is not None:
             raise StorageFailed(failure)
         group = self.group(group_id)
         self._scheduler.check_kept(group_id)

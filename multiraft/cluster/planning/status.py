@@ -136,7 +136,7 @@ def status_of(
             each if silent.isdisjoint(each.hosts) else _stopped(each, places, silent) for each in groups
         ]
     failed = _failed_replicas(notices or {}, places)
-    groups = [_with_failure(each, failed[each.id]) if each.id in failed else each for each in groups]
+    groups = [_with_failure(each, notices or {}, places) if each.id in failed else each for each in groups]
     first = [UNLED] * unled if outdated is None else [f"{OUTDATED}{outdated}"]
     stopped = [
         f"host {number} counts as dead, as {why}"
@@ -167,12 +167,22 @@ def _failed_replicas(notices: Mapping[str, Notice], places: Mapping[str, int]) -
     found = defaultdict(list)
     for address, notice in sorted(notices.items()):
         for group, reason in notice.stopped.items():
-            found[group].append(f"stopped on {_named(address, places)}: {reason}")
+            found[group].append(_stopped_on(address, places, reason))
     return {group: "; ".join(each) for group, each in found.items()}
 
 
-def _with_failure(group: GroupPlace, failure: str) -> GroupPlace:
-    return attrs.evolve(group, waits="; ".join(filter(None, (failure, group.waits))))
+def _with_failure(group: GroupPlace, notices: Mapping[str, Notice], places: Mapping[str, int]) -> GroupPlace:
+    """A stopped replica that the group has already replaced is nothing to wait for."""
+    failures = [
+        _stopped_on(address, places, notice.stopped[group.id])
+        for address, notice in sorted(notices.items())
+        if group.id in notice.stopped and places.get(address) in (*group.hosts, *group.target, None)
+    ]
+    return attrs.evolve(group, waits="; ".join(filter(None, (*failures, group.waits))) or None)
+
+
+def _stopped_on(address: str, places: Mapping[str, int], reason: str) -> str:
+    return f"stopped on {_named(address, places)}: {reason}"
 
 
 def _of_notices(
