@@ -304,6 +304,11 @@ class Snapshots:
             group.asked_snapshot = False
             self._writing.pop(group, None)
             self._queue[group] = None
+        for group in self._writing:
+            # A split may have held the capture up, and ended before this saw it.
+            if group.asked_snapshot and not group.applying:
+                self._committed.want_capture(group)
+                self._host.need_pass()
 
     def _compacted(self, group: Group) -> None:
         """The compaction record is durable: older files may go."""

@@ -420,3 +420,14 @@ async def test_a_stuck_snapshot_of_a_machine_in_memory_spares_others_by_default(
                 await host.remove_group(2)
         finally:
             machines.go_on.set()
+
+
+def test_a_capture_that_a_split_held_up_between_two_ticks_gives_its_slot_back(monkeypatch):
+    host, answer = bench(Machines(), 1), Answer()
+    host.scheduler.want_snapshot(host.scheduler.groups[1], answer)
+    with monkeypatch.context() as patch:
+        patch.setattr(host.scheduler.splits, "holds", lambda _: True)
+        host.settle()
+    assert not answer.told
+    wait(host, 0.2)
+    assert answer.value is not None
