@@ -70,7 +70,7 @@ NOT_GENERATED = {
     "it is the server's half of Database.backup": "Database.serve_backup",
     "it is for the product's own modules, and no page names it": """
         Cluster.enter Cluster.forget_host Cluster.hosts_of Cluster.incomplete_ranges Cluster.instead
-        Cluster.left_on Cluster.mark Group.makes_room
+        Cluster.left_on Cluster.mark Cluster.outlives Group.makes_room
     """,
 }
 """The calls that need no generator, by reason."""

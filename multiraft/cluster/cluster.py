@@ -438,6 +438,10 @@ class Cluster(Joining):
             "`remove`"
         )
 
+    def outlives(self, right: GroupId, left: GroupId) -> bool:
+        """See `Keeper`."""
+        return self.router.table.is_dropped(left) and right in self.router.table.groups
+
     def incomplete_ranges(self) -> int:
         """See `Keeper`."""
         return incomplete_ranges(self.router.table)

@@ -271,6 +271,9 @@ class Merges:
         if left is None:
             if right.meta.forced_at > freeze.index:
                 return True  # people have decided that it goes on from what is here
+            # So they have by a forced drop. Any other waits until a merge has ended on all hosts.
+            if self._host.keeper is not None and self._host.keeper.outlives(right.id, freeze.left):
+                return True
             # It was taken in itself. Before that it had nothing left to do with any union of its own.
             gone = self._host.merged.get(freeze.left)
             return gone is not None and gone.member in freeze.members and gone.version > freeze.version

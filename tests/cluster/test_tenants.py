@@ -575,3 +575,19 @@ async def test_tenants_come_and_go_under_faults(fleet, seed):
             victim.restart()
             await trio.sleep(2 * source.random())
     await until(lambda: all(host.ready and len(host.node.host.groups) == 1 for host in hosts))
+
+
+@simulated
+async def test_a_range_frozen_for_a_neighbour_that_is_dropped_by_force_goes_on(fleet, monkeypatch):
+    a, *_ = await start(fleet, 3)
+    left = await a.node.create_range(b"a", b"m")
+    right = a.node.host.group(await a.node.create_range(b"m", b"z"))
+    await a.node.propose(b"m", b"m:1")
+    await trio.sleep(2)
+    monkeypatch.setattr(Merges, "_is_everywhere", lambda *_: False)  # the union is never asked for
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(outcome_of, a.node.merge(b"m"))
+        await until(lambda: right.membership.frozen)
+        await provisioning.propose(a.node.router, "drop", left, b"a", b"m")  # without a seal
+        await until(lambda: not right.membership.frozen)
+    assert await a.node.propose(b"m", b"m:2") == 2
