@@ -271,7 +271,7 @@ class Merges:
         if left is None:
             if right.meta.forced_at > freeze.index:
                 return True  # people have decided that it goes on from what is here
-            # So they have by a forced drop. Any other waits until a merge has ended on all hosts.
+            # So they have by dropping it without a quorum. With one, its seal waits for a merge to end.
             if self._host.keeper is not None and self._host.keeper.outlives(right.id, freeze.left):
                 return True
             # It was taken in itself. Before that it had nothing left to do with any union of its own.
