@@ -253,6 +253,9 @@ class HostConfig:
     """
     http: str | None = attrs.field(default=None, validator=_address)
     """`host:port` for clients, the admin API, the web UI and metrics. Default: not served."""
+    http_advertise: str | None = attrs.field(default=None, validator=_address)
+    """The address at which clients reach this host's `http`, so that other hosts can send them here. Port 0
+    stands for that of `http`. Default: `http`, with the name from `advertise` in place of a wildcard."""
     probe_http: str | None = attrs.field(default=None, validator=_address)
     """`host:port` that serves only `/health` and `/ready`, always in cleartext, for orchestrators and load
     balancers that have no certificate for `http_tls`. Needs `http`. Default: not served."""
@@ -380,6 +383,8 @@ class HostConfig:
         self._check_advertised()
         if self.http is not None:
             check_apart("http", self.http, "listen", self.listen)
+        if (text := self.http_advertise) is not None:
+            _check_name(text, normalize_address(text).rpartition(":")[0], "http_advertise")
         if self.probe_http is not None:
             if self.http is None:
                 raise ConfigError("probe_http", "needs `http`")

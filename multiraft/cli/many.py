@@ -29,7 +29,7 @@ from multiraft.logs import get_logger
 from multiraft.runtime.spawn import python_command, python_environment
 
 PORT_MAX: Final = 65_535
-COUNTED: Final = ("listen", "advertise", "http", "data_dir")
+COUNTED: Final = ("listen", "advertise", "http", "http_advertise", "data_dir")
 """Fields that each process has its own value of."""
 SOON_S: Final = 10.0
 """A process that ends so soon after its start was told something wrong, or cannot use its data folder."""
@@ -95,6 +95,9 @@ def command_of(place: int, options: Mapping[str, Any]) -> list[str]:
         "shared-http": options["http"],
         "data-dir": folder_of(options["data_dir"], place),
     }
+    if outside := options.get("http_advertise"):  # port 0 stands for each host's own
+        is_own = normalize_address(outside).endswith(":0")
+        told["http-advertise"] = outside if is_own else counted(outside, 1 + place, "http_advertise")
     redis = [name for name in options if name.startswith("redis")]
     same = (*redis, "cluster_id", "zone", "machine", "capacity")
     told |= {name.replace("_", "-"): options[name] for name in same}

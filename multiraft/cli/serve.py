@@ -32,7 +32,7 @@ from multiraft.logs import LEVELS, get_logger, log_to_stderr
 from multiraft.runtime.poller import PollingClock
 from multiraft.transport.visits import raise_file_limit
 
-HOST_OPTIONS: Final = ("listen", "advertise", "http", "data_dir", "cluster_id")
+HOST_OPTIONS: Final = ("listen", "advertise", "http", "http_advertise", "data_dir", "cluster_id")
 """Options that are fields of `HostConfig`."""
 
 
@@ -51,6 +51,7 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
 @click.option("--listen", metavar="HOST:PORT", help="Address to listen on for other hosts.")
 @click.option("--advertise", metavar="HOST:PORT", help="Address that other hosts dial.  [default: --listen]")
 @click.option("--http", metavar="HOST:PORT", help="Address for the HTTP API, admin API, web UI and metrics.")
+@click.option("--http-advertise", metavar="HOST:PORT", help="Address that clients dial.  [default: --http]")
 @click.option("--redis", metavar="HOST:PORT", help="Address for Redis clients.")
 @click.option(
     "--redis-password-file",

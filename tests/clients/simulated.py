@@ -67,7 +67,10 @@ class Link:
     def failed(self):
         pass
 
-    doubt, is_retired = failed, False
+    def error_for(self, error):
+        return error
+
+    doubt, is_retired, is_hinted = failed, False, False
 
     def abandon(self, _request):
         pass

@@ -7,7 +7,7 @@ from itertools import count, pairwise
 import trio
 
 from multiraft import MultiraftError, OutcomeUnknown
-from multiraft.ranges import connect
+from multiraft.ranges.remote.client.client import configure, connected
 from multiraft.testing.simulator.world import Violation
 from tests.nemesis import lists
 from tests.nemesis.load import Load
@@ -52,8 +52,8 @@ class Connected:
 
     ready, is_embedded = True, False
 
-    def __init__(self, db):
-        self._requests = Requests(db)
+    def __init__(self, db, remote, outcomes):
+        self._requests, self._remote, self._outcomes = Requests(db), remote, outcomes
 
     def __repr__(self):
         return "connect()"
@@ -63,10 +63,13 @@ class Connected:
             return Outcome.DONE, await getattr(self._requests, name)(*arguments)
         except MultiraftError as error:
             return Outcome.UNKNOWN if isinstance(error, OutcomeUnknown) else Outcome.FAILED, repr(error)
+        finally:
+            self._outcomes["direct"] += self._remote.direct_requests
+            self._remote.direct_requests = 0
 
 
 class Clients(Load):
-    """Half of the requests use `connect`."""
+    """Half of the requests use `connect`. The outcome "direct" counts what it sends to hinted leaders."""
 
     def __init__(self, hosts, random, stale_reads):
         super().__init__(hosts, random)
@@ -99,8 +102,9 @@ class Clients(Load):
         addresses = [host.http for host in self.hosts]
         async with AsyncExitStack() as stack:
             for first in range(len(addresses)):
-                opening = connect(addresses[first:] + addresses[:first], attempt_s=2, timeout_s=60)
-                self.hosts.append(Connected(await stack.enter_async_context(opening)))
+                remote = configure(addresses[first:] + addresses[:first], attempt_s=2, timeout_s=60)
+                db = await stack.enter_async_context(connected(remote))
+                self.hosts.append(Connected(db, remote, self.outcomes))
             await self.repeat(self.workloads, rate, stop)
 
     def _lists(self, most, write_share):

@@ -13,6 +13,7 @@ from tests.public_calls import DATABASE, needing_generators
 
 class DatabaseLoad(Clients):
     EVIDENCE = ("audits", "changes", "backups", "connected", "locks", "snapshots", "sessions", "repeats")
+    EVIDENCE += ("direct",)
     CALLS = needing_generators(DATABASE) - {"Database.clear"}
     """`clear` comes last."""
 

@@ -18,6 +18,7 @@ from multiraft.testing.simulator.world import Violation, between
 from tests.sim.clients import CERTAIN, LEFT
 from tests.sim.database_backups import backups
 from tests.sim.database_census import CensusClients
+from tests.sim.database_connected import ConnectedClients
 from tests.sim.database_feeds import FeedReader
 from tests.sim.database_locks import LockClients
 from tests.sim.database_model import edit, look, version
@@ -90,6 +91,7 @@ class DatabaseClients:
         self.feed = self._reader.follow
         self.tables = TableClients(self)
         self._parts = (self, self.tables, LockClients(self, append), CensusClients(self))
+        self._parts += (ConnectedClients(self),)
         self._history = []
         self._increments = []
         """The counters of each increment. Its position is its idempotency key."""

@@ -82,7 +82,7 @@ class DatabaseFleet(StoreFleet):
         if plan.seed % 3 == 0:  # on virtual time no host is ever busy
             patch.setattr(entry_waves, "BUSY_LATE_S", 0)
             patch.setattr(entry_waves, "IN_FLIGHT_MIN", 1)
-        if not {*workloads} <= {*WORKLOADS, "backup"}:
+        if not {*workloads} <= {*WORKLOADS, "backup", "connected"}:
             self.clients.gap_s, self.delays_s = 0.025, (0.04,) * 30 + (0.6,)
             self.actions += ("split",) * 2
             self._shrink_pages()
@@ -228,7 +228,7 @@ def draw_workloads(seed):
     if family == "tables":
         extra = random.choice((("lock",), ("lock",), ("lock", "feed"), ("feed",), ("clear",), ()))
         return (*random.sample(WRITES, 3), *WRITES, *random.sample(READS, 2), "watch", *extra)
-    return list_workloads(seed)
+    return (*(lists := list_workloads(seed)), *["connected"] * (len(lists) // 2))
 
 
 def list_workloads(seed):

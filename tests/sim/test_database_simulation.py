@@ -39,6 +39,14 @@ def test_transactions_are_serializable_and_applied_once_under_faults():
     }
 
 
+def test_connected_clients_call_leaders_despite_stale_hints():
+    seen = Counter()
+    for seed, changes in ((1, BUSY), (2, BUSY | {"hosts": 5})):
+        seen.update(simulate_database(seed, workloads=("connected",), **changes).calls)
+    assert min(seen["connected"], seen["direct"]) > 100
+    assert (+seen).keys() >= {"split", "merged", "moved", "wrong hints"}
+
+
 def test_backups_restore_one_moment_under_faults():
     seen = Counter()
     for seed in (6, 18, 24):

@@ -84,11 +84,11 @@ class LocalPlanner:
                 began, cpu_s = trio.current_time(), thread_time()
                 for _ in range(steps):
                     await trio.sleep(LOOK_S / steps)
-                steps = STEPS if sum(self._router.written.values()) > STEPS else 1
-                if self._host.config.balance_leaders and (self._router.written or self._ranges):
-                    self._hear(trio.current_time() - began, thread_time() - cpu_s)
+                written = self._router.take_written()
+                steps = STEPS if sum(written.values()) > STEPS else 1
+                if self._host.config.balance_leaders and (written or self._ranges):
+                    self._hear(written, trio.current_time() - began, thread_time() - cpu_s)
                     self._plan(nursery)
-                self._router.written = {}
             nursery.cancel_scope.cancel()
 
     def _lacks_functions(self) -> bool:
@@ -101,9 +101,9 @@ class LocalPlanner:
                 group = next(iter(self._host.groups.values()))
                 await lead_nothing(group, self._lacks_functions, self._bulletin.missing_functions)
 
-    def _hear(self, span_s: float, cpu_s: float) -> None:
+    def _hear(self, written: dict[GroupId, int], span_s: float, cpu_s: float) -> None:
         own, others, now = {}, {}, trio.current_time()
-        for id_, count in self._router.written.items():
+        for id_, count in written.items():
             if (group := self._host.groups.get(id_)) is None:
                 continue
             index = committed(group)

@@ -307,7 +307,7 @@ class Overseer:
     def _writing(self, directory: Group) -> Writing:
         (since, cpu_s), self._measured = self._measured, (trio.current_time(), thread_time())
         span_s = max(self._measured[0] - since, AGAIN_S)
-        written, self._router.written = self._router.written, {}
+        written = self._router.take_written()
         rates = {group: ceil(count / span_s) for group, count in written.items()}
         return Writing(rates, round((self._measured[1] - cpu_s) / span_s, 2), placed_by_hand(directory))
 

@@ -32,6 +32,8 @@ IDLE_S: Final = 60.0
 """How long it keeps a range that it does not write."""
 BACKOFF_S, BACKOFF_S_MAX = 60.0, 3600.0
 """An overloaded host gains nothing for so long; twice as long each time that it happens again soon."""
+SOLE_S, SOLE_S_MAX = 1.2, 60.0
+"""How long a host must be the only one with busy clients before it keeps them, and for how long it does."""
 
 
 class Writing(NamedTuple):
@@ -46,6 +48,40 @@ class Writing(NamedTuple):
 
 
 NOTHING: Final = Writing({}, 0.0, ())
+
+
+def unguided(written: Mapping[GroupId, int], guided: Mapping[GroupId, int]) -> dict[GroupId, int]:
+    """Leave out the ranges whose writers follow the leader. Any leader would look like their only writer."""
+    return {g: count for g, count in written.items() if guided.get(g, 0) <= (1 - SHARE_TO_GAIN) * count}
+
+
+class SoleHost:
+    """Whether a host with a replica of every range keeps its clients, instead of sending them to leaders.
+
+    If all busy clients have dialled this host, the leaders then follow them here, which is faster still.
+    Clients of other hosts show themselves by calling the leaders here. They cannot while their own host
+    keeps them, so a host lets go sooner than it takes hold, and now and then for no reason.
+    """
+
+    def __init__(self) -> None:
+        self.keeps_clients = False
+        self._since = self._overloaded_since = inf
+        self._backoff_s = self._barred_until = 0.0
+
+    def hear(self, own_rate: float, other_rate: float, cpu: float, now: float) -> None:
+        """The calls a second of clients that dialled this host, and of those that were sent here."""
+        self._overloaded_since = min(self._overloaded_since, now) if cpu > CPU_TO_KEEP else inf
+        if self.keeps_clients and now - self._overloaded_since >= OVERLOAD_S:
+            is_soon = now < self._barred_until + BACKOFF_S_MAX
+            self._backoff_s = min(max(BACKOFF_S, 2 * self._backoff_s * is_soon), BACKOFF_S_MAX)
+            self._barred_until = now + self._backoff_s
+        is_shared = own_rate < SHARE_TO_GAIN * (own_rate + other_rate)
+        is_unfit = not self.keeps_clients and (own_rate < HOST_RATE_MIN or cpu >= CPU_TO_GAIN)
+        if is_shared or is_unfit or now < self._barred_until or now > self._since + SOLE_S_MAX:
+            self._since = inf
+        else:
+            self._since = min(self._since, now)
+        self.keeps_clients = now >= self._since + SOLE_S
 
 
 @attrs.define

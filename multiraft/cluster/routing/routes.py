@@ -10,6 +10,7 @@ import cbor2
 from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE, Directory
 from multiraft.cluster.machine.standing import is_blank, is_member, present, stamp
 from multiraft.cluster.model.table import GroupRow, Table
+from multiraft.cluster.planning.writers import unguided
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.cluster.routing.range_map import Range, RangeMap
 from multiraft.cluster.routing.wire import (
@@ -78,6 +79,8 @@ class Routes:
         """Not all verbs are registered yet. A host that asks for a missing one is sent to another replica."""
         self.written: dict[GroupId, int] = {}
         """Entries that this host's own clients have caused since its last report to the planner."""
+        self.guided: dict[GroupId, int] = {}
+        """Writes, in that time, of clients that go to whichever host leads the group."""
         self.ranges = RangeMap(self)
         self.key_ranges = key_ranges
         self._learned: dict[GroupId, GroupRow] = {}
@@ -153,6 +156,21 @@ class Routes:
         if keys is not None and (keys.start != range_.start or keys.end != range_.end):
             self.ranges.update(Range(group.id, keys.start, keys.end))
         return group
+
+    def take_written(self) -> dict[GroupId, int]:
+        """`written`, as far as it says where leaders should be. Both counts start again."""
+        written, guided, self.written, self.guided = self.written, self.guided, {}, {}
+        return unguided(written, guided)
+
+    def leader_of(self, group_id: GroupId) -> str | None:
+        """The address of the host that probably leads a group."""
+        group = self._groups.get(group_id)
+        if group is None or not is_member(group):
+            return self._leaders.get(group_id)
+        leader = group.leader
+        if leader is None:
+            return None
+        return self.host.address if leader.id == group.member_id else self._now_at(leader)
 
     def start_at(self, group: GroupId, verb: str, arguments: object, waiter: Waiter) -> None:
         """`start_at_group` with a waiter, which fails with `Elsewhere` if no host could be asked."""

@@ -44,6 +44,7 @@ def key_guard(config: HostConfig, access: HttpAccess, admin: Guard) -> KeyGuard:
     if "*" in access.allowed_hosts or not (by_default or access.allowed_hosts):
         return KeyGuard(access.token)
     names = (*_machine_names(), *access.allowed_hosts, config.http, config.listen, config.advertise)
+    names += (config.http_advertise,)
     return KeyGuard(access.token, frozenset(host_of(name).removesuffix(".") for name in names if name))
 
 

@@ -20,7 +20,7 @@ from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import UpgradeInProgress
-from multiraft.ranges.model.functions import Function, by_name
+from multiraft.ranges.model.functions import PUT, Function, by_name
 from multiraft.ranges.model.limits import FIRST_KEY, KEY_BYTES_MAX, check_bytes
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.reads.scans import Page
@@ -50,6 +50,7 @@ async def connect(
     tls: TlsConfig | None = None,
     timeout_s: float = TIMEOUT_S,
     attempt_s: float = ATTEMPT_S,
+    direct: bool | None = None,
 ) -> AsyncIterator[Database]:
     """Connect to hosts that run `multiraft serve`, and wait until one is ready.
 
@@ -63,6 +64,8 @@ async def connect(
         tls: The client's certificate, key and CA, for hosts with `http_tls`.
         timeout_s: How long a call is retried after its first failure.
         attempt_s: How long a host has to answer before the next one is tried.
+        direct: Whether a call goes straight to its key's leader, at an address that the cluster names.
+            Default: unless the client reaches its host through a proxy or a translated address.
 
     Raises:
         ConfigError: An argument or a certificate is wrong, or no address belongs to a database.
@@ -70,9 +73,8 @@ async def connect(
         HostUnreachable: No host was ready within `timeout_s`.
     """
     require_trio("connect")
-    options = partial(
-        configure, token=token, token_file=token_file, tls=tls, timeout_s=timeout_s, attempt_s=attempt_s
-    )
+    options = partial(configure, token=token, token_file=token_file, tls=tls, direct=direct)
+    options = partial(options, timeout_s=timeout_s, attempt_s=attempt_s)
     async with connected(await run_in_thread(options, addresses)) as db:
         yield db
 
@@ -95,6 +97,7 @@ def configure(
     tls: TlsConfig | None = None,
     timeout_s: float = TIMEOUT_S,
     attempt_s: float = ATTEMPT_S,
+    direct: bool | None = None,
 ) -> Remote:
     """Check the arguments of `connect`, and read its files."""
     if isinstance(addresses, (str, bytes)) or not isinstance(addresses, Collection) or not addresses:
@@ -106,6 +109,8 @@ def configure(
     for name, seconds in (("timeout_s", timeout_s), ("attempt_s", attempt_s)):
         if not isinstance(seconds, (int, float)) or not 0 < seconds < math.inf:
             raise ConfigError(name, f"must be a positive number, not {seconds!r}")
+    if not isinstance(direct, bool | None):
+        raise ConfigError("direct", f"must be True, False or None, not {direct!r}")
     check_token_format(token, "token")
     if token_file is not None:
         if token is not None:
@@ -113,7 +118,7 @@ def configure(
         token = read_token(token_file, "token_file")
     context = None if tls is None else load_tls(tls, "tls", ["http/1.1"]).client
     failover = Failover([normalize_address(each, "addresses") for each in addresses], attempt_s)
-    return Remote(failover, token, context, timeout_s, attempt_s)
+    return Remote(failover, token, context, timeout_s, attempt_s, direct)
 
 
 class _Catalog:
@@ -263,6 +268,8 @@ async def _write(hosts: Hosts, calls: Sequence[Call], watched: Sequence[object],
 async def _keyed(hosts: Hosts, anchor: bytes, request: Sequence[Any]) -> Any:
     """Resend a write with the caller's key. Over POST, which a proxy can repeat, attempts are stamped."""
     retry, takes_stamps, in_doubt, has_started = Retry(hosts), True, False, False
+    # Nothing can bar it. After a hinted host's silence, a repeat that fails would have an unknown outcome.
+    retry.may_be_direct = not request[2] and all(call[0] == PUT for call in request[1])
     try:
         async with hosts.writes:
             while True:

@@ -22,6 +22,7 @@ from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client.driver import Driver, Semaphore, sleep
 from multiraft.ranges.remote.client.failures import Failed, broken, uncertain
+from multiraft.ranges.remote.client.leaders import Leaders
 from multiraft.ranges.remote.client.link import CALLS, LEASES, POLLS, Link, Remote, Request
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.stamps import Stamps
@@ -42,6 +43,7 @@ class Hosts:
         self._contention = Contention()
         self._current: dict[str, Link] = {}
         self._links: list[Link] = []
+        self._leaders = Leaders(remote, driver, self._dialled)
         self._is_closed = False
 
     def check_open(self) -> None:
@@ -61,6 +63,19 @@ class Hosts:
         """The link to the best host."""
         return self._link_to(self.remote.failover.hosts[0])
 
+    def _dialled(self) -> str | None:
+        link = self._current.get(self.remote.failover.hosts[0])
+        return None if link is None or link.hello is None else link.hello.get("address")
+
+    def hinted(self, key: bytes | None, retry: Retry) -> Link | None:
+        """The link to a key's leader, if the call's next attempt is to go there."""
+        link = self._leaders.link_for(key) if retry.may_be_direct else None
+        retry.is_direct = link is not None
+        return link
+
+    def _link_for(self, request: Sequence[Any], retry: Retry) -> Link:
+        return (self._leaders.links and self.hinted(wire.key_of(request), retry)) or self.link()
+
     def _link_to(self, host: str) -> Link:
         link = self._current.get(host)
         if link is not None and not link.is_retired and link.host == host:
@@ -73,7 +88,7 @@ class Hosts:
             else:
                 self._current[each.host] = each
         if host not in self._current:
-            self._current[host] = Link(self.remote, self.driver, host)
+            self._current[host] = Link(self.remote, self.driver, host, self._leaders.learn)
             self._links.append(self._current[host])
         return self._current[host]
 
@@ -81,7 +96,7 @@ class Hosts:
         """Send a request once. Raises: Failed, or the host's error."""
         if retry.hedge_s:
             return self._hedged(request, retry)
-        return self.link().call(
+        return self._link_for(request, retry).call(
             Request(request, POLLS if poll else CALLS, retry.attempt_s + poll * wire.POLL_S)
         )
 
@@ -91,7 +106,7 @@ class Hosts:
         This is for reads and stamped writes. A shorter timeout would instead starve them on a slow cluster.
         """
         first, failed = Request(request, LEASES, retry.attempt_s), set[str]()
-        copies, is_copied = {self.link(): first}, False
+        copies, is_copied = {self._link_for(request, retry): first}, False
         try:
             next(iter(copies)).start(first)
             while True:
@@ -121,7 +136,7 @@ class Hosts:
             if host not in failed and (link := self._link_to(host)) not in used:
                 return link
         for link in used:
-            if not link.is_retired and link.host not in failed:
+            if not (link.is_retired or link.is_hinted) and link.host not in failed:
                 link.doubt()  # on a new connection, a load balancer may choose another host
                 if (new := self._link_to(link.host)) not in used:
                     return new
@@ -132,7 +147,9 @@ class Hosts:
         for at, (link, copy) in enumerate(copies.items()):
             if copy.is_done and not isinstance(copy.error, Failed):
                 for slower in [*copies][:at]:
-                    if slower.host != link.host:
+                    if slower.is_hinted:
+                        slower.failed()
+                    elif slower.host != link.host:
                         self.remote.failover.failed(slower.host)
                         slower.doubt()
                 return copy
@@ -160,18 +177,24 @@ class Hosts:
 
     def reset(self) -> None:
         """Drop all connections, whose state may be inconsistent. Calls continue on new ones."""
-        for link in self._links:
+        for link in [*self._links, *self._leaders.links.values()]:
             link.close(broken(link.host, "the client was interrupted"))
 
     def close(self) -> None:
         self._is_closed = True
-        for link in self._links:
+        for link in [*self._links, *self._leaders.links.values()]:
             link.close()
 
 
 class Retry:
-    """The attempts of one call. With `hedge_s`, each one is copied to further hosts at that interval."""
+    """The attempts of one call. With `hedge_s`, each one is copied to further hosts at that interval.
 
+    Attributes:
+        may_be_direct: The next attempt may go to a hinted host.
+        is_direct: The last one did.
+    """
+
+    may_be_direct, is_direct = True, False
     _failures = 0
     _deadline: float | None = None
     _refusing = _down = frozenset[str]()
@@ -193,8 +216,11 @@ class Retry:
 
     async def after(self, failure: Failed) -> None:
         """Wait for the next attempt. Raises the failure's error `timeout_s` after the first failure."""
-        remote, now, error = self._hosts.remote, time.monotonic(), self._error_of(failure)
         self._hosts.check_open()
+        was_direct, self.may_be_direct, self.is_direct = self.is_direct, False, False
+        if was_direct:  # the listed hosts get all their time and attempts
+            return
+        remote, now, error = self._hosts.remote, time.monotonic(), self._error_of(failure)
         if self._deadline is None:
             self._deadline = now + remote.timeout_s
         if isinstance(error, HostUnreachable):

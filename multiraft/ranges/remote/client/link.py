@@ -13,6 +13,7 @@ import ssl
 import time
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
@@ -20,7 +21,7 @@ from typing import Any, Final
 from websockets.utils import accept_key, generate_key
 
 from multiraft.errors import HostClosed, HostUnreachable
-from multiraft.failover import CLUSTER_HEADER, Failover
+from multiraft.failover import CLUSTER_HEADER, Failover, name_of
 from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.remote import wire
@@ -53,6 +54,8 @@ class Remote:
     """A client's settings, and what it knows of its cluster. All its event loops share it.
 
     Attributes:
+        direct: As in `connect`.
+        direct_requests: How many were sent to hinted hosts.
         is_current: Every host takes stamps.
         clock_offset_us: The cluster's time minus this machine's.
         function_s: The longest `timeout_s` of the functions that were called.
@@ -63,6 +66,8 @@ class Remote:
     tls: ssl.SSLContext | None
     timeout_s: float
     attempt_s: float
+    direct: bool | None = None
+    direct_requests: int = 0
     is_current: bool = False
     clock_offset_us: int = 0
     function_s: float = 0
@@ -98,7 +103,10 @@ class Link:
         is_retired: It gets no new calls, and closes when its requests and `transactions` have ended.
     """
 
-    def __init__(self, remote: Remote, driver: Driver, host: str) -> None:
+    is_hinted = _wants_hints = False
+
+    def __init__(self, remote: Remote, driver: Driver, host: str, on_hint: Callable[[Any], None]) -> None:
+        self._on_hint = on_hint
         self._target, self._remote, self._driver = Target(driver, remote.failover, host), remote, driver
         self.hello: dict[str, Any] | None = None
         self.is_retired = self._is_flushing = self._is_ticking = False
@@ -187,7 +195,7 @@ class Link:
         lane, size = self._lanes[request.lane], len(request.body)
         if size > self._body_bytes_max:
             reason = f"the request is too large: it has more than {self._body_bytes_max} bytes"
-            self._finish(request, TransactionTooLarge(reason))
+            self._finish(request, self.error_for(TransactionTooLarge(reason)))
             return
         request.id = self._last_id = self._last_id + 1
         self._sent[request.id] = request
@@ -208,10 +216,14 @@ class Link:
     def _answer(self, request: Request, body: bytes) -> None:
         try:
             described, request.result = loads(body)
-            error = None if described is None else reported(self.host, described)
+            error = None if described is None else self.error_for(reported(self.host, described))
         except (TypeError, ValueError):
             error = Failed(self.host, HostUnreachable(f"{self.host} sent a damaged reply"), is_unknown=True)
         self._finish(request, error)
+
+    def error_for(self, error: Exception) -> Exception:
+        """What a request raises that this host has refused."""
+        return error
 
     def _finish(self, request: Request, error: Exception | None) -> None:
         request.error, request.is_done = error, True
@@ -320,7 +332,15 @@ class Link:
                     request.deadline, min(self._now, request.sent_at + extra_s) + remote.attempt_s
                 )
         self.hello = hello
+        self._ask_for_hints(hello)
         self._flush_soon()
+
+    def _ask_for_hints(self, hello: dict[str, Any]) -> None:
+        direct = self._remote.direct
+        if self.frames is not None and "address" in hello and direct is not False and not self._wants_hints:
+            self._wants_hints, mode = True, "hinted" if self.is_hinted else "always" if direct else "auto"
+            request = ["hints", mode, name_of(self.host), self._websocket.ends()]
+            self._send(Request(request, ENDS, self._remote.attempt_s))
 
     def _broke(self, failure: Failed) -> None:
         if self.hello is None or self._is_busy() or failure.timed_out:  # hosts close idle connections
@@ -395,6 +415,9 @@ class Link:
         for id_, body in frames.receive(data):
             if (request := self._sent.get(id_)) is not None:
                 self._answer(request, body)
+            elif id_ == wire.HINT_ID and self._wants_hints and not self.is_retired:
+                with suppress(TypeError, ValueError):
+                    self._on_hint(loads(body))
         if self.closed is None:
             if frames.ended is not None:
                 self._broke(broken(self.host, frames.ended))

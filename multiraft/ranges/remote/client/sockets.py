@@ -115,6 +115,13 @@ class Stream:
             self._tls.write(data)
             self._send(self._outgoing.read())
 
+    def ends(self) -> list[Any]:
+        """The peer's address and this end's, each as `(IP address, port)`."""
+        with suppress(OSError):
+            if self._socket is not None:
+                return [self._socket.getpeername()[:2], self._socket.getsockname()[:2]]
+        return [("", 0), ("", 0)]
+
     def close(self) -> None:
         self.is_closed = True
         self._cancel_timer()

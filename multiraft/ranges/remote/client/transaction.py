@@ -34,6 +34,7 @@ async def transact(
 ) -> Any:
     """Run a transaction, and start again on another host if its coordinator fails."""
     retry, in_doubt, raw = Retry(hosts), False, None if key is None else encode_key(key)
+    retry.may_be_direct = key is None  # nothing can bar a lost commit with the caller's key
     try:
         while True:
             async with hosts.transactions:
@@ -101,13 +102,15 @@ class _Session:
             raise error
         return value if self._has_key else self.result
 
-    async def bind(self) -> None:
-        """Before the first step, move to a link that works.
+    async def bind(self, key: bytes | None) -> None:
+        """Before the first step, move to the leader of its key, or else to a link that works.
 
         The host does not know of the transaction yet, so it has not kept a proxy from closing the link as
         idle. The client may notice that only when it sends, and a ping, unlike a commit, is safe to repeat.
         """
-        if self._link.is_retired or time.monotonic() >= self._began_at + QUIET_S:
+        if type(self) is _Session and (leader := self.hosts.hinted(key, self._retry)) is not None:
+            self._move_to(leader)
+        elif self._link.is_retired or time.monotonic() >= self._began_at + QUIET_S:
             try:
                 await self.hosts.repeat(["ping"], retry := Retry(self.hosts))
                 link = await _greeted(self.hosts, retry)
@@ -116,10 +119,13 @@ class _Session:
             else:
                 # A concurrent read may have been sent meanwhile.
                 if not self.is_bound and _kind_for(link) in (type(self), _Session):
-                    self._link.transactions -= 1
-                    link.transactions += 1
-                    self._link, self._owner = link, (link.hello or {}).get("host")
+                    self._move_to(link)
         self.is_bound = True
+
+    def _move_to(self, link: Link) -> None:
+        self._link.transactions -= 1
+        link.transactions += 1
+        self._link, self._owner = link, (link.hello or {}).get("host")
 
     async def _attempt(self, tx: _ClientTransaction, body: Body) -> tuple[str, Any, Exception | None]:
         error: Exception | None
@@ -130,7 +136,7 @@ class _Session:
         finally:
             tx._is_open = False
         if not self.is_bound:
-            await self.bind()
+            await self.bind(tx._calls[0][1] if tx._calls else None)
         calls: Sequence[Call] = ()
         if tx.must_restart or error is not None:
             verdict, stored = "restart" if tx.must_restart else "fail", None
@@ -189,7 +195,7 @@ class _Session:
         if attempt != tx.attempt:
             raise Failed(link.host, ProposalDropped("the host has lost the transaction's earlier reads"))
         if error is not None:
-            raise reported(link.host, error)
+            raise link.error_for(reported(link.host, error))
         return result
 
     def settlement(self) -> list[Any]:
@@ -264,7 +270,7 @@ class _ClientTransaction(Transaction):
 
     async def _send(self, method: str, near: bytes | None, *arguments: object) -> Any:
         if not self._session.is_bound:
-            await self._session.bind()
+            await self._session.bind(near)
             self._use(())  # the body may have ended meanwhile
         try:
             return await self._session.step(self, method, near, *arguments)

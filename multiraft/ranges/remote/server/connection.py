@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import trio
 
+from multiraft.admin.guard import is_loopback
 from multiraft.admin.memory import BUSY, DECODED_FACTOR, LARGE_BYTES, SMALL_BYTES, MemoryBudget, Reservation
 from multiraft.admin.upgrade import Upgraded
 from multiraft.errors import HostClosed, ProposalDropped
@@ -19,6 +20,7 @@ from multiraft.host.unexpected import log_unexpected
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.frames import BATCH_BYTES, Frames
+from multiraft.ranges.remote.server.hints import EVERYTHING_HERE, Guided, endpoint
 from multiraft.ranges.remote.server.service import Service, is_read
 from multiraft.ranges.remote.server.sessions import Session
 from multiraft.runtime.poller import Standby
@@ -48,7 +50,9 @@ class Connection:
         self._drained: trio.Event | None = None
         """While the writer is blocked."""
         self._scope = trio.CancelScope()
-        self._is_closing = False
+        self._is_closing, self._idle_s = False, upgraded.idle_s
+        self._guided: Guided | None = None
+        """None unless the client gets hints."""
 
     async def run(self) -> None:
         try:
@@ -96,7 +100,7 @@ class Connection:
                 if waited_s and (self._sessions or not waited_s % PING_S):
                     self._frames.ping()  # a blocking client sends nothing while the body computes
                     self._writer.wake()
-            elif self._quiet_s > self._upgraded.idle_s:
+            elif self._quiet_s > self._idle_s:
                 self.close()
         self._scope.cancel()
 
@@ -135,6 +139,8 @@ class Connection:
         refusal = (
             HostClosed("the host is closing the connection") if self._is_closing else self._service.refusal()
         )
+        if self._guided is not None:
+            self._service.guide.look()
         for id_, body in bodies:
             if id_ > self._last_id:  # otherwise it is a repeat
                 self._last_id = id_
@@ -158,10 +164,31 @@ class Connection:
                 if not (
                     self._service.submit(request.message, request)
                     or self._service.submit_step(request.message, request, self._sessions)
+                    or self._start_hints(request)
                 ):
                     self._in_task(request)
         except Exception as error:
             request.fail(error)
+
+    def _start_hints(self, request: _Request) -> bool:
+        """Without a task, so that the requests after it get hints."""
+        match request.message:
+            case ["hints", "auto" | "always" | "hinted" as mode, str(name), [[str(), _], [str(), _]] as seen]:
+                sock, guide = self._upgraded.visit.stream.socket, self._service.guide
+                try:
+                    here, peer = endpoint(sock.getsockname()), endpoint(sock.getpeername())
+                except OSError as error:
+                    raise HostClosed(f"the connection has ended: {error}") from None
+                if mode != "auto" or guide.is_dialled_directly(name, seen, here, peer):
+                    is_near = is_loopback(peer[0]) or peer[0] == here[0]
+                    self._guided = Guided(guide, may_stay=mode == "auto", is_near=is_near)
+                if mode == "hinted":
+                    self._idle_s = min(self._idle_s, wire.HINTED_IDLE_S)
+                else:  # the client may have a hint for this very host
+                    self._add(wire.HINT_ID, dumps(EVERYTHING_HERE))
+                request.resolve(self._guided is not None)
+                return True
+        return False
 
     def _charge(self, request: _Request, size: int) -> None:
         self._hold(size)
@@ -230,7 +257,12 @@ class Connection:
             if reservation is not None:
                 self._replies.release(reservation)
             return
-        self._frames.add(request.id, reply)
+        if self._guided is not None and (hint := self._guided.after(request.message)) is not None:
+            self._add(wire.HINT_ID, dumps(hint))
+        self._add(request.id, reply, reservation)
+
+    def _add(self, id_: int, reply: bytes, reservation: Reservation | None = None) -> None:
+        self._frames.add(id_, reply)
         if reservation is not None and reservation.size:
             reservation.disconnect = self._scope.cancel  # until now, delays were not the client's
             self._reservations.append(reservation)

@@ -26,6 +26,7 @@ from multiraft.ranges.reads.scans import PAGE_BYTES, Page, check_span
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.server.arguments import Arguments, checked_tag, watches
 from multiraft.ranges.remote.server.coordination import Coordination
+from multiraft.ranges.remote.server.hints import Guide
 from multiraft.ranges.remote.server.once import REPEATED, Once, barred
 from multiraft.ranges.remote.server.sessions import Session, Sessions
 from multiraft.ranges.remote.wire import POLL_S
@@ -56,6 +57,7 @@ class Service:
         self._scans, self._decoding = Slots(SCANS_MAX), trio.CapacityLimiter(1)
         self._transactions = Coordination(self._backend, self.sessions, self._arguments, self._scans)
         self._host.answer(STEP, self._serve_step)
+        self.guide = Guide(self._backend)
         self._polls: set[trio.CancelScope] = set()
         self._feeds: dict[tuple[object, ...], tuple[Feed, int]] = {}
         """Feeds between two pages, oldest first. One that was evicted is made again from its cursor."""
@@ -220,6 +222,7 @@ class Service:
         return {
             "cluster": node.identity(),
             "host": self._host.address,
+            "address": self.guide.own_address(),
             "now_ms": self._backend.now_ms(),
             "request_bytes": self.request_bytes,
             "current": peers.current,

@@ -1,0 +1,122 @@
+"""A client's links to the leaders that its cluster has named.
+
+1. A link opens only when a hint arrives, so the token goes to no address that the cluster has stopped naming.
+2. A call uses a link only if that already works, and only for its first attempt.
+3. Each link has a `Failover` of its own, so its failures say nothing about the hosts that were listed.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any, Final
+
+from multiraft.config import dialable
+from multiraft.errors import ConfigError
+from multiraft.failover import Failover
+from multiraft.ranges.model.errors import TransactionTooLarge, UnknownFunction, UpgradeInProgress
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.client.driver import Driver
+from multiraft.ranges.remote.client.failures import Failed
+from multiraft.ranges.remote.client.hints import Hints
+from multiraft.ranges.remote.client.link import Link, Remote, Request
+
+LINKS_MAX: Final = 64
+"""Calls for further hosts go through the dialled one."""
+PATIENCE: Final = 0.2
+PATIENCE_S_MIN: Final = 1.0
+"""A hinted host may be silent for this part of `attempt_s`, but for no less than so long."""
+
+
+class Leaders:
+    """`dialled` returns the client address of the host that gets all other calls, if it is known."""
+
+    def __init__(self, remote: Remote, driver: Driver, dialled: Callable[[], str | None]) -> None:
+        self.remote, self.driver, self._dialled = remote, driver, dialled
+        self.hints = Hints()
+        self.links: dict[str, HintedLink] = {}
+        """A link that has failed stays until it has closed."""
+
+    def link_for(self, key: bytes | None) -> Link | None:
+        if key is None or (address := self.hints.leaders.get(key)) is None:
+            return None
+        link = self.links.get(address)
+        return None if link is None or link.is_retired or link.hello is None else link
+
+    def learn(self, hint: Any) -> None:
+        match hint:
+            case [bytes(start), bytes() | None as end, str() | None as address, *_]:
+                if address is None or address == self._dialled() or not self._open(address):
+                    address = None
+                self.hints.learn(start, end, address)
+
+    def _open(self, address: str) -> bool:
+        old, now = self.links.get(address), time.monotonic()
+        if old is not None and old.closed is None:
+            return True
+        if not self.hints.may_connect(address, now):
+            return False
+        try:
+            dialable(address, "address")
+        except ConfigError:
+            return False
+        self.links.pop(address, None)
+        if len(self.links) >= LINKS_MAX:
+            self.links = {name: link for name, link in self.links.items() if link.closed is None}
+            for link in self.links.values():  # its host closes an idle link, unless that host is dead
+                if now > link.used_at + wire.HINTED_IDLE_S:
+                    link.retire()
+        if len(self.links) < LINKS_MAX:
+            # The old one knows which addresses of a name have failed.
+            failover = Failover([address], self.remote.attempt_s) if old is None else old.failover
+            self.links[address] = HintedLink(self, address, failover)
+        return address in self.links
+
+
+class HintedLink(Link):
+    """It gives up sooner than a link to a listed host, and at its first failure."""
+
+    is_hinted = True
+
+    def __init__(self, leaders: Leaders, address: str, failover: Failover) -> None:
+        self._leaders, self._address, self.failover = leaders, address, failover
+        self.used_at, shared = time.monotonic(), leaders.remote
+        failover.cluster = shared.failover.cluster
+        attempt_s = min(shared.attempt_s, max(PATIENCE * shared.attempt_s, PATIENCE_S_MIN))
+        remote = replace(shared, failover=failover, attempt_s=attempt_s)
+        super().__init__(remote, leaders.driver, failover.hosts[0], leaders.learn)
+
+    def start(self, request: Request) -> None:
+        shared, own_s = self._leaders.remote, self._remote.attempt_s
+        shared.direct_requests += 1
+        request.timeout_s = max(own_s, request.timeout_s - shared.attempt_s + own_s)
+        Link.start(self, request)
+
+    def error_for(self, error: Exception) -> Exception:
+        """These may be due to this host's settings or release, so the dialled host decides."""
+        is_local = isinstance(error, (TransactionTooLarge, UnknownFunction, UpgradeInProgress))
+        return Failed(self.host, error) if is_local else error  # type: ignore[arg-type]  # all are ours
+
+    def failed(self) -> None:
+        if not self.is_retired:
+            self.failover.failed(self.host)
+            self._leaders.hints.failed(self._address, time.monotonic())
+            self.retire()
+
+    def _tick(self) -> None:
+        self.used_at = time.monotonic()
+        super()._tick()
+
+    def _send_ping(self) -> None:
+        """Only for requests that are slow: a host has many more clients than those that dialled it."""
+        slow = self._now - self._remote.attempt_s / 4
+        if self.hello is None or any(each.sent_at <= slow for each in self._sent.values()):
+            super()._send_ping()
+
+    def _pinged(self, ping: Request) -> None:
+        self._remote.function_s = self._leaders.remote.function_s
+        super()._pinged(ping)
+        # Without hints of its own, it would never send the client on.
+        if self.hello is not None and not (self._wants_hints and self.hello.get("current")):
+            self.failed()

@@ -1,0 +1,160 @@
+"""Tells clients where the keys that they ask for are led. A host still serves whatever it is sent."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from math import inf
+from time import thread_time
+from typing import Any, Final
+
+import trio
+
+from multiraft.admin.guard import is_loopback
+from multiraft.cluster.planning.writers import SoleHost
+from multiraft.config import normalize_address
+from multiraft.errors import MultiraftError
+from multiraft.failover import split
+from multiraft.groups.later import Later
+from multiraft.ranges.local import LocalBackend
+from multiraft.ranges.remote import wire
+from multiraft.types import GroupId
+
+ADDRESS: Final = "ranges-client-address"
+ASK_S: Final = 5.0
+"""How long another host may take to tell its client address, and how often it is asked while that is used."""
+VALID_S: Final = 600.0
+HOSTS_MAX: Final = 4096
+LOOK_S: Final = 0.5
+"""A connection gets the same hint at most once in this time."""
+TOLD_MAX: Final = 4096
+EVERYTHING_HERE: Final = (b"", None, None)
+
+Endpoint = tuple[str, int]
+
+
+def _is_local(name: str) -> bool:
+    return name == "localhost" or name.endswith(".localhost") or is_loopback(name)
+
+
+def endpoint(address: Any) -> Endpoint:
+    """Of a socket, spelled as the other end would."""
+    return address[0].removeprefix("::ffff:").partition("%")[0], address[1]
+
+
+class Guide:
+    """What the connections of one host share.
+
+    Attributes:
+        looks: Rises every `LOOK_S` while requests arrive.
+        calls: Since then: those of other clients, and those of clients that may be kept here.
+    """
+
+    def __init__(self, backend: LocalBackend) -> None:
+        self._backend, self.router, self.host = backend, backend.sender.router, backend.sender.host
+        self._addresses: dict[str, tuple[str | None, float]] = {}
+        """The client addresses of other hosts, and when they were asked."""
+        self.sole, self.looks, self.calls = SoleHost(), 0, [0, 0]
+        self._looked_at, self._cpu_s = trio.current_time(), thread_time()
+        self.host.answer(ADDRESS, lambda _: Later.of((self.own_address() or "").encode()))
+
+    def own_address(self) -> str | None:
+        """`http_advertise`, or else `http` with the name of the host's own address in place of a wildcard."""
+        config, bound = self.host.config, self.host.upper.http_address
+        if bound is None:
+            return None
+        name, _, port = normalize_address(config.http_advertise or config.http or bound).rpartition(":")
+        if name in ("0.0.0.0", "[::]"):
+            name = self.host.address.rpartition(":")[0]
+        return f"{name}:{port if config.http_advertise and port != '0' else split(bound)[1]}"
+
+    def is_dialled_directly(self, name: str, seen: list[Any], here: Endpoint, peer: Endpoint) -> bool:
+        """Whether a client has dialled this host's own address, rather than a proxy's or a translated one.
+
+        Args:
+            name: The address as the application gave it.
+            seen: The host's end of the connection and the client's, as the client sees them.
+        """
+        own, bound = self.own_address(), self.host.upper.http_address
+        # A tunnel can have the same loopback address at both of its ends.
+        if endpoint(seen[0]) == here and (endpoint(seen[1]) == peer or not is_loopback(here[0])):
+            return True
+        if own is None or bound is None or self.host.config.http_advertise is None:
+            return False
+        # The port that the hosts of a machine share is as far from this one's own outside as inside.
+        return split(name) == (split(own)[0], split(own)[1] + here[1] - split(bound)[1])
+
+    def look(self) -> None:
+        now, router = trio.current_time(), self.router
+        if (span_s := now - self._looked_at) < LOOK_S:
+            return
+        (others, own), cpu_s = self.calls, thread_time()
+        has_all = not router.has_table or len(self._backend.peers.addresses()) < router.settings.copies
+        if has_all and self.host.config.balance_leaders:
+            self.sole.hear(own / span_s, others / span_s, (cpu_s - self._cpu_s) / span_s, now)
+        else:
+            self.sole = SoleHost()
+        self.looks, self.calls, self._looked_at, self._cpu_s = self.looks + 1, [0, 0], now, cpu_s
+
+    def address_of(self, leader: str | None, *, is_near: bool) -> str | None:
+        """Where a client reaches that host. `is_near`: the client runs on this machine."""
+        if leader is None or self.host.is_silent(leader):
+            return None
+        (address, asked_at), now = self._addresses.get(leader, (None, -inf)), trio.current_time()
+        if now > asked_at + ASK_S:
+            if len(self._addresses) >= HOSTS_MAX:
+                self._addresses.clear()
+            address = address if now < asked_at + VALID_S else None
+            self._addresses[leader] = address, now
+            self._backend.tasks.try_soon(self._ask, leader, now)
+        if address is not None and _is_local(split(address)[0]):  # on another machine, it is someone else's
+            machine = split(leader)[0]
+            if not (is_near and (_is_local(machine) or machine == split(self.host.address)[0])):
+                return None
+        return address
+
+    async def _ask(self, leader: str, now: float) -> None:
+        address = None
+        with trio.move_on_after(ASK_S), suppress(MultiraftError):  # an older host lacks the method
+            address = (await self.host.call(leader, ADDRESS, b"")).decode() or None
+        self._addresses[leader] = address, now
+
+
+class Guided:
+    """The hints for one connection.
+
+    Args:
+        may_stay: The client dialled this host, and leaves it to the host whether it calls leaders.
+        is_near: It runs on this machine.
+    """
+
+    def __init__(self, guide: Guide, *, may_stay: bool, is_near: bool) -> None:
+        self._guide, self._may_stay, self._is_near = guide, may_stay, is_near
+        self._router, self._address = guide.router, guide.host.address
+        self._told: dict[GroupId, object] = {}
+        self._looks = -1
+
+    def after(self, request: Any) -> tuple[bytes, bytes | None, str | None] | None:
+        """The hint to send with a request's reply. By then, a host that forwarded it knows the leader."""
+        guide, router = self._guide, self._router
+        if (key := wire.key_of(request)) is None:
+            return None
+        guide.calls[self._may_stay] += 1
+        stays = self._may_stay and guide.sole.keeps_clients
+        if self._looks != guide.looks or len(self._told) >= TOLD_MAX:
+            self._looks, self._told = guide.looks, {}
+            if stays:
+                return EVERYTHING_HERE
+        if stays:
+            return None
+        group, start, end = router.ranges.find(key)
+        if not group:
+            return None
+        if request[0] == "write" or (request[0] == "tx" and request[4:6] == ["end", "commit"]):
+            router.guided[group] = router.guided.get(group, 0) + 1
+        if (leader := router.leader_of(group)) == self._address:
+            return None
+        hint = start, end, guide.address_of(leader, is_near=self._is_near)
+        if self._told.get(group) == hint:
+            return None
+        self._told[group] = hint
+        return hint

@@ -1,0 +1,245 @@
+"""Clients call their keys' leaders, and a hint that is wrong costs a hop or a short wait."""
+
+from collections import Counter
+
+import pytest
+import trio
+
+from multiraft.cluster.machine.standing import hand_over
+from multiraft.ranges import Abort
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.client import leaders
+from multiraft.ranges.remote.server.connection import Connection
+from tests.clients.network import Network, address_of
+from tests.ranges.hosts import FUNCTIONS, add, until
+from tests.ranges.simulated_cluster import simulated
+
+pytestmark = pytest.mark.slow
+KEYS = (b"a", b"h", b"q")
+
+
+class Stage:
+    """Three hosts, each with the only replica of one range. `served` counts their requests by method."""
+
+    async def start(self, fleet, monkeypatch, **options):
+        self.fleet, self.served = fleet, Counter()
+        self.hosts = await fleet.start(3, (b"g", b"p"), functions=FUNCTIONS)
+        for key, host in zip(KEYS, self.hosts, strict=True):
+            await self.place(key, host)
+        self.network, real = Network(fleet, monkeypatch), Connection.reply
+
+        def reply(connection, request, *rest):
+            if request.message and request.message[0] not in ("hello", "hints", "ping", "boundaries"):
+                self.served[connection._service.guide.host.address] += 1
+            real(connection, request, *rest)
+
+        monkeypatch.setattr(Connection, "reply", reply)
+        self.db = self.network.connect(self.hosts[:1], **options)
+        await self.learn()
+        return self.db
+
+    async def place(self, key, *hosts):
+        await self.fleet.place(self.hosts[0].node.router.table.find(key).id, *hosts)
+
+    async def learn(self, keys=KEYS):
+        for _ in range(3):
+            for key in keys:
+                await self.db.get(key)
+            await trio.sleep(0.3)
+
+    async def servers(self, call):
+        """The positions of the hosts that a call's requests go to."""
+        self.served.clear()
+        await call
+        return [at for at, host in enumerate(self.hosts) if self.served[host.address]]
+
+
+async def increment(tx, key):
+    tx.put(key, b"%d" % (int(await tx.get(key) or 0) + 1))
+
+
+async def blind_increment(tx, key):
+    tx.call(add, key, 1)
+
+
+async def locked(db, key):
+    async with db.lock(key, ttl=9):
+        pass
+
+
+async def waited(db, key):
+    seen = await db.watch(key)
+    await db.add(key, 1)
+    await db.wait([seen])
+
+
+@simulated
+async def test_every_call_with_a_key_goes_to_its_leader(fleet, monkeypatch):
+    async def scan(*span, **options):
+        return [each async for each in db.scan(*span or (key, key + b"z"), **options)]
+
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    for at, key in enumerate(KEYS):
+        for call in (
+            db.put(key, b"1"),
+            db.put(key, b"1", idempotency_key=key),
+            db.get(key),
+            db.get(key, stale=True),
+            db.get_many([key, b"z"]),
+            db.put_many([(key, b"1"), (key + b"2", b"2")]),
+            db.call(add, key, 1),
+            db.batch([(add, key, 1), (add, b"z%d" % at, 1)]),
+            db.transact(increment, key),
+            db.transact(blind_increment, key),
+            scan(),
+            scan(reverse=True),
+            waited(db, key),
+            locked(db, key + b"lock"),
+        ):
+            assert await stage.servers(call) == [at], call
+    assert await stage.servers(scan(b"", b"p", reverse=True, limit=1)) == [1]
+    # The stamp names the busier key as its anchor.
+    assert await stage.servers(db.batch([(add, b"b", 1), (add, b"h", 1)])) == [1]
+
+
+@simulated
+async def test_hints_follow_moves_splits_and_merges(fleet, monkeypatch):
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    for at in (2, 0, 1):
+        await stage.place(b"h", stage.hosts[at])
+        await stage.learn()
+        assert await stage.servers(db.call(add, b"h", 1)) == [at]
+    node = stage.hosts[0].node
+    await node.split(b"k")
+    await trio.sleep(2)
+    await stage.place(b"m", stage.hosts[2])
+    await stage.learn([b"m"])
+    assert [await stage.servers(db.get(key)) for key in (b"h", b"m")] == [[1], [2]]
+    await node.merge(b"p")
+    await stage.place(b"m", stage.hosts[0])
+    await stage.learn([b"m", b"q"])
+    assert [await stage.servers(db.get(key)) for key in (b"m", b"q")] == [[0], [0]]
+    assert await db.get(b"h") == b"3"
+
+
+@simulated
+async def test_a_hung_leader_costs_one_short_wait_and_nothing_is_applied_twice(fleet, monkeypatch):
+    async def refused(**options):
+        with pytest.raises(Abort):
+            await db.call(add, b"h1", -1, **options)
+
+    async def hangs_in_the_body(tx):
+        await increment(tx, b"h")
+        network.held.setdefault(hung, [])
+
+    db = await (stage := Stage()).start(fleet, monkeypatch, timeout_s=0.01)
+    network, hung = stage.network, stage.hosts[1]
+    for total, call in [
+        (1, lambda: db.call(add, b"h", 1)),
+        (2, lambda: db.transact(increment, b"h")),
+        (3, lambda: db.transact(blind_increment, b"h")),
+        (4, in_body := lambda: db.transact(hangs_in_the_body)),
+        (4, refused),
+        (4, lambda: refused(idempotency_key="mine")),
+        (4, lambda: locked(db, b"hlock")),
+        (5, lambda: waited(db, b"h")),
+    ]:
+        assert await stage.servers(db.get(b"h")) == [1]
+        if call is not in_body:
+            network.held[hung] = []
+        with trio.fail_after(1.5):
+            await call()
+            await db.get(b"h")
+        for _ in range(20):
+            with trio.fail_after(0.1):
+                await db.get(b"h")
+            await trio.sleep(0.2)
+        await db.put(b"h1", b"1")  # a late copy would now succeed
+        network.release(hung)
+        await trio.sleep(40)
+        assert await db.get_many([b"h", b"h1"]) == [b"%d" % total, b"1"]
+        await db.delete(b"h1")
+        await stage.learn()
+    assert db.links.remote.failover.hosts == (address_of(stage.hosts[0]),)
+
+
+@pytest.mark.parametrize("status", [401, 404, 421])
+@simulated
+async def test_an_address_that_refuses_the_client_is_rarely_tried(fleet, monkeypatch, status):
+    db = await (stage := Stage()).start(fleet, monkeypatch, timeout_s=0.01)
+    network, other = stage.network, stage.hosts[1]
+    network.refusals[other] = status
+    next(each for each in network.sockets if each.process is other).cut()
+    for total in range(1, 120):
+        assert await db.call(add, b"h", 1) == total
+        await trio.sleep(0.5)
+    assert network.dialled[other] < 20
+    network.refusals.clear()
+    await trio.sleep(30)
+    await stage.learn()
+    assert await stage.servers(db.get(b"h")) == [1]
+
+
+@simulated
+async def test_a_hinted_host_that_lacks_a_function_causes_no_error(fleet, monkeypatch):
+    async def preview(tx):
+        return await tx.preview(add, b"h", 1)
+
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    service = stage.network.service(stage.hosts[1])
+    service._arguments.__init__(service._backend, {})
+    for total, call in enumerate([lambda: db.call(add, b"h", 1), lambda: db.transact(preview)], 1):
+        assert await stage.servers(db.get(b"h")) == [1]
+        assert await call() == total
+        await trio.sleep(5)
+        await stage.learn()
+
+
+@simulated
+async def test_links_are_bounded_and_idle_ones_close(fleet, monkeypatch):
+    monkeypatch.setattr(leaders, "LINKS_MAX", 1)
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    assert [await stage.servers(db.get(key)) for key in KEYS] == [[0], [1], [0]]
+    await trio.sleep(wire.HINTED_IDLE_S + 3)
+    assert [each.process for each in stage.network.sockets] == stage.hosts[:1]
+    await stage.learn([b"q"])
+    assert await stage.servers(db.get(b"q")) == [2]
+    db.links.close()
+    await until(lambda: not stage.network.sockets)
+
+
+@simulated
+async def test_direct_writes_do_not_make_a_leader_the_only_writer(fleet, monkeypatch):
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    router = stage.hosts[1].node.router
+    for writer, counts in ((db, False), (stage.hosts[1].server, True)):
+        router.take_written()
+        await writer.put(b"h", b"1")
+        await writer.transact(increment, b"h")
+        assert bool(router.take_written()) is counts
+
+
+@simulated
+async def test_a_host_with_every_range_keeps_the_only_busy_client(fleet, monkeypatch):
+    async def load(db):
+        while True:
+            for key in KEYS:
+                await db.get(key)
+
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    for key, host in zip(KEYS, stage.hosts, strict=True):
+        await stage.place(key, *stage.hosts)
+        group = host.node.host.group(host.node.router.table.find(key).id)
+        await hand_over(group, group.member_id)
+    await stage.hosts[0].node.configure(copies=3)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(load, db)
+        await trio.sleep(2.5)
+        assert await stage.servers(trio.sleep(0.2)) == [0]
+        nursery.start_soon(load, other := stage.network.connect(stage.hosts[1:]))
+        await trio.sleep(2.5)
+        before = [each.links.remote.direct_requests for each in (db, other)]
+        await trio.sleep(0.2)
+        assert db.links.remote.direct_requests > before[0]
+        assert other.links.remote.direct_requests > before[1]
+        nursery.cancel_scope.cancel()
