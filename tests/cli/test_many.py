@@ -61,6 +61,8 @@ def test_ports_and_folders_are_counted_up() -> None:
     ports = ["--listen=10.0.0.1:7002", "--http=10.0.0.1:8003", "--shared-http=10.0.0.1:8001"]
     assert second == [*ports, "--data-dir=data-2", "--join=10.0.0.1:7001", *settings]
     assert '--set=probe_http="a:9002"' in command_of(1, OPTIONS | {"probe_http": "a:9001"})
+    assert "--http-advertise=a:9003" in command_of(1, OPTIONS | {"http_advertise": "a:9001"})
+    assert "--http-advertise=a:0" in command_of(1, OPTIONS | {"http_advertise": "a:0"})
     joining = OPTIONS | {"peers": None, "join": "10.0.0.9:7001", "advertise": "a.example:7001"}
     assert "--join=10.0.0.9:7001" in command_of(0, joining)
     assert "--join=a.example:7001,10.0.0.9:7001" in command_of(1, joining)

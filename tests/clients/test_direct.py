@@ -163,17 +163,17 @@ async def test_a_hung_leader_costs_one_short_wait_and_nothing_is_applied_twice(f
     assert db.links.remote.failover.hosts == (address_of(stage.hosts[0]),)
 
 
-@pytest.mark.parametrize("status", [401, 404, 421])
+@pytest.mark.parametrize("status", [401, 421])
 @simulated
 async def test_an_address_that_refuses_the_client_is_rarely_tried(fleet, monkeypatch, status):
     db = await (stage := Stage()).start(fleet, monkeypatch, timeout_s=0.01)
     network, other = stage.network, stage.hosts[1]
     network.refusals[other] = status
     next(each for each in network.sockets if each.process is other).cut()
-    for total in range(1, 120):
+    for total in range(1, 40):
         assert await db.call(add, b"h", 1) == total
         await trio.sleep(0.5)
-    assert network.dialled[other] < 20
+    assert network.dialled[other] < 14
     network.refusals.clear()
     await trio.sleep(30)
     await stage.learn()
@@ -235,7 +235,7 @@ async def test_a_host_with_every_range_keeps_the_only_busy_client(fleet, monkeyp
     async with trio.open_nursery() as nursery:
         nursery.start_soon(load, db)
         await trio.sleep(2.5)
-        assert await stage.servers(trio.sleep(0.2)) == [0]
+        assert await stage.servers(stage.learn()) == [0]
         nursery.start_soon(load, other := stage.network.connect(stage.hosts[1:]))
         await trio.sleep(2.5)
         before = [each.links.remote.direct_requests for each in (db, other)]

@@ -227,6 +227,7 @@ async def test_malformed_requests_get_errors(tmp_path):
         {"addresses": iter(())},
         {"timeout_s": 0},
         {"tls": True},
+        {"direct": "no"},
         {"token": "a\n"},
     ],
 )

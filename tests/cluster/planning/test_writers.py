@@ -9,7 +9,7 @@ from multiraft.cluster.machine.standing import hand_over, leads
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.planning.layout import GroupView, HostView
 from multiraft.cluster.planning.planner import plan
-from multiraft.cluster.planning.writers import BACKOFF_S, IDLE_S, Writers, Writing
+from multiraft.cluster.planning.writers import BACKOFF_S, IDLE_S, SoleHost, Writers, Writing
 from tests.ranges.simulated_cluster import outcome_of, simulated
 
 
@@ -98,3 +98,17 @@ async def test_leaders_go_to_the_writer_except_one_placed_by_hand_and_return_lat
     assert [*map(leads, groups)] == [False, True, True, True]
     await trio.sleep(IDLE_S + 20)
     assert sum(map(leads, groups)) <= 2
+
+
+def test_a_sole_host_keeps_its_clients_until_others_come_or_it_is_overloaded():
+    def keeps(seconds, own=1000, others=0, cpu=0.5):
+        nonlocal now
+        for _ in range(int(2 * seconds)):
+            host.hear(own, others, cpu, now := now + 0.5)
+        return host.keeps_clients
+
+    host, now = SoleHost(), 0
+    assert [keeps(5, own=10), keeps(5, cpu=0.9), keeps(1), keeps(1)] == [False, False, False, True]
+    assert [keeps(5, own=0), keeps(0.5, others=300), keeps(2)] == [True, False, True]
+    assert [keeps(2, cpu=1), keeps(2, cpu=1), keeps(50), keeps(15)] == [True, False, False, True]
+    assert not all(keeps(0.5) for _ in range(130))  # two hosts that keep their clients find out

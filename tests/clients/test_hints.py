@@ -1,0 +1,158 @@
+"""The table of hints, the addresses that hosts name, and which clients get them, on real sockets."""
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import attrs
+import pytest
+import trio
+import trustme
+
+from multiraft import ConfigError, HostConfig, aio, sync
+from multiraft.kv.config import HttpAccess, members_of
+from multiraft.kv.serve import open_kv
+from multiraft.ranges import connect
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.client import hints
+from multiraft.ranges.remote.client.client import configure, connected
+from multiraft.ranges.remote.server.hints import Guide
+from tests.clients.test_failover import mutations
+from tests.kv.hosts import RANGES, three_hosts
+from tests.ranges.simulated_cluster import simulated
+from tests.transport.certificates import make_files
+from tests.transport.proxy import open_proxy
+
+TOKEN = "sixteen-characters"
+KEYS = (b"a", b"h", b"q")
+
+
+def test_the_table_is_bounded(monkeypatch):
+    monkeypatch.setattr(hints, "BYTES_MAX", 10_000)
+    table = hints.Hints()
+    for number in range(2000):
+        table.learn(b"%04d" % number, b"%04d!" % number, "a:1")
+        table.failed(f"a:{number}", 0)
+    assert table.leaders.get(b"1999") == "a:1"
+    assert len(table.leaders.pieces()) < 2 * 10_000 / hints.SPAN_BYTES
+    assert [table.may_connect(each, 0) for each in ("a:0", "a:1999")] == [True, False]
+
+
+def test_any_request_has_a_key_or_none():
+    for request in (
+        ["write", [[".put", b"a", b""]], [[b"a", 0]], [b"", 1, b"a"]],
+        ["tx", "host", b"", b"", "end", "commit", [[".put", b"a", b""]]],
+        ["scan", b"a", b"a\0", 1, 1, None, False, True],
+        ["wait", [[b"a", 0]]],
+    ):
+        assert wire.key_of(request) == b"a"
+        assert all(isinstance(wire.key_of(each), bytes | None) for each in mutations(request))
+
+
+@pytest.mark.parametrize("wrong", ["host", "0.0.0.0:1", "[::]:1", "::1:1", "10.0.0.256:1", 1])
+def test_an_address_that_no_client_can_dial_is_refused(wrong):
+    with pytest.raises(ConfigError, match="http_advertise"):
+        HostConfig(data_dir="data", listen="a:1", http="a:2", http_advertise=wrong)
+
+
+@simulated
+async def test_the_address_of_a_host_and_who_has_dialled_it(fleet):
+    (process,) = await fleet.start(1)
+    guide, host = Guide(process.server._local), process.node.host
+    for http, bound, advertised, expected in [
+        ("0.0.0.0:80", "0.0.0.0:80", None, "h1:80"),
+        ("[::]:0", "[::]:81", None, "h1:81"),
+        ("http://Name.example:0", "10.0.0.1:82", None, "name.example:82"),
+        (None, "[fd00::1]:83", None, "[fd00::1]:83"),
+        ("0.0.0.0:0", "0.0.0.0:84", "outside:0", "outside:84"),
+        ("0.0.0.0:81", "0.0.0.0:81", "outside:91", "outside:91"),
+    ]:
+        host.config = attrs.evolve(host.config, http=http, http_advertise=advertised)
+        host.upper.http_address = bound
+        assert guide.own_address() == expected
+    own, shared, loop = ("10.0.0.1", 81), ("10.0.0.1", 80), ("127.0.0.1", 81)
+    client, nat = ("10.1.0.1", 1), ("10.1.0.2", 2)
+    for name, seen, here, peer, expected in [
+        ("any:81", [own, client], own, nat, True),
+        ("balancer:81", [("10.2.0.1", 81), client], own, client, False),
+        ("outside:91", [("10.2.0.1", 91), client], own, nat, True),
+        ("outside:90", [("10.2.0.1", 90), client], shared, nat, True),
+        ("outside:443", [("10.2.0.1", 443), client], own, nat, False),
+        ("tunnel:81", [loop, ("127.0.0.1", 1)], loop, ("127.0.0.1", 2), False),
+    ]:
+        assert guide.is_dialled_directly(name, seen, here, peer) is expected, name
+    # A loopback address means another host to a client elsewhere, or if its host is elsewhere.
+    guide._addresses = dict.fromkeys(["h1:2", "h2:1"], ("127.0.0.1:80", trio.current_time()))
+    host.is_silent = lambda _: False
+    assert guide.address_of("h1:2", is_near=True) == "127.0.0.1:80"
+    assert guide.address_of("h1:2", is_near=False) is guide.address_of("h2:1", is_near=True) is None
+
+
+@asynccontextmanager
+async def cluster(folder, *changes, tokens=(TOKEN,) * 3):
+    """Three hosts, each the leader of one key. Yields the first one's address."""
+    configs = three_hosts(folder, balance_leaders=False, election_ticks=30)
+    configs = [attrs.evolve(config, **own) for config, own in zip(configs, changes, strict=True)]
+    members, hosts = members_of([each.listen for each in configs]), {}
+
+    async with AsyncExitStack() as stack:
+        for at, config in enumerate(configs):
+            opening = open_kv(config, members=members, ranges=RANGES, access=HttpAccess(token=tokens[at]))
+            hosts[at] = await stack.enter_async_context(opening)
+        for at, key in enumerate(KEYS):
+            async with connect([hosts[at].http], token=tokens[at], tls=configs[at].http_tls) as db:
+                await db.put(key, b"0")
+            group = hosts[at].host.group(hosts[at].db.cluster.router.ranges.find(key).group)
+            await group.transfer_leadership(group.member_id)
+        yield hosts[0].http
+
+
+async def until_direct(call, remote):
+    with trio.fail_after(60):
+        while not remote.direct_requests:
+            await call()
+
+
+async def increment(tx):
+    tx.put(b"h", b"%d" % (int(await tx.get(b"h")) + 1))
+
+
+@pytest.mark.slow
+async def test_a_client_behind_a_proxy_calls_leaders_only_if_told_to(tmp_path):
+    def blocking():
+        with sync.connect([address], token=TOKEN) as db:
+            while not db._portal.remote.direct_requests:
+                db.add(b"h", 1)
+
+    async def under_asyncio():
+        async with aio.connect([address], token=TOKEN) as db:
+            while not db._portal.remote.direct_requests:
+                await db.transact(increment)
+
+    async with cluster(tmp_path, {}, {}, {}) as address, open_proxy(address) as proxy:
+        await trio.to_thread.run_sync(blocking)
+        await trio.to_thread.run_sync(asyncio.run, under_asyncio())
+        async with connected(remote := configure([proxy.address], token=TOKEN, direct=True)) as db:
+            await until_direct(lambda: db.get(b"h"), remote)
+        for dialled, direct in ((proxy.address, None), (address, False)):
+            async with connected(remote := configure([dialled], token=TOKEN, direct=direct)) as db:
+                for _ in range(10):
+                    await db.add(b"h", 1)
+                assert not db._backend._hosts()._leaders.links
+
+
+@pytest.mark.slow
+async def test_a_hinted_host_must_pass_the_tls_checks_and_take_the_token(tmp_path):
+    tls = make_files(tmp_path / "tls", trustme.CA())
+    misnamed = {"http_advertise": "localhost:0", "http_tls": tls}
+    changes, tokens = ({"http_tls": tls}, misnamed, {"http_tls": tls}), (TOKEN, TOKEN, TOKEN.upper())
+    async with (
+        cluster(tmp_path, *changes, tokens=tokens) as address,
+        connected(remote := configure([address], token=TOKEN, tls=tls)) as db,
+    ):
+        links, errors = db._backend._hosts()._leaders.links, set()
+        with trio.fail_after(60):
+            while not errors >= {"ConfigError", "AccessDenied"}:
+                await db.add(b"h", 1)
+                await db.add(b"q", 1)
+                errors |= {type(each.closed.error).__name__ for each in links.values() if each.closed}
+        assert not remote.direct_requests
