@@ -142,7 +142,7 @@ class _Socket:
 
     async def _serve(self, service):
         sock = SimpleNamespace(fileno=int, getsockname=lambda: self._here, getpeername=lambda: CLIENT)
-        visit = SimpleNamespace(stream=SimpleNamespace(socket=sock), kept=0)
+        visit = SimpleNamespace(stream=SimpleNamespace(socket=sock), kept=0, visits=None)
         self._network.sockets.append(self)
         try:
             await Connection(Upgraded(self, visit, 620), service, service.sessions.memory).run()

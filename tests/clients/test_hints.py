@@ -9,6 +9,7 @@ import trio
 import trustme
 
 from multiraft import ConfigError, HostConfig, aio, sync
+from multiraft.admin import serve
 from multiraft.kv.config import HttpAccess, members_of
 from multiraft.kv.serve import open_kv
 from multiraft.ranges import connect
@@ -16,9 +17,10 @@ from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client import hints
 from multiraft.ranges.remote.client.client import configure, connected
 from multiraft.ranges.remote.server.hints import Guide
+from tests.clients.forms import server
 from tests.clients.test_failover import mutations
 from tests.kv.hosts import RANGES, three_hosts
-from tests.ranges.simulated_cluster import simulated
+from tests.ranges.simulated_cluster import outcome_of, simulated
 from tests.transport.certificates import make_files
 from tests.transport.proxy import open_proxy
 
@@ -138,6 +140,16 @@ async def test_a_client_behind_a_proxy_calls_leaders_only_if_told_to(tmp_path):
                 for _ in range(10):
                     await db.add(b"h", 1)
                 assert not db._backend._hosts()._leaders.links
+
+
+@pytest.mark.slow
+async def test_hinted_connections_leave_room_for_others(tmp_path, monkeypatch):
+    monkeypatch.setattr(serve, "CONNECTIONS_MAX", 8)
+    async with server(tmp_path) as (address, _, _), AsyncExitStack() as stack:
+        for number in range(4):
+            links = (await stack.enter_async_context(connect([address], timeout_s=0.01)))._backend._hosts()
+            request = ["hints", "hinted", address, [["", 0], ["", 0]]]
+            assert (await outcome_of(links.repeat(request)) is True) == (number < 3)
 
 
 @pytest.mark.slow

@@ -66,17 +66,19 @@ class SoleHost:
     def __init__(self) -> None:
         self.keeps_clients = False
         self._since = self._overloaded_since = inf
+        self._kept_at = -inf
         self._backoff_s = self._barred_until = 0.0
 
     def hear(self, own_rate: float, other_rate: float, cpu: float, now: float) -> None:
         """The calls a second of clients that dialled this host, and of those that were sent here."""
+        self._kept_at = now if self.keeps_clients else self._kept_at
         self._overloaded_since = min(self._overloaded_since, now) if cpu > CPU_TO_KEEP else inf
         if self.keeps_clients and now - self._overloaded_since >= OVERLOAD_S:
             is_soon = now < self._barred_until + BACKOFF_S_MAX
             self._backoff_s = min(max(BACKOFF_S, 2 * self._backoff_s * is_soon), BACKOFF_S_MAX)
             self._barred_until = now + self._backoff_s
         is_shared = own_rate < SHARE_TO_GAIN * (own_rate + other_rate)
-        is_unfit = not self.keeps_clients and (own_rate < HOST_RATE_MIN or cpu >= CPU_TO_GAIN)
+        is_unfit = now > self._kept_at + STEADY_S and (own_rate < HOST_RATE_MIN or cpu >= CPU_TO_GAIN)
         if is_shared or is_unfit or now < self._barred_until or now > self._since + SOLE_S_MAX:
             self._since = inf
         else:

@@ -174,7 +174,10 @@ class Connection:
         """Without a task, so that the requests after it get hints."""
         match request.message:
             case ["hints", "auto" | "always" | "hinted" as mode, str(name), [[str(), _], [str(), _]] as seen]:
-                sock, guide = self._upgraded.visit.stream.socket, self._service.guide
+                visit, guide = self._upgraded.visit, self._service.guide
+                sock, visits = visit.stream.socket, visit.visits
+                if mode == "hinted" and visits is not None and visits.lasting_left < len(visits):
+                    raise ProposalDropped("the host keeps its other connections for clients that dial it")
                 try:
                     here, peer = endpoint(sock.getsockname()), endpoint(sock.getpeername())
                 except OSError as error:
