@@ -11,6 +11,7 @@ import tomllib
 import unicodedata
 from collections.abc import Callable, Iterable, Mapping
 from difflib import get_close_matches
+from functools import partial
 from typing import Any
 
 import attrs
@@ -18,6 +19,7 @@ import attrs
 from multiraft.errors import ConfigError
 from multiraft.runtime.text_files import read_text
 from multiraft.types import ReadMode, RecoveryMode
+from multiraft.units import setting_value
 
 MIB = 1 << 20
 
@@ -38,6 +40,8 @@ _BARE_IPV6 = re.compile(r"[0-9a-fA-F.]*:[0-9a-fA-F:.]*(%[\w.-]+)?")
 
 # Lookalikes of spaces and quotes in text that was copied from a web page.
 _PASTED = re.compile(r"[\u00a0\u200b\u2018\u2019\u201c\u201d\ufeff]")
+
+_BARE_SIZE = re.compile(r"^[ \t]*(\w+_bytes) *= *([0-9][0-9_.]* *[KMGTkmgt]?i?[Bb])\b", re.MULTILINE)
 
 _NUMBER = re.compile(r"[0-9]+|0x[0-9a-f]*")
 
@@ -233,9 +237,16 @@ class TlsConfig:
     """One or more CA certificates that peers or clients are verified against."""
 
 
-@attrs.frozen(kw_only=True)
+def _with_units(_: type, fields: list[attrs.Attribute[Any]]) -> list[attrs.Attribute[Any]]:
+    return [
+        each.evolve(converter=partial(setting_value, each.name)) if each.name.endswith("_bytes") else each
+        for each in fields
+    ]
+
+
+@attrs.frozen(kw_only=True, field_transformer=_with_units)
 class HostConfig:
-    """The configuration of one host.
+    """The configuration of one host. Fields named `*_bytes` also take a string such as "64MiB".
 
     Raises:
         ConfigError: A field is invalid.
@@ -472,6 +483,8 @@ def read_toml(path: str | os.PathLike[str]) -> dict[str, Any]:
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         pasted = _PASTED.search(text)
         hint = f"; it contains a {unicodedata.name(pasted[0]).lower()}" if pasted else ""
+        if bare := _BARE_SIZE.search(text):
+            hint += f'; a size with a unit needs quotes, as in {bare[1]} = "{bare[2]}"'
         raise ConfigError("config", f"{os.fspath(path)} is not TOML: {error}{hint}") from None
     folder = os.path.dirname(os.path.abspath(path))
     _place(values, ("data_dir", "admin_token_file"), folder)

@@ -14,6 +14,7 @@ import attrs
 
 from multiraft.config import normalize_address
 from multiraft.errors import ConfigError
+from multiraft.units import SIZE, parse_size
 
 Schema = dict[str, Any]
 
@@ -72,6 +73,24 @@ class Integer:
 ID: Final = Integer(1)
 """Of groups and members."""
 COUNT: Final = Integer()
+
+
+@attrs.frozen
+class Size:
+    """A number of bytes, or a string with a unit."""
+
+    def schema(self) -> Schema:
+        text = {"type": "string", "pattern": f"^{SIZE.pattern}$", "examples": ["64MiB"]}
+        return {"anyOf": [COUNT.schema(), text]}
+
+    def read(self, value: Any, where: str) -> int:
+        try:
+            return COUNT.read(parse_size(value, where) if isinstance(value, str) else value, where)
+        except ConfigError as error:
+            raise BadRequest(where, error.reason) from None
+
+    def parts(self) -> Sequence[Kind]:
+        return ()
 
 
 @attrs.frozen

@@ -24,6 +24,7 @@ from multiraft.admin.kinds import (
     Maybe,
     Number,
     Record,
+    Size,
     Text,
 )
 from multiraft.admin.status import (
@@ -109,7 +110,12 @@ NEW_MEMBER: Final = Record(
 GROUP_LIMITS: Final = Record(
     "Limits",
     tuple(
-        Field(name, Maybe(COUNT), "Overrides the host's limit unless null.", default=None)
+        Field(
+            name,
+            Maybe(Size() if name.endswith("_bytes") else COUNT),
+            "Overrides the host's limit unless null.",
+            default=None,
+        )
         for name in OWN_LIMITS
     ),
 )

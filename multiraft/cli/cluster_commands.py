@@ -16,6 +16,7 @@ from multiraft.cli.output import print_json, print_table, progress
 from multiraft.cli.status import key_range, silence, trouble_lines, verdict_line
 from multiraft.config import normalize_address
 from multiraft.counts import count
+from multiraft.units import with_sizes
 
 TIMEOUT_S = 30.0
 POLL_S: Final = 0.5
@@ -150,6 +151,7 @@ def configure(changes: tuple[str, ...], api: Api, as_json: bool) -> None:
 
     \b
       multiraft cluster set copies=5 --host 10.0.0.1:8001
+      multiraft cluster set split_bytes=256MiB --host 10.0.0.1:8001
       multiraft cluster set leader_zones=eu-1a,eu-1b --host 10.0.0.1:8001
     """
     values = {}
@@ -166,7 +168,7 @@ def configure(changes: tuple[str, ...], api: Api, as_json: bool) -> None:
         if name == "leader_zones" and not isinstance(value, list):  # also a list whose quotes a shell removed
             value = [zone for each in text.strip("[] ").split(",") if (zone := each.strip("\"' "))]
         values[name] = text if value is None else value  # and the host says what is wrong with it
-    _print(api.post("cluster/settings", values, TIMEOUT_S), as_json)
+    _print(api.post("cluster/settings", with_sizes(values), TIMEOUT_S), as_json)
 
 
 @command.command("pause")

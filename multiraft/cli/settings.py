@@ -1,4 +1,4 @@
-"""`--set FIELD=VALUE`: any field of `HostConfig` from the command line."""
+"""`--set FIELD=VALUE`: any field of `HostConfig` from the command line. And options that are sizes."""
 
 from __future__ import annotations
 
@@ -7,6 +7,24 @@ from typing import Any
 import click
 
 from multiraft.config import setting_of
+from multiraft.errors import ConfigError
+from multiraft.units import parse_size, setting_value
+
+
+class Size(click.IntRange):
+    """A number of bytes, with or without a unit."""
+
+    name = "size"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            size = int(value)
+        except ValueError:
+            try:
+                size = parse_size(value, "size")
+            except ConfigError as error:
+                self.fail(error.reason, param, ctx)
+        return super().convert(size, param, ctx)
 
 
 def _read(_: click.Context, __: click.Parameter, pairs: tuple[str, ...]) -> dict[str, Any]:
@@ -15,7 +33,7 @@ def _read(_: click.Context, __: click.Parameter, pairs: tuple[str, ...]) -> dict
         name, separator, value = pair.partition("=")
         if not separator:
             raise click.BadParameter(f"{pair!r} is not FIELD=VALUE")
-        settings[name.strip()] = setting_of(value)
+        settings[name.strip()] = setting_value(name.strip(), setting_of(value))
     return settings
 
 
@@ -25,6 +43,6 @@ settings_option = click.option(
     multiple=True,
     callback=_read,
     metavar="FIELD=VALUE",
-    help="Set a host configuration field, with the value in TOML syntax. Repeatable.",
+    help="Set a host configuration field, with the value in TOML syntax or a size such as 64MiB. Repeatable.",
 )
 """Adds a parameter `settings`, a dictionary."""

@@ -38,6 +38,7 @@ from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.host import Host
 from multiraft.types import GroupId, KeyRange, Role
+from multiraft.units import with_sizes
 
 PAUSE_S: Final = 0.25
 
@@ -299,13 +300,14 @@ class Cluster(Joining):
     # --- what people tell it ----------------------------------------------------------------------
 
     async def configure(self, /, **settings: object) -> Settings:
-        """Change cluster settings and return all of them.
+        """Change cluster settings and return all of them. A size may have a unit: `split_bytes="256KiB"`.
 
         Raises:
             ConfigError: A setting is unknown or invalid.
             MembershipRejected: A host is too old to support the setting.
             NoLeader: The directory group has no quorum. Nothing changed.
         """
+        settings = with_sizes(settings)
         Settings().changed(settings)
         while self.router.table.settings is None:  # the directory's leader says the first word
             await self.host.group(DIRECTORY).read_barrier()  # or there is none, and never will be

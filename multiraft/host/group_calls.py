@@ -45,6 +45,7 @@ from multiraft.runtime.threads import run_in_thread
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.transport.http import HttpTransport
 from multiraft.types import GroupId, KeyRange, Member, MemberId, Role
+from multiraft.units import with_sizes
 
 log = get_logger("multiraft")
 
@@ -436,7 +437,7 @@ class GroupCalls:
             # As the host's own would be checked.
             attrs.evolve(self.config, **{name: value})  # type: ignore[arg-type]  # all of them are integers
         largest = largest_message(self.config)
-        if limits.get("max_proposal_bytes", 0) > largest:
+        if with_sizes(limits).get("max_proposal_bytes", 0) > largest:
             # Larger proposals would be accepted and never be committed, and so block their group.
             raise ConfigError(
                 "max_proposal_bytes",
@@ -455,7 +456,7 @@ class GroupCalls:
         own = self.own_member(membership.members.values())
         if generation is None:
             generation = membership.generation()
-        meta = GroupMeta(own, generation, limits=dict(limits))
+        meta = GroupMeta(own, generation, limits=with_sizes(limits))
         self._check_tombstones(group_id, membership, meta)
         return membership, meta
 

@@ -32,6 +32,7 @@ from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.importer import Importer
 from multiraft.transport.http import HttpTransport
 from multiraft.types import GroupId, KeyRange, Member, MemberId, Role
+from multiraft.units import with_sizes
 
 log = get_logger("multiraft")
 
@@ -233,7 +234,9 @@ class RecoveryCalls(GroupCalls):
         vacant = () if self.upper.vacant is None else await self.upper.vacant(group_id)
         replaced = None if self.replaced is None else self.replaced(group_id)
         # No entry of that one counts. But the cluster has to know which of the two is the later.
-        meta = GroupMeta(own, generation, dict(limits), former={} if replaced is None else {replaced: -1})
+        meta = GroupMeta(
+            own, generation, with_sizes(limits), former={} if replaced is None else {replaced: -1}
+        )
         taken = {} if self.keys_taken is None else await self.keys_taken(group_id)
         point = partial(point_of, path=path, member=own, address=self.address, taken=taken, vacant=vacant)
         write = partial(self._importer.write, path, group_id, generation, point)

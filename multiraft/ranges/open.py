@@ -38,6 +38,7 @@ from multiraft.ranges.upkeep.housekeeping import Housekeeping
 from multiraft.ranges.upkeep.idle_clients import forget_idle_clients
 from multiraft.ranges.upkeep.switch import Switch
 from multiraft.runtime.threads import require_trio, run_in_thread
+from multiraft.units import setting_value
 
 KIND: Final = "a database of multiraft.ranges"
 FOLDER: Final = "ranges"
@@ -53,7 +54,7 @@ async def open_database(
     config: ClusterConfig | PeersConfig,
     functions: Iterable[AnyFunction] = (),
     *,
-    cache_bytes: int = CACHE_BYTES,
+    cache_bytes: int | str = CACHE_BYTES,
     kind: str = KIND,
     directory: str = FOLDER,
     report: Callable[[str], None] | None = None,
@@ -66,7 +67,7 @@ async def open_database(
         config: The host's configuration. With a `PeersConfig`, whose `state` is a `StoreState`, the
             caller serves HTTP and must send no requests while `db.node.not_ready()`.
         functions: The application's functions. One can be called once every host has it.
-        cache_bytes: The size of RocksDB's block cache. Default: 64 MiB.
+        cache_bytes: The size of RocksDB's block cache, as a number or as in "1GiB". Default: 64 MiB.
         kind: Names the application. A host only joins hosts of the same kind.
         directory: The name of the RocksDB directory inside `data_dir`. With another name than the default,
             the caller must make sure that `data_dir` is not another application's.
@@ -83,6 +84,7 @@ async def open_database(
     require_trio("open_database")
     if not isinstance(config, (ClusterConfig, PeersConfig)):
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")
+    cache_bytes = setting_value("cache_bytes", cache_bytes)
     if type(cache_bytes) is not int or cache_bytes <= 0:
         raise ConfigError("cache_bytes", f"must be a positive integer, not {cache_bytes!r}")
     table, path = by_name(functions), os.path.join(config.host.data_dir, directory)

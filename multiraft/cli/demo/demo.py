@@ -22,6 +22,7 @@ from multiraft.cli.demo.workload import Ledger, Workload, unicode_names
 from multiraft.cli.interrupt import run_async
 from multiraft.cli.output import print_facts, print_json
 from multiraft.cli.scratch import scratch_folder
+from multiraft.cli.settings import Size
 from multiraft.counts import count
 
 BEGIN: Final = 3
@@ -82,7 +83,9 @@ class Report:
     show_default=True,
     help="Minimum number of ranges to split into.",
 )
-@click.option("--payload", type=click.IntRange(1), default=16, show_default=True, help="Value size in bytes.")
+@click.option(
+    "--payload", type=Size(1), default=16, show_default=True, help="Value size, such as 100 or 4KiB."
+)
 @click.option("--hosts", type=click.IntRange(1, 9), help="Failover scenario: host processes. Default: 3.")
 @click.option(
     "--seconds",

@@ -41,7 +41,13 @@ OTHERS_MATTER = 0.2
 @click.option(
     "--groups", type=Numbers(1), default="48", show_default=True, help="Number of groups, each on all hosts."
 )
-@click.option("--payload", type=Numbers(0), default="16", show_default=True, help="Proposal size in bytes.")
+@click.option(
+    "--payload",
+    type=Numbers(0, sizes=True),
+    default="16",
+    show_default=True,
+    help="Proposal size, such as 100 or 4KiB.",
+)
 @click.option(
     "--inflight",
     type=Numbers(1),

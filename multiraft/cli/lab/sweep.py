@@ -12,6 +12,7 @@ import click
 from multiraft.cli.lab.run import Plan, measure
 from multiraft.cli.lab.ycsb import WORKLOADS
 from multiraft.cli.output import Progress
+from multiraft.cli.settings import Size
 
 Record = dict[str, Any]
 """What `measure` returns."""
@@ -36,8 +37,8 @@ class Numbers(click.ParamType[tuple[int, ...]]):
 
     name = "N,..."
 
-    def __init__(self, least: int) -> None:
-        self._least = least
+    def __init__(self, least: int, *, sizes: bool = False) -> None:
+        self._least, self._sizes = least, sizes
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if not isinstance(value, str):
@@ -45,7 +46,7 @@ class Numbers(click.ParamType[tuple[int, ...]]):
         numbers = []
         for part in value.split(","):
             try:
-                number = int(part)
+                number = Size().convert(part, param, ctx) if self._sizes else int(part)
             except ValueError:
                 self.fail(f"{part!r} in {value!r} is not a whole number", param, ctx)
             if number < self._least:
