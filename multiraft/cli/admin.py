@@ -239,7 +239,19 @@ class Api:
 
     def get(self, path: str, *expected: str, **arguments: int) -> dict[str, Any]:
         """What is at `/admin/<path>`; an object with `expected` fields at least."""
-        return self._ask("GET", f"{path}?{urlencode(arguments)}" if arguments else path, expected, TIMEOUT_S)
+        limit_s = TIMEOUT_S + arguments.get("interval_ms", 0) / 1000
+        return self._ask("GET", f"{path}?{urlencode(arguments)}" if arguments else path, expected, limit_s)
+
+    def whole(self, seconds: float = 0.0) -> dict[str, Any] | None:
+        """The health of the host's whole cluster, and its load over `seconds` unless that is 0.
+
+        None: its groups are placed by hand, or it runs an earlier release.
+        """
+        path = f"cluster/health?interval_ms={round(seconds * 1000)}"
+        try:
+            return self._ask("GET", path, ("verdict", "hosts", "worst"), seconds + OUTCOME_S)
+        except NoCluster:
+            return None
 
     def post(self, path: str, body: dict[str, Any], timeout_s: float) -> dict[str, Any]:
         """Have something changed. Fields that are None are left out."""

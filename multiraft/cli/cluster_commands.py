@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import time
 from collections.abc import Callable
 from typing import Any, Final
@@ -13,7 +12,7 @@ import click
 from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host, group_argument
 from multiraft.cli.exits import DONE, FAILED
 from multiraft.cli.output import print_json, print_table, progress
-from multiraft.cli.status import key_range, silence, trouble_lines, verdict_line
+from multiraft.cli.status import host_state, key_range, machine_name, trouble_lines, verdict_line, version_of
 from multiraft.config import normalize_address
 from multiraft.counts import count
 from multiraft.units import with_sizes
@@ -78,7 +77,9 @@ def status(all_groups: bool, api: Api, as_json: bool) -> None:
     except NoCluster:
         if not (ranges := api.get("cluster/ranges", "ranges", brief=1)["ranges"]):
             raise
-        _print_peers(api.get("health", "verdict", "hosts"), ranges, as_json, all_groups=all_groups)
+        _print_peers(
+            api.whole() or api.get("health", "verdict", "hosts"), ranges, as_json, all_groups=all_groups
+        )
 
 
 def _print_peers(health: Found, ranges: list[Found], as_json: bool, *, all_groups: bool) -> None:
@@ -89,12 +90,19 @@ def _print_peers(health: Found, ranges: list[Found], as_json: bool, *, all_group
         print_json(known | {"settings": None, "total": len(groups), "groups": groups})
         return
     hosts = [
-        (each["address"], silence(each["silent_s"]), each["copies"], each["leading"])
+        (
+            each.get("number"),
+            each["address"],
+            host_state(each),
+            each["copies"],
+            each["leading"],
+            version_of(each),
+        )
         for each in health["hosts"]
     ]
-    print_table("Hosts", ("address", "state", "replicas", "leading"), hosts)
+    print_table("Hosts", ("number", "address", "state", "replicas", "leading", "version"), hosts)
     print(verdict_line(health), *trouble_lines(health), sep="\n")
-    print("Replicas stay on these hosts. `multiraft cluster init` enables settings, repair and rebalancing.")
+    print("Replicas stay on these hosts. Any other `multiraft cluster` command enables automatic placement.")
     if all_groups:
         rows = [(each["id"], key_range(each["id"], each), ", ".join(each["replicas"])) for each in groups]
         print_table("Groups", ("group", "keys", "on hosts"), rows)
@@ -109,7 +117,7 @@ def init(api: Api, as_json: bool) -> None:
     prevents a host with an unmounted disk from creating a second cluster.
 
     On a store started alone or with --peers, this creates the directory group, which enables cluster settings
-    and rebalancing. The first host that joins has the same effect.
+    and rebalancing. The first host that joins, or a command that changes the cluster, has the same effect.
 
     \b
       multiraft cluster init --host 10.0.0.1:8001
@@ -292,7 +300,8 @@ def _machine_hosts(api: Api, which: int | str | None, machine: str | None) -> li
     """Raises: HostRefused; UsageError unless only `machine` is given."""
     if which is not None or not machine:
         raise click.UsageError("give either HOST or --machine NAME")
-    hosts = api.get("cluster", "hosts")["hosts"]
+    # Only the directory group knows machines, and a change of no settings creates it.
+    hosts = (cluster_of(api) or api.post("cluster/settings", {}, TIMEOUT_S))["hosts"]
     if rows := [each for each in hosts if machine in (each["machine"], _machine(each))]:
         return rows
     known = ", ".join(sorted({*map(_machine, hosts)} - {""}))
@@ -314,7 +323,7 @@ def drained(
     api: Api, which: int | str, timeout_s: float | None, as_json: bool, *, goes_on: bool = False
 ) -> int:
     """Drain a host; the exit status. `goes_on`: say nothing of success, as something else follows."""
-    number = _named(api.get("cluster", "hosts"), which)["number"]
+    number = _number(api, which, "drain")
     found = api.post("cluster/drain", {"host": number}, TIMEOUT_S)
 
     def is_empty(found: Found) -> bool:
@@ -342,7 +351,7 @@ def drained(
 
 def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) -> int:
     """Remove a host; the exit status."""
-    number = _named(api.get("cluster", "hosts"), which)["number"]
+    number = _number(api, which, "remove")
 
     def again() -> Found:
         return api.post("cluster/remove", {"host": number}, TIMEOUT_S)
@@ -367,7 +376,7 @@ def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) 
 
 def left(api: Api, found: Found, which: int | str, timeout_s: float | None, as_json: bool) -> int:
     """Have others take over what a host has, and forget it; the exit status."""
-    row = _named(found, which)
+    row = named(found, which)
     if row["number"] == found["host"]:  # now, and not after it was drained
         raise HostRefused(f"host {row['number']} cannot remove itself: ask another one")
     if row["silent_s"] is None:
@@ -404,7 +413,13 @@ def _wait(
     return found
 
 
-def _named(found: Found, which: int | str) -> Found:
+def _number(api: Api, which: int | str, change: str) -> int:
+    """Without a directory group, the first request for the `change` creates it, and so the numbers."""
+    found = cluster_of(api) or api.post(f"cluster/{change}", {"host": which}, TIMEOUT_S)
+    return int(named(found, which)["number"])
+
+
+def named(found: Found, which: int | str) -> Found:
     """The host that the command line means. Not one that was at that address before: it is still in use.
 
     Raises: HostRefused; ConfigError: that is no address.
@@ -439,12 +454,13 @@ def _print(found: Found, as_json: bool, *, all_groups: bool = False) -> None:
         (
             f"{each['number']}{'*' * (each['number'] == found['host'])}",
             each["address"],
-            _state(each),
+            host_state(each),
             each["copies"],
             each["leading"],
             None if each["load"] is None else f"{each['load']:,.0f}",
             each["zone"],
             _machine(each),
+            version_of(each),
             each["not_ready"],
         )
         for each in found["hosts"]
@@ -458,6 +474,7 @@ def _print(found: Found, as_json: bool, *, all_groups: bool = False) -> None:
         "ops/s",
         "zone",
         "machine",
+        "version",
         "not a target because",
     )
     print_table("Hosts (* this one)", columns, hosts, reasons=True)
@@ -469,6 +486,10 @@ def _print(found: Found, as_json: bool, *, all_groups: bool = False) -> None:
     if found["waiting"]:
         is_not = "needs a move or repair" if found["waiting"] == 1 else "need a move or repair"
         print(f"{found['waiting']:,} of {count(found['total'], 'group')} {is_not}")
+    elif silent := [
+        each["number"] for each in found["hosts"] if each["silent_s"] is not None and each["copies"]
+    ]:
+        print(f"the replicas on host{'s' * (len(silent) > 1)} {_numbers(silent)} are unreachable")
     elif any(each["leading"] is not None for each in found["hosts"]):  # else nobody knows
         only = found["total"] == 1
         print("the group is in place" if only else f"all {found['total']:,} groups are in place")
@@ -479,14 +500,7 @@ def _print(found: Found, as_json: bool, *, all_groups: bool = False) -> None:
 
 
 def _machine(host: Found) -> str:
-    """A detected name is a random UUID, and its beginning is enough."""
-    name = str(host["machine"])
-    return name[:8] if re.fullmatch(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{21}", name) else name
-
-
-def _state(host: Found) -> str:
-    silent_s = host["silent_s"]
-    return str(host["state"]) if silent_s is None else f"{host['state']}, {silence(silent_s)}"
+    return machine_name(host["machine"])
 
 
 def _waiting(found: Found, numbers: list[int] | None) -> list[Found]:

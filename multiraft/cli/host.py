@@ -7,7 +7,7 @@ not do all, give it again: it leaves alone what is done.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -16,10 +16,10 @@ import click
 from click.core import ParameterSource
 
 from multiraft.cli.admin import Api, HostRefused, HostUnreachable, asks_host, timeout_option
-from multiraft.cli.cluster_commands import cluster_of, drained, left
+from multiraft.cli.cluster_commands import POLL_S, cluster_of, drained, left, named
 from multiraft.cli.exits import DONE, FAILED
-from multiraft.cli.output import how_far, print_json, progress
-from multiraft.cli.status import print_hosts, verdict_line, without_directory
+from multiraft.cli.output import how_far, print_json, print_table, progress
+from multiraft.cli.status import host_table, verdict_line, without_directory
 from multiraft.config import normalize_address
 from multiraft.counts import count
 from multiraft.errors import MultiraftError
@@ -66,16 +66,16 @@ def command(ctx: click.Context) -> int:
 @command.command("list")
 @asks_host
 def list_hosts(api: Api, as_json: bool) -> None:
-    """List hosts with their reachability, replica count and leader count.
+    """List hosts with their reachability, version, replica count and leader count.
 
     \b
       multiraft host list --host 10.0.0.1:8001
     """
-    health = api.get("health", "verdict", "hosts")
+    health = api.whole() or api.get("health", "verdict", "hosts")
     if as_json:
         print_json({"hosts": health["hosts"]})
         return
-    print_hosts(without_directory(health)["hosts"])
+    print_table("", *host_table(health, by_machine=False))
     print(verdict_line(health))
 
 
@@ -86,35 +86,84 @@ def list_hosts(api: Api, as_json: bool) -> None:
 def drain(leaving: str, timeout_s: float, api: Api, as_json: bool) -> int:
     """Transfer leadership away from the host at ADDRESS, for example before maintenance.
 
-    The host keeps its replicas, and each group goes to the reachable voter that leads the fewest. With
-    automatic placement this runs `multiraft cluster drain`, which also moves the replicas.
+    The host keeps its replicas, and each group goes to the reachable voter that leads the fewest.
+
+    With automatic placement the host stays drained until `multiraft cluster resume`. If other hosts can take
+    its replicas and the cluster is not paused, the command also waits until they have moved.
 
     \b
       multiraft host drain 10.0.0.2:7001 --host 10.0.0.1:8001
     """
-    if cluster_of(api) is not None:
+    if (found := cluster_of(api)) is None:
+        if all(each["address"] != leaving for each in api.get("health", "hosts")["hosts"]):
+            raise HostRefused(
+                f"no group of {api.place} has a member at {leaving}: `multiraft host list` shows where"
+            )
+        return for_all(api, _handing_over(api, leaving, set(), timeout_s), as_json)
+    row = named(found, leaving)
+    others = [each for each in found["hosts"] if each is not row and each["state"] == "up"]
+    takers = sum(each["silent_s"] is None for each in others)
+    if takers >= found["settings"]["copies"] and not found["settings"]["paused"]:
         return drained(api, leaving, _patience_s(timeout_s), as_json)
+    return _drain_leaders(api, row["number"], timeout_s, as_json)
+
+
+def _drain_leaders(api: Api, number: int, timeout_s: float, as_json: bool) -> int:
+    """For a host of a cluster whose replicas cannot move now. The exit status."""
+    # First, or the planner would give the host its share of leaders back.
+    found = api.post("cluster/drain", {"host": number}, timeout_s)
+    row, here = named(found, number), {each["id"] for each in api.groups()}
+    avoided = {each["address"] for each in found["hosts"] if each["state"] != "up"}
+    work = _handing_over(api, row["address"], avoided, timeout_s)
+    more = {"host": number, "left": row["left"]}
+    status = for_all(api, work, as_json, more=more)
+    # The leaders of other ranges are the planner's to move.
+    is_elsewhere = any(number in each["hosts"] and each["id"] not in here for each in found["groups"])
+    until = time.monotonic() + timeout_s
+    while status == DONE and is_elsewhere and (leading := _leading(api, number)):
+        if found["settings"]["paused"] or time.monotonic() > until:
+            raise HostRefused(
+                f"host {number} still leads {count(leading, 'range')} that {api.place} has no replica of: "
+                "run the command again with --host set to that host's own HTTP address"
+            )
+        time.sleep(POLL_S)
+    if not as_json:
+        print(f"host {number} keeps its replicas for now; to undo: `multiraft cluster resume {number}`")
+    return status
+
+
+def _leading(api: Api, number: int) -> int:
+    whole = api.whole()
+    return int(
+        named(without_directory(whole) if whole else api.get("cluster", "hosts"), number)["leading"] or 0
+    )
+
+
+def _handing_over(api: Api, leaving: str, avoided: set[str], timeout_s: float) -> Work:
+    """Transfers a group's leadership away from `leaving`; to `avoided` hosts only as a last resort."""
     shares = api.get("health", "hosts")["hosts"]
-    if all(each["address"] != leaving for each in shares):
-        raise HostRefused(
-            f"no group of {api.place} has a member at {leaving}: `multiraft host list` shows where"
-        )
     leading = {each["address"]: each["leading"] for each in shares if each["silent_s"] is None}
 
+    def is_led(group: Group) -> bool:
+        return group["leader"] is not None and group["leader"]["address"] == leaving
+
     def hand_over(group: Group) -> str | None:
-        leader = group["leader"]
-        if leader is None or leader["address"] != leaving:
+        if not is_led(group):
             return None
         heard = leading.keys() - {leaving}
         others = [m for m in group["members"] if m["role"] == "voter" and m["address"] in heard]
         if not others:
             raise HostRefused("no other voter is reachable")
-        to = min(others, key=lambda member: leading[member["address"]])
+        to = min(others, key=lambda member: (member["address"] in avoided, leading[member["address"]]))
         leading[to["address"]] += 1
-        api.post(f"groups/{group['id']}/transfer", {"to": to["id"]}, timeout_s)
+        try:
+            api.post(f"groups/{group['id']}/transfer", {"to": to["id"]}, timeout_s)
+        except HostRefused:
+            if is_led(now := api.group(group["id"])) or now["leader"] is None:  # else the planner was faster
+                raise
         return "transferred"
 
-    return for_all(api, hand_over, as_json)
+    return hand_over
 
 
 @command.command("leave")
@@ -275,10 +324,10 @@ def update_address(before: str, after: str, timeout_s: float, api: Api, as_json:
 # --- many groups ---------------------------------------------------------------------------------
 
 
-def for_all(api: Api, work: Work, as_json: bool, *, nothing: str = "no group needed a change") -> int:
-    """Do `work` for each group of the host that is asked; the exit status. `nothing`: as for `for_each`."""
+def for_all(api: Api, work: Work, as_json: bool, **told: Any) -> int:
+    """Do `work` for each group of the host that is asked; the exit status. `told`: as for `for_each`."""
     ids = [row["id"] for row in api.groups()]
-    return for_each(ids, lambda group_id: work(api.group(group_id)), as_json, nothing=nothing)
+    return for_each(ids, lambda group_id: work(api.group(group_id)), as_json, **told)
 
 
 def _nobody_at(address: str) -> str:
@@ -292,11 +341,13 @@ def for_each(
     as_json: bool,
     *,
     nothing: str = "no group needed a change",
+    more: Mapping[str, object] | None = None,
 ) -> int:
     """Call `one`, as `Work`, for each group, AT_ONCE at a time. Returns the exit status.
 
     Args:
         nothing: What to say when no group had to be changed.
+        more: Further fields of the JSON result.
     """
     done: list[tuple[int, str]] = []
     failed: list[tuple[int, str]] = []
@@ -321,7 +372,7 @@ def for_each(
         finally:
             for future in under_way:
                 future.cancel()
-    return _tell(ids, done, failed, nothing, as_json)
+    return _tell(ids, done, failed, nothing, more or {}, as_json)
 
 
 def _tell(
@@ -329,11 +380,13 @@ def _tell(
     done: list[tuple[int, str]],
     failed: list[tuple[int, str]],
     nothing: str,
+    more: Mapping[str, object],
     as_json: bool,
 ) -> int:
     if as_json:
         print_json(
             {
+                **more,
                 "groups": len(ids),
                 "changed": [group for group, _ in sorted(done)],
                 "failed": [{"group": group, "reason": reason} for group, reason in sorted(failed)],

@@ -1,7 +1,9 @@
-"""`multiraft status`, `groups` and `group`: what a running host says about itself."""
+"""`multiraft status`, `groups` and `group`: what a running host says about its cluster and itself."""
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from typing import Any
 from urllib.parse import unquote
 
@@ -20,14 +22,14 @@ KEY_CHARS = 24
 WORST_SHOWN = 10
 """Lines about groups that are not well."""
 GROUPS_NAMED = 3
-"""Groups named in one such line."""
+"""Groups or hosts named in one such line."""
 VERDICTS = {"healthy": DONE, "degraded": DEGRADED, "failing": FAILING}
 
 
 @click.command("status")
 @asks_host
 def status(api: Api, as_json: bool) -> int:
-    """Report the health of a host and its groups, with advice on any problem.
+    """Report the health of the whole cluster through any host, with advice on any problem.
 
     Exit status: 0 healthy, 3 degraded (available but impaired, for example under-replicated), 4 failing (some
     groups are unavailable), 1 the host could not be reached.
@@ -37,9 +39,10 @@ def status(api: Api, as_json: bool) -> int:
       multiraft status --host 10.0.0.1:8001 --json || send-alert
     """
     health = api.get("health", "verdict", "hosts", "worst")
+    whole = api.whole()
     if as_json:
-        print_json({**api.status(), "health": health})
-        return VERDICTS[health["verdict"]]
+        print_json({**api.status(), "health": health, "cluster": whole})
+        return VERDICTS[(whole or health)["verdict"]]
     body = api.get("status", "address", "statistics", after=DIRECTORY - 1, limit=1)
     scheduler, log = body["statistics"]["scheduler"], body["statistics"]["log"]
     files = count(log["segments"], "file")
@@ -62,7 +65,8 @@ def status(api: Api, as_json: bool) -> int:
             **_functions(body["statistics"].get("unswitched")),
         },
     )
-    print_hosts(data["hosts"])
+    health = whole or health
+    print_table(cluster_line(whole) if whole else "", *host_table(health))
     known = {each["address"] for each in health["hosts"]}
     if len(known) == 1 and data["groups"]:
         print("  nothing is replicated: this host has the only replica of its groups")
@@ -130,16 +134,70 @@ def _broken_links(links: list[dict[str, Any]]) -> dict[str, str]:
     return {link["address"]: link["reason"] for link in links if not link["up"] and link["reason"]}
 
 
-def print_hosts(hosts: list[dict[str, Any]]) -> None:
-    """Who carries and leads how much, and who is not heard."""
-    print_table(
-        "",
-        ("host", "state", "replicas", "leading"),
-        [
-            (each["address"], silence(each["silent_s"]), f"{each['copies']:,}", f"{each['leading']:,}")
-            for each in hosts
-        ],
-    )
+def cluster_line(whole: dict[str, Any]) -> str:
+    machines = f" of {count(len(whole['machines']), 'machine')}" if whole["machines"] else ""
+    ranges = count(without_directory(whole)["groups"], "range")
+    return f"cluster: {ranges} on {count(len(whole['hosts']), 'host')}{machines}"
+
+
+def host_table(
+    health: dict[str, Any], *, by_machine: bool = True
+) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
+    """Columns and rows: one for each host, or for each machine where the hosts are many."""
+    hosts = {each["address"]: each for each in without_directory(health)["hosts"]}
+    machines = health.get("machines") if by_machine else None
+    parts = [(each["address"], [each]) for each in without_directory(health)["hosts"]]
+    if machines:
+        parts = [(machine_name(each["name"]), [hosts[at] for at in each["hosts"]]) for each in machines]
+    columns = ("machine" if machines else "host", "state", "version", "replicas", "leading", "ops/s")
+    rows = [
+        (
+            name,
+            _machine_state(its) if machines else host_state(its[0]),
+            _versions(its),
+            f"{sum(each['copies'] for each in its):,}",
+            f"{sum(each['leading'] for each in its):,}",
+            f"{sum(loads):,.0f}"
+            if (loads := [x for each in its if (x := each.get("load")) is not None])
+            else "-",
+        )
+        for name, its in parts
+    ]
+    width = len(columns) - ("load" not in health)
+    return columns[:width], [row[:width] for row in rows]
+
+
+def machine_name(name: str) -> str:
+    """A detected name is a random UUID, and its beginning is enough."""
+    return name[:8] if re.fullmatch(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{21}", name) else name
+
+
+def host_state(host: dict[str, Any]) -> str:
+    """A host that does not answer is never called up."""
+    state, silent_s = str(host.get("state", "up")), host["silent_s"]
+    if silent_s is None:
+        return state
+    return silence(silent_s) if state == "up" else f"{state}, {silence(silent_s)}"
+
+
+def _machine_state(hosts: list[dict[str, Any]]) -> str:
+    states = Counter(each["state"] if each["silent_s"] is None else "UNREACHABLE" for each in hosts)
+    return ", ".join(f"{number} {state}" for state, number in sorted(states.items(), reverse=True))
+
+
+def version_of(host: dict[str, Any]) -> str:
+    return host.get("version") or ("0.3 or older" if host.get("older") else "-")
+
+
+def _versions(hosts: list[dict[str, Any]]) -> str:
+    found = Counter(version for each in hosts if (version := version_of(each)) != "-")
+    mixed = (f"{version} ({number})" for version, number in sorted(found.items()))
+    return ", ".join(mixed) if len(found) > 1 else next(iter(found), "-")
+
+
+def _named(addresses: list[str]) -> str:
+    more = [f"{len(addresses) - GROUPS_NAMED} more hosts"] if len(addresses) > GROUPS_NAMED + 1 else []
+    return " and ".join([", ".join(addresses[:GROUPS_NAMED]), *more] if more else addresses)
 
 
 def silence(seconds: float | None) -> str:
@@ -186,7 +244,8 @@ def trouble_lines(health: dict[str, Any]) -> list[str]:
             more = " and many more"
         named = ", ".join(groups[:GROUPS_NAMED]) + more
         lines.append(f"{'group' if len(groups) == 1 else 'groups'} {named}: {words}")
-    return lines + directory + _stopped_lines(health.get("stopped_replicas", []))
+    problems = [f"{each['address']}: {text}" for each in health["hosts"] for text in each.get("problems", ())]
+    return lines + directory + problems[:WORST_SHOWN] + _stopped_lines(health.get("stopped_replicas", []))
 
 
 def _stopped_lines(stopped: list[dict[str, Any]]) -> list[str]:
@@ -206,7 +265,7 @@ def advice(api: Api, health: dict[str, Any]) -> list[str]:
     silent = [each["address"] for each in unheard if not each.get("refused")]
     if not silent:
         return []
-    start = f"start {' and '.join(silent)} again"
+    start = f"start {_named(silent)} again"
     if health["without_leader"] and len(unheard) > 1:
         lost = "if they are permanently lost, see `multiraft recover --help`"
         if len(silent) == len(health["hosts"]) - 1:
@@ -217,7 +276,7 @@ def advice(api: Api, health: dict[str, Any]) -> list[str]:
             f"check `multiraft status` on another host: {silent[0]} may lead these groups and be "
             f"unreachable only from here; otherwise {start}"
         )
-    if _has_directory(api):
+    if health.get("directory") or _has_directory(api):
         remove = f"multiraft cluster remove {silent[0]} --host {api.place}"
         return [
             f"{start}; or, if it is permanently lost, rebuild its replicas on other hosts:",
@@ -264,7 +323,9 @@ def verdict_line(health: dict[str, Any]) -> str:
         told += [f"the directory group is {what}" for _, what in _problems(health["directory"])]
     if incomplete := health.get("incomplete_ranges"):
         told.append(f"{count(incomplete, 'range')} with too few replicas (see `multiraft cluster status`)")
-    told += [f"{' and '.join(silent)} unreachable"] if silent else []
+    told += [f"{_named(silent)} unreachable"] if silent else []
+    troubled = [each["address"] for each in health["hosts"] if each.get("problems")]
+    told += [f"problems on {_named(troubled)}"] if troubled else []
     told += [
         f"the clock of {address} is {duration(abs(ahead_s))} {'ahead' if ahead_s > 0 else 'behind'}"
         for address, ahead_s in health.get("clock_outliers", {}).items()

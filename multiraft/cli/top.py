@@ -1,4 +1,4 @@
-"""`multiraft top`: a host, its neighbours and its busiest groups, live."""
+"""`multiraft top`: a cluster's hosts and busiest groups, live."""
 
 from __future__ import annotations
 
@@ -16,16 +16,24 @@ import click
 
 from multiraft.cli.admin import Api, HostRefused, NoCluster, asks_host
 from multiraft.cli.output import print_json
-from multiraft.cli.status import advice, key_range, silence, trouble_lines, verdict_line, without_directory
+from multiraft.cli.status import (
+    advice,
+    cluster_line,
+    host_table,
+    key_range,
+    trouble_lines,
+    verdict_line,
+    without_directory,
+)
 from multiraft.config import read_token
 from multiraft.counts import count
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-KEYS: Final = {"w": "writes_per_s", "b": "bytes_per_s", "l": "lag", "g": "group"}
+KEYS: Final = {"w": "writes_per_s", "r": "reads_per_s", "b": "bytes_per_s", "l": "lag", "g": "group"}
 """What the groups can be sorted by."""
-HELP: Final = "sort by: w writes, b bytes, l lag, g group    q quit"
+HELP: Final = "sort by: w writes, r reads, b bytes, l lag, g group    q quit"
 KEY_CHARS: Final = 100
 COLORS: Final = {"healthy": "green", "degraded": "yellow", "failing": "red"}
 
@@ -40,7 +48,7 @@ COLORS: Final = {"healthy": "green", "degraded": "yellow", "failing": "red"}
 )
 @click.option(
     "--sort",
-    type=click.Choice(["writes", "bytes", "lag", "group"]),
+    type=click.Choice(["writes", "reads", "bytes", "lag", "group"]),
     default="writes",
     show_default=True,
     help="Column to sort groups by.",
@@ -51,10 +59,10 @@ COLORS: Final = {"healthy": "green", "degraded": "yellow", "failing": "red"}
 def command(
     api: Api, as_json: bool, interval: float, sort: str, hot: bool, data_token_file: str | None
 ) -> int:
-    """Show a host's health, throughput and busiest groups, live.
+    """Show the whole cluster's health, throughput and busiest groups, live.
 
-    Press w, b, l or g to sort by writes, bytes, lag or group id, and q to quit. Prints once if the output is
-    not a terminal.
+    Press w, r, b, l or g to sort by writes, reads, bytes, lag or group id, and q to quit. Prints once if the
+    output is not a terminal.
 
     \b
       multiraft top --host 10.0.0.1:8001
@@ -67,16 +75,17 @@ def command(
         _show_hot(api, as_json, interval)
         return 0
     by = KEYS[sort[0]]
-    before = _Sample.of(api, interval)
     if as_json:
-        print_json({**before.health, "busiest": before.busiest})
+        now = _Sample.of(api, interval)
+        print_json({**api.get("health", "verdict"), "busiest": now.busiest, "cluster": now.whole})
         return 0
+    before = _Sample.of(api, 0)
     from rich.console import Console
     from rich.live import Live
 
     console = Console(highlight=False, width=None if sys.stdout.isatty() else 160)
     if not console.is_terminal:
-        console.print(_screen(api, before, before, by, ""))
+        console.print(_screen(api, before, _Sample.of(api, interval), by, ""))
         return 0
     with _keys() as pressed, Live(console=console, screen=True, auto_refresh=False) as live:
         live.update(_screen(api, before, before, by, HELP), refresh=True)  # rates come with the second look
@@ -156,15 +165,20 @@ class _Sample:
     health: dict[str, Any]
     statistics: dict[str, Any]
     busiest: list[dict[str, Any]]
+    whole: dict[str, Any] | None
+    """As `Api.whole`. Then `health` is the same."""
 
     @staticmethod
     def of(api: Api, seconds: float) -> _Sample:
-        """Takes `seconds`: for so long the host watches its groups."""
-        busiest = api.get("busiest", "groups", interval_ms=round(seconds * 1000))["groups"]
-        health = api.get("health", "verdict", "hosts", "worst")
-        return _Sample(
-            time.monotonic(), health, api.get("status", "statistics", limit=0)["statistics"], busiest
-        )
+        """Takes `seconds`: for so long the hosts watch their groups."""
+        whole, busiest = api.whole(seconds), []
+        if seconds and whole:
+            busiest = whole["load"]["busiest"]
+        elif seconds:
+            busiest = api.get("busiest", "groups", interval_ms=round(seconds * 1000))["groups"]
+        health = whole or api.get("health", "verdict", "hosts", "worst")
+        statistics = api.get("status", "statistics", limit=0)["statistics"]
+        return _Sample(time.monotonic(), health, statistics, busiest, whole)
 
     def rate(self, before: _Sample, part: str, name: str) -> str:
         seconds = self.at - before.at
@@ -177,22 +191,24 @@ def _screen(api: Api, before: _Sample, now: _Sample, by: str, keys: str) -> Rend
     from rich.console import Group
     from rich.text import Text
 
-    health, data = now.health, without_directory(now.health)
+    health = now.health
+    scope = cluster_line(health) if now.whole else count(without_directory(health)["groups"], "group")
+    if load := health.get("load"):
+        scope += f"   {load['writes_per_s']:,.0f} writes/s   {load['reads_per_s']:,.0f} reads/s"
+    if older := sum(each.get("older", 0) for each in health["hosts"]):
+        scope += f"   (no load is known of {count(older, 'older host')})"
     rates = (
         f"{now.rate(before, 'scheduler', 'applied_entries')} applied/s   "
         f"{now.rate(before, 'log', 'syncs')} syncs/s   {now.rate(before, 'scheduler', 'passes')} passes/s"
     )
-    hosts = [
-        (each["address"], silence(each["silent_s"]), f"{each['copies']:,}", f"{each['leading']:,}")
-        for each in data["hosts"]
-    ]
-    ordered = sorted(now.busiest, key=lambda row: row[by], reverse=by != "group")
+    ordered = sorted(now.busiest, key=lambda row: row.get(by, 0), reverse=by != "group")
     groups = [
         (
             key_range(row["group"], row.get("keys")) or "-",
             row["group"],
             row["leader"] or "none",
             f"{row['writes_per_s']:,.0f}",
+            f"{row['reads_per_s']:,.0f}" if "reads_per_s" in row else "-",
             _size(row["bytes_per_s"]),
             row["lag"],
         )
@@ -201,11 +217,12 @@ def _screen(api: Api, before: _Sample, now: _Sample, by: str, keys: str) -> Rend
     return Group(
         Text(verdict_line(health), style=f"bold {COLORS[health['verdict']]}"),
         *(Text(f"  {line}") for line in (*trouble_lines(health), *advice(api, health))),
-        Text(f"{api.place}   {count(data['groups'], 'group')}   {rates}"),
+        Text(scope),
+        Text(f"{api.place}   {rates}"),
         Text(f"{keys}\n", style="dim"),
-        _table(("host", "state", "replicas", "leading"), hosts),
+        _table(*host_table(health), 3),
         Text(),
-        _table(("keys", "group", "leader", "writes/s", "bytes/s", "lag"), groups),
+        _table(("keys", "group", "leader", "writes/s", "reads/s", "bytes/s", "lag"), groups),
     )
 
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import chain
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, cast
 from urllib.parse import quote_from_bytes
 
 import attrs
@@ -20,17 +21,23 @@ from multiraft.admin.app import TEXT_IDS
 from multiraft.admin.calls import key_of
 from multiraft.admin.failures import Failure, Refused, bad_request, failure_of, timed_out
 from multiraft.admin.guard import Guard, Header
-from multiraft.admin.kinds import BadRequest
+from multiraft.admin.kinds import BadRequest, Integer
 from multiraft.admin.live import with_text_ids
 from multiraft.admin.status import described_keys
 from multiraft.admin.web import HttpApp
 from multiraft.backup import CLIENT_CALL
 from multiraft.cluster import by_hand
+from multiraft.cluster.machine.standing import initial_hosts
+from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.planning.status import OUTDATED, UNLED
 from multiraft.cluster.range_list import HOT, PAGE_MAX
-from multiraft.errors import HostUnreachable, MultiraftError
+from multiraft.cluster.survey import Seen, TooManySurveys
+from multiraft.cluster.whole import described_whole
+from multiraft.config import dialable
+from multiraft.errors import HostClosed, HostUnreachable, MembershipRejected, MultiraftError
 from multiraft.runtime.threads import run_in_thread
+from multiraft.units import with_sizes
 
 if TYPE_CHECKING:
     from multiraft.cluster.cluster import Cluster
@@ -38,7 +45,15 @@ if TYPE_CHECKING:
 PATH: Final = "/admin/cluster"
 TIMEOUT_S: Final = 30.0
 FOUND_S: Final = 25.0
+FILLED_S: Final = 5.0
+"""How long a change waits for a new directory group to list the hosts and ranges. Some may be down."""
 LOOK_S: Final = 0.1
+INTERVAL_MS: Final = Integer(0, 60_000)
+NO_DIRECTORY: Final = Failure(
+    409,
+    "NoDirectory",
+    "there is no directory group until `multiraft cluster init` runs or a host joins with --join ADDRESS",
+)
 
 Body = dict[str, Any]
 
@@ -50,6 +65,7 @@ def install(app: HttpApp, cluster: Cluster, guard: Guard) -> None:
     """Add the routes, for whoever may use the admin API."""
     routes = _Routes(cluster, guard)
     app.add_url_rule(PATH, "cluster", routes.look, methods=["GET"])
+    app.add_url_rule(f"{PATH}/health", "cluster health", routes.health, methods=["GET"])
     app.add_url_rule(f"{PATH}/ranges", "cluster ranges", routes.ranges, methods=["GET"])
     app.add_url_rule(f"{PATH}/hot", "cluster hot", partial(routes.hot, app.guards), methods=["GET"])
     app.add_url_rule(f"{PATH}/init", "cluster init", routes.init, methods=["POST"])
@@ -81,6 +97,18 @@ class _Routes:
     async def look(self) -> Response:
         return await self._answer(self._look, changes=False)
 
+    async def health(self) -> Response:
+        """The survey has its own time limits."""
+        return await self._answer(self._health, changes=False, outside=True, timeout_s=inf)
+
+    async def _health(self) -> object:
+        seconds = INTERVAL_MS.read_text(request.args.get("interval_ms", "0"), "interval_ms") / 1000
+        found = await described_whole(self._cluster.host, self._cluster.survey, seconds)
+        if self._cluster.router.has_table:
+            return found
+        numbers = {address: place for place, address in enumerate(initial_hosts(self._cluster.host), 1)}
+        return found | {"hosts": [each | {"number": numbers.get(each["address"])} for each in found["hosts"]]}
+
     async def ranges(self) -> Response:
         return await self._answer(self._ranges, changes=False, outside=True)
 
@@ -105,10 +133,10 @@ class _Routes:
         return await self._answer(self._init, changes=True, outside=True)
 
     async def split(self) -> Response:
-        return await self._answer(self._split, changes=True)
+        return await self._answer(self._split, changes=True, outside=True)
 
     async def merge(self) -> Response:
-        return await self._answer(self._merge, changes=True)
+        return await self._answer(self._merge, changes=True, outside=True)
 
     async def backup(self) -> Response:
         """Relay one request of `multiraft backup`. Each has its own time limit."""
@@ -130,24 +158,32 @@ class _Routes:
 
     async def change(self, change: Change) -> Response:
         """Carry out one of the changes below; the answer is the cluster as it is then."""
-        return await self._answer(partial(self._change, change), changes=True)
+        return await self._answer(partial(self._change, change), changes=True, outside=True)
 
     async def move(self, body: Body) -> None:
         group, to = body.get("group"), body.get("to")
         if type(group) is not int or not isinstance(to, list) or not all(map(_is_host, to)):
             raise _bad('give a group and its hosts: {"group": 1, "to": [1, 2, "10.0.0.3:7001"]}')
+        if not self._cluster.router.has_table and group not in self._cluster.host.groups:
+            raise MembershipRejected(f"there is no group {group} here; `multiraft groups` lists them")
+        await self._need_directory([group], to)
         await self._cluster.move(group, cast("list[int | str]", to))
 
     async def configure(self, body: Body) -> None:
+        Settings().changed(with_sizes(body))
+        await self._need_directory()
         await self._cluster.configure(**body)
 
     async def drain(self, body: Body) -> None:
+        await self._need_directory(hosts=[_host(body)])
         await self._cluster.mark(_host(body), HostState.DRAINING)
 
     async def resume(self, body: Body) -> None:
+        await self._need_directory(hosts=[_host(body)])
         await self._cluster.mark(_host(body), HostState.UP)
 
     async def remove(self, body: Body) -> None:
+        await self._need_directory(hosts=[_host(body)])
         await self._cluster.forget_host(_host(body))
 
     async def _look(self) -> object:
@@ -192,29 +228,84 @@ class _Routes:
             await self._found()
         return {"host": self._cluster.host.address, "begun": self._cluster.router.has_table}
 
-    async def _found(self) -> None:
+    async def _need_directory(self, groups: Sequence[int] = (), hosts: Sequence[int | str] = ()) -> None:
+        """Give a store that began with `--peers` its directory group, for a change that names these.
+
+        That cannot be undone, so a request with a wrong name is refused first.
+
+        Raises: Refused, MembershipRejected, ConfigError.
+        """
+        cluster, asked = self._cluster, self._cluster.directory_request
+        if cluster.router.has_table:
+            if (
+                asked is not None and cluster.router.table.settings is None
+            ):  # another request has just made it
+                await self._wait_filled(FILLED_S)
+            return
+        ranges = cluster.range_list.all()
+        if (
+            asked is None
+            or asked.waits is None
+            or not ranges
+            or not {*groups} <= {each.id for each in ranges}
+        ):
+            raise Refused(NO_DIRECTORY)
+        numbered = dict(enumerate(initial_hosts(cluster.host), 1))
+        known = {*numbered, *(address for each in ranges for address in each.replicas)}
+        for each in hosts:
+            if (each if isinstance(each, int) else dialable(each, "host")) not in known:
+                name = each if isinstance(each, int) else f"at {each}"
+                raise MembershipRejected(f"there is no host {name}; `multiraft cluster status` lists all")
+        await self._found("no")
+        places = cluster.router.table.places()
+        if any(places.get(numbered[each]) != each for each in hosts if isinstance(each, int)):
+            # Hosts of earlier releases take their numbers in any order.
+            raise MembershipRejected(
+                "the hosts have new numbers: see `multiraft cluster status` and try again"
+            )
+
+    async def _found(self, applied: Literal["no", "maybe"] = "maybe") -> None:
         """Have the hosts of a store make their directory, as for a host that joins. Raises: Refused."""
         router = self._cluster.router
         with trio.move_on_after(FOUND_S):
-            while not router.has_table or router.table.settings is None:
+            while not router.has_table:
                 self._cluster.wanted()
                 await trio.sleep(LOOK_S)
+            await self._wait_filled(inf)
         if not router.has_table:  # else it only lacks groups without a leader
             reason = f"the directory group is not ready yet: {self._cluster.wanted()}"
-            raise Refused(Failure(503, "NoLeader", reason, "maybe"))
+            raise Refused(Failure(503, "NoLeader", reason, applied))
+
+    async def _wait_filled(self, timeout_s: float) -> None:
+        """Until a new table has all ranges and hosts, and those that run have named their machines."""
+        host, router = self._cluster.host, self._cluster.router
+
+        def is_listed(address: str) -> bool:
+            row = router.table.host_at(address)
+            return row is not None and (row.id != 0 or host.is_silent(address))
+
+        with trio.move_on_after(timeout_s):
+            while router.table.settings is None:  # noqa: ASYNC110 - it comes with the log
+                await trio.sleep(LOOK_S)
+            with trio.move_on_after(FILLED_S):
+                while not all(map(is_listed, initial_hosts(host))):  # noqa: ASYNC110 - likewise
+                    await trio.sleep(LOOK_S)
 
     async def _split(self) -> object:
         body = await _body()
         group, at = body.get("group"), body.get("at")
         if type(group) is not int or type(at) is not str:
             raise _bad('give a group and the first key of the new one: {"group": 1, "at": "m"}')
-        return {"id": await by_hand.split(self._cluster.router, group, key_of(at, "at"))}
+        key = key_of(at, "at")
+        await self._need_directory([group])
+        return {"id": await by_hand.split(self._cluster.router, group, key)}
 
     async def _merge(self) -> object:
         body = await _body()
         left, right = body.get("left"), body.get("right")
         if type(left) is not int or type(right) is not int:
             raise _bad('give a group and the one whose keys follow: {"left": 1, "right": 2}')
+        await self._need_directory([left, right])
         return {"id": left, "waits": await by_hand.merge(self._cluster.router, left, right)}
 
     async def _change(self, change: Change) -> object:
@@ -235,11 +326,7 @@ class _Routes:
         try:
             self._guard.check(request.headers.get, changes=changes)
             if not self._cluster.router.has_table and not outside:
-                reason = (
-                    "there is no directory group until `multiraft cluster init` runs or a host joins with "
-                    "--join ADDRESS"
-                )
-                raise Refused(Failure(409, "NoDirectory", reason))  # noqa: TRY301 - as all others
+                raise Refused(NO_DIRECTORY)  # noqa: TRY301 - as all others
             with trio.move_on_after(timeout_s or TIMEOUT_S):
                 return _answer(await run(), 200)
             failure = timed_out(TIMEOUT_S, changes=changes)
@@ -247,6 +334,8 @@ class _Routes:
             failure = refused.failure
         except BadRequest as error:
             failure = bad_request(error)
+        except TooManySurveys as error:
+            failure = Failure(503, "TooManyStreams", str(error))
         except MultiraftError as error:
             failure = failure_of(error)
         return _answer(failure.body(), failure.status)
@@ -294,16 +383,28 @@ async def described(
         all_groups: False: only those that are not as they should be.
         limit: Groups that are listed at most. None: any number.
     """
-    overview = await cluster.overview()
+    seen: dict[int, Seen] = {}
+
+    async def ask_hosts() -> None:
+        """The directory's leader takes several reports to miss a host, and may itself be the one."""
+        seen.update({each.row.number: each for each in await cluster.survey.shared(None, cluster.survey.ask)})
+
+    overview = None
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(ask_hosts)
+        with suppress(HostClosed):  # raised below, outside of an exception group
+            overview = await cluster.overview()
+    cluster.host.check_open()
     async with looking:
         status = await run_in_thread(cluster.overseer.status(overview))
     copies = Counter(chain.from_iterable(group.hosts for group in status.groups))
-    # Without the directory's leader this host says whom it hears itself.
-    shares = () if overview is not None else (await cluster.host.health()).hosts
-    silent_s = {share.address: share.silent_s for share in shares}
     hosts = []
     for host in status.hosts:
         known = None if overview is None else overview.hosts.get(host.number)
+        asked = seen.get(host.number) or Seen(host)
+        silent_s = [
+            each.silent_s for each in (known, asked) if each is not None and each.silent_s is not None
+        ]
         hosts.append(
             {
                 "number": host.number,
@@ -315,7 +416,9 @@ async def described(
                 "copies": copies[host.number],
                 "leading": None if known is None else known.leading,
                 "load": None if known is None else known.load,
-                "silent_s": silent_s.get(host.address) if known is None else known.silent_s,
+                "silent_s": max(silent_s, default=None),
+                "version": asked.version,
+                "older": asked.is_older,
                 "not_ready": None if known is None else known.not_ready,
                 "left": None if host.state is HostState.UP else await cluster.left_on(host.number),
             }

@@ -26,6 +26,7 @@ from multiraft.cluster.routing.verbs import PROGRAM_VERBS, READING, VERBS, propo
 from multiraft.cluster.routing.wire import plain
 from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.cluster.sizing.uniter import Uniter
+from multiraft.cluster.survey import Survey
 from multiraft.cluster.tailing import ENTRIES, RangeEntries, Tailing
 from multiraft.config import dialable
 from multiraft.errors import (
@@ -69,6 +70,7 @@ class Cluster(Joining):
         super().__init__(router, Reconciler(router, key_ranges), runs, home, request)
         self.splitter = Splitter(self.router)
         self.range_list = RangeList(self.router, self.splitter)
+        self.survey = Survey(self.router)
         self.uniter = Uniter(self.router, self.splitter)
         self.overseer = Overseer(self.router, self.reconciler, self.uniter, self.splitter)
         self.router.register("forget", self.reconciler.forget)

@@ -13,9 +13,9 @@ from typing import Any, TypeVar
 import pytest
 import trio
 
-from multiraft import HostConfig, Member
+from multiraft import HostConfig, Member, __version__
 from multiraft.cli.ports import free_ports
-from multiraft.cluster import ClusterConfig, open_cluster
+from multiraft.cluster import ClusterConfig, open_cluster, whole
 from multiraft.ranges import open_database
 from tests.admin.hosts import GROUP, config, make_group, served, three
 from tests.api.programs import Ledger, change
@@ -199,6 +199,37 @@ async def test_split_ranges_are_shown_by_key_with_exact_ids(browser: Browser, tm
         nursery.start_soon(write)
         await browser.look(watch)
         nursery.cancel_scope.cancel()
+
+
+async def test_a_host_without_replicas_shows_the_hot_range_and_the_machines(
+    browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(whole, "HOST_ROWS_MAX", 1)
+
+    def of(name: str, *join: str) -> ClusterConfig:
+        host = HostConfig(data_dir=str(tmp_path / name), listen="127.0.0.1:0", http="127.0.0.1:0")
+        return ClusterConfig(host=host, machine="db1", join=join)
+
+    def watch(page: Any) -> None:
+        expect = playwright.expect
+        page.goto(f"http://{empty.cluster.host.http_address}/")
+        expect(page.locator("#hottest")).to_contain_text("Hot: [min, max)")
+        expect(page.locator("#headline")).to_have_text("Healthy: 1 range on 2 hosts of 1 machine")
+        expect(page.locator("#host-rows td")).to_contain_text(["2 up", __version__])
+        page.get_by_role("button", name="db1").click()
+        expect(page.locator("#host-rows tr")).to_have_count(3)
+
+    async def write() -> None:
+        while True:
+            await db.put(b"n", b"1")
+            await trio.sleep(0.05)
+
+    async with open_database(of("a")) as db:
+        await db.cluster.configure(copies=1, paused=True)
+        async with open_database(of("b", db.cluster.host.address)) as empty, trio.open_nursery() as nursery:
+            nursery.start_soon(write)
+            await browser.look(watch)
+            nursery.cancel_scope.cancel()
 
 
 async def test_the_token_is_asked_for_once(browser: Browser, tmp_path: Path) -> None:

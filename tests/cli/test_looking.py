@@ -22,7 +22,7 @@ from multiraft.cli import main
 from multiraft.cli.ports import free_ports
 from multiraft.kv.serve import open_kv
 from tests.api.programs import Ledger
-from tests.cli.helpers import ROOT, Result, assert_one_clear_line, command_line
+from tests.cli.helpers import ROOT, Result, command_line
 
 SEGMENT_BYTES = 1 << 16
 
@@ -166,13 +166,13 @@ async def test_a_host_that_may_be_out_of_reach_of_one_alone_is_not_replaced_at_o
 
 
 async def test_a_cluster_that_nobody_has_joined(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    """It has a status, but no settings."""
+    """It has a status, and gets settings when one is changed."""
     async with store(tmp_path) as address:
         result = await run(capsys, "cluster", "status", "--host", address)
         assert result.status == 0, result
         assert "replicas  leading" in result.out
         result = await run(capsys, "cluster", "pause", "--host", address)
-        assert_one_clear_line(result, "--join", "`multiraft status`", status=1)
+        assert (result.status, "paused=true" in result.out) == (0, True), result
 
 
 async def test_groups_of_a_host(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:

@@ -107,7 +107,7 @@ async def test_hosts_that_began_together_get_settings_without_a_further_host(
         for each in (a, b):
             each.start("--peers", f"{a.address},{b.address}")
         await write(client, a, "z", "kept")
-        assert "`multiraft cluster init` to create one" in await refused("cluster", "pause", "--host", a.http)
+        assert "not a cluster setting" in await refused("cluster", "set", "copys=1", "--host", a.http)
         assert (await command("cluster", "init", "--host", a.http))["begun"]
         found = await command("cluster", "pause", "--host", a.http)
         assert (found["settings"]["paused"], found["total"]) == (True, 1)

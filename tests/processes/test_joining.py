@@ -435,7 +435,7 @@ async def test_commands_say_what_a_cluster_sees_to_itself(
         assert await trio.to_thread.run_sync(main.run, moved) == 1
         (line,) = capsys.readouterr().err.splitlines()
         assert line.endswith("with `--listen 127.0.0.1:7`")
-        drain = ["host", "drain", leaving.address, "--timeout", "5", "--host", first.http]
+        drain = ["cluster", "drain", leaving.address, "--timeout", "5", "--host", first.http]
         assert await trio.to_thread.run_sync(main.run, drain) == 1
         assert "must move, and there is no other host for it" in capsys.readouterr().err
 

@@ -1,8 +1,9 @@
-// Cluster-wide views: placement and pending moves.
-import { counted, element, get, keyRange, loadSizes, number, replace, says, set, setCluster } from "/page/page.js";
+// Cluster-wide views: health and load of all hosts, placement and pending moves.
+import { counted, element, get, keyRange, loadSizes, number, replace, says, set, setCluster, setWhole } from "/page/page.js";
 
 const EVERY_MS = 4000;
 const PAGE = 25;
+const MEASURE_MS = 2000;
 const $ = (id) => document.getElementById(id);
 
 function row(...cells) {
@@ -32,3 +33,15 @@ async function poll() {
   setTimeout(poll, EVERY_MS);
 }
 poll();
+
+// One measurement follows the other. Adding up very many ranges takes the host time, so it gets a pause then.
+async function survey() {
+  let pause = MEASURE_MS;
+  if (!document.hidden) {
+    const found = await get(`/admin/cluster/health?interval_ms=${MEASURE_MS}`).catch(() => null);
+    setWhole(found?.load.heat.length ? found : null);
+    pause = found ? found.groups / 10 : EVERY_MS;
+  }
+  setTimeout(survey, pause);
+}
+survey();

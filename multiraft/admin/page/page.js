@@ -1,4 +1,4 @@
-// The page of one host. All it knows comes from /page/live: samples of the last minutes, then news.
+// The page of one host. /page/live gives its samples of the last minutes, then news; cluster.js adds all hosts.
 // Ids reach beyond what numbers hold here, so they stay text.
 
 const SAMPLES_MAX = 150;
@@ -20,7 +20,9 @@ const number = (value) => Math.round(value).toLocaleString("en-US");
 // 1 group, 2 groups. And what one does, or several do.
 const says = (count, one, many) => (Math.round(count) === 1 ? one : many);
 const counted = (count, thing, things = `${thing}s`) => `${number(count)} ${says(count, thing, things)}`;
+const VERDICTS = ["healthy", "degraded", "failing"];
 const samples = [];
+const surveys = [];
 const events = [];
 const groups = new Map();
 let ranges = new Map(); // of the whole cluster
@@ -31,6 +33,7 @@ let shown = ROWS_SHOWN;
 let sorting = { by: "trouble", down: false };
 let opened = null;
 let cluster = null;
+let whole = null;
 
 // --- asking the host -------------------------------------------------------------------------
 
@@ -137,9 +140,10 @@ function draw() {
   if (!now) return;
   pulse("live", "live");
   troubles = now.health.ranges.map((each) => ({ ...each, first: BigInt(each.first), last: BigInt(each.last) }));
-  drawVerdict(now.health);
-  drawTiles(now);
-  drawHosts(now.health);
+  const health = shownHealth();
+  drawVerdict(health);
+  drawTiles(now, health);
+  drawHosts(health);
   drawNews();
   drawCharts();
   drawTransactions(now.transactions);
@@ -185,13 +189,15 @@ function drawVerdict(health) {
   if (health.inconsistent?.length) lines.unshift(`the replicas of ${counted(health.inconsistent.length, "group")} differ: run multiraft check`);
   lines.unshift(...(health.stalled_peers ?? []).map((address) => `the storage of ${address} is stalled`));
   lines.unshift(...[health.serves_nothing, health.stalled, health.disk].filter(Boolean));
-  const names = silent.map((host) => `${host.address} has been unreachable for ${span(host.silent_s)}`);
+  lines.push(...health.hosts.flatMap((host) => (host.problems ?? []).filter((text) => !lines.includes(text)).map((text) => `${host.address}: ${text}`)).slice(0, 10));
+  const names = silent.length > 3 ? [`${silent.length} of ${health.hosts.length} hosts are unreachable`]
+    : silent.map((host) => `${host.address} has been unreachable for ${span(host.silent_s)}`);
   const gone = silent.filter((host) => !host.refused);  // the others run
   lines.unshift(...silent.filter((host) => host.refused).map((host) =>
     host.refused.includes(host.address) ? host.refused : `${host.address}: ${host.refused}`));
   let advice = [];
   if (gone.length && silent.length > 1 && health.without_leader)
-    advice = [`${gone.length === health.hosts.length - 1 ? "This host reaches no other: if they are running, check its network. Otherwise start" : "Start"} ${gone.map((host) => host.address).join(" and ")} again to restore the quorum. If they are permanently lost, see `, element("code", "multiraft recover --help")];
+    advice = [`${gone.length === health.hosts.length - 1 ? "This host reaches no other: if they are running, check its network. Otherwise start" : "Start"} ${gone.length > 3 ? "them" : gone.map((host) => host.address).join(" and ")} again to restore the quorum. If they are permanently lost, see `, element("code", "multiraft recover --help")];
   else if (gone.length) {
     const heard = health.hosts.find((host) => host.silent_s === null);
     const [what, words] = health.directory ? ["rebuild its replicas on other hosts", "cluster remove"]
@@ -199,10 +205,11 @@ function drawVerdict(health) {
     const command = `multiraft ${words} ${gone[0].address}${words === "host replace" ? " --with NEW_HTTP_ADDRESS" : ""} --host ${location.host}`;
     const first = health.without_leader && health.hosts.length > 2
       ? "Check another host first: this peer may lead the groups and be unreachable only from here. Otherwise start" : "Start";
-    advice = [`${first} it again; or, if it is permanently lost, ${what}: `, element("code", command)];
+    advice = [gone.length > 1 ? `${first} them again; or, for each that is permanently lost, ${what}: ` : `${first} it again; or, if it is permanently lost, ${what}: `, element("code", command)];
   }
   $("verdict").dataset.verdict = health.verdict;
   set($("headline"), names.length ? names.join(", ") : lines.length ? lines.shift()
+    : whole && health.hosts.length > 1 ? `Healthy: ${counted(data.groups, "range")} on ${health.hosts.length} hosts${health.machines ? ` of ${counted(health.machines.length, "machine")}` : ""}`
     : data.groups ? `Healthy: ${counted(data.groups, "group")} on this host${health.directory ? ", plus the directory group" : ""}` : "This host has no groups yet");
   lines.push(...health.warnings.map((text) => `Warning: ${text}`));
   const items = lines.map((line) => element("li", line));
@@ -222,8 +229,10 @@ function span(seconds) {
   return `${Math.max(2, Math.round(seconds))} seconds`;
 }
 
-function drawTiles(now) {
-  const values = { ...withoutDirectory(now.health), writes: now.writes / SAMPLE_S, reads: now.reads / SAMPLE_S };
+function drawTiles(now, health) {
+  const values = { ...withoutDirectory(health), writes: whole?.load.writes_per_s ?? now.writes / SAMPLE_S, reads: whole?.load.reads_per_s ?? now.reads / SAMPLE_S };
+  set($("groups-tile"), whole ? "Ranges" : "Groups on this host");
+  if (whole) values.stopped = health.stopped_replicas.length;
   for (const tile of document.querySelectorAll("[data-tile]")) {
     const value = values[tile.dataset.tile];
     set(tile, number(value));
@@ -231,21 +240,77 @@ function drawTiles(now) {
   }
 }
 
-// With a directory group the table covers the whole cluster, otherwise the groups on this host.
 function setCluster(found) {
   cluster = found;
-  if (samples.length) drawHosts(samples.at(-1).health);
+  if (samples.length) drawHosts(shownHealth());
 }
 
+// A survey of all hosts, which takes as long as it measures. Null: this host gives none.
+function setWhole(found) {
+  whole = found;
+  if (found) {
+    const at = Date.now();
+    // What this host saw before the page was opened is the cluster's past only if it has every range.
+    if (!surveys.length && samples.at(-1)?.health.groups === found.groups) surveys.push(...samples.slice(0, -1));
+    const heat = found.load.heat.map(([start, count, rate, group]) => [start, count, rate * SAMPLE_S, group]);
+    surveys.push({ at, heat, places: new Map(placesOf(found).map(({ name, hosts }) => [name, added(hosts, "load")])) });
+    surveys.splice(0, Math.max(0, surveys.length - SAMPLES_MAX));
+  }
+  if (!document.hidden) draw();
+}
+
+// This host's own samples come sooner than a survey, so they count while they are worse.
+function shownHealth() {
+  const own = samples.at(-1).health;
+  if (!whole) return own;
+  if (VERDICTS.indexOf(own.verdict) <= VERDICTS.indexOf(whole.verdict)) return whole;
+  const hosts = whole.hosts.map((host) => ({ ...host, silent_s: own.hosts.find((each) => each.address === host.address)?.silent_s ?? host.silent_s }));
+  return { ...whole, ...own, groups: whole.groups, hosts };
+}
+
+const added = (hosts, name) => (hosts.some((host) => host[name] != null) ? hosts.reduce((total, host) => total + (host[name] ?? 0), 0) : null);
+const versionOf = (host) => host.version ?? (host.older ? "0.3 or older" : null);
+// A detected name is a random UUID, and its beginning is enough.
+const machineName = (name) => (/^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f-]{21}$/.test(name) ? name.slice(0, 8) : name);
+
+// The machines where hosts are many, otherwise the hosts.
+function placesOf(health) {
+  const { hosts } = withoutDirectory(health);
+  if (!health.machines) return hosts.map((host) => ({ name: host.address, hosts: [host] }));
+  const at = new Map(hosts.map((host) => [host.address, host]));
+  return health.machines.map((machine) => ({ name: machineName(machine.name), hosts: machine.hosts.map((address) => at.get(address)) }));
+}
+
+function hostState(host) {
+  const placed = cluster?.hosts.find((each) => each.number === host.number);
+  const state = element("td", host.silent_s === null ? tag("up", "good") : tag(`unreachable for ${span(host.silent_s)}`, "red"));
+  if (host.state === "draining") state.append(" ", tag(placed?.left == null ? "draining" : `draining, ${number(placed.left)} left`, "amber"));
+  if (host.state === "gone") state.append(" ", tag("dead", "red"));
+  if (placed?.not_ready && host.silent_s === null) state.append(Object.assign(element("p", `Takes no new replicas: ${placed.not_ready}`), { className: "hint" }));
+  return state;
+}
+
+function machineState(hosts) {
+  const state = element("td");
+  const kindOf = (host) => (host.silent_s !== null ? "unreachable" : host.state === "up" ? "up" : "draining");
+  for (const [kind, color] of [["up", "good"], ["draining", "amber"], ["unreachable", "red"]]) {
+    const count = hosts.filter((host) => kindOf(host) === kind).length;
+    if (count) state.append(tag(`${count} ${kind}`, color), " ");
+  }
+  return state;
+}
+
+const unfolded = new Set();
 function drawHosts(health) {
-  const { hosts } = cluster ?? withoutDirectory(health);
-  const zones = hosts.some((host) => host.zone);
-  set($("host-scope"), cluster ? "All ranges of the cluster. The directory group is not counted." : "Replicas and leaders of the groups on this host.");
-  replace($("host-head"), ["Host", "State", "Replicas", "Leaders", cluster && "Operations/s", zones && "Zone"].filter(Boolean)
+  const places = placesOf(health);
+  const zones = health.hosts.some((host) => host.zone);
+  set($("hosts-title"), health.machines ? "Machines" : "Hosts");
+  set($("host-scope"), !whole ? "Replicas and leaders of the groups on this host."
+    : `All ranges of the cluster.${health.directory ? " The directory group is not counted." : ""}${health.machines ? " Select a machine for its hosts." : ""}`);
+  replace($("host-head"), [health.machines ? "Machine" : "Host", "State", "Replicas", "Leaders", whole && "Operations/s", whole && "Version", zones && "Zone"].filter(Boolean)
     .map((text) => Object.assign(element("th", text), { scope: "col" })));
-  const most = Math.max(1, ...hosts.map((host) => host.copies));
+  const most = Math.max(1, ...places.map(({ hosts }) => added(hosts, "copies")));
   const bar = (value) => {
-    if (value === null) return element("td", "–");
     const cell = element("td");
     const length = element("span");
     length.className = "bar";
@@ -253,20 +318,29 @@ function drawHosts(health) {
     cell.append(length, number(value));
     return cell;
   };
-  replace($("host-rows"), hosts.map((host) => {
+  const line = (name, state, hosts) => {
     const row = element("tr");
-    const silent = health.hosts.find((each) => each.address === host.address)?.silent_s ?? host.silent_s;
-    const state = element("td", silent === null ? tag("up", "good") : tag(`unreachable for ${span(silent)}`, "red"));
-    if (host.state === "draining") state.append(" ", tag(`draining, ${number(host.left)} left`, "amber"));
-    if (host.state === "gone") state.append(" ", tag("dead", "red"));
-    if (host.not_ready && silent === null) state.append(Object.assign(element("p", `Takes no new replicas: ${host.not_ready}`), { className: "hint" }));
-    const name = element("th", `${cluster ? `${host.number} · ` : ""}${host.address}${host.address === hostAddress ? " (this host)" : ""}`);
-    name.scope = "row";
-    row.append(name, state, bar(host.copies), bar(host.leading));
-    if (cluster) row.append(element("td", host.load === null ? "–" : number(host.load)));
-    if (zones) row.append(element("td", host.zone || "–"));
+    const distinct = (of) => element("td", [...new Set(hosts.map(of))].filter(Boolean).sort().join(", ") || "–");
+    const load = added(hosts, "load");
+    row.append(Object.assign(element("th", name), { scope: "row" }), state, bar(added(hosts, "copies")), bar(added(hosts, "leading")));
+    if (whole) row.append(element("td", load === null ? "–" : number(load)), distinct(versionOf));
+    if (zones) row.append(distinct((host) => host.zone));
     return row;
+  };
+  const hostLine = (host) => line(`${host.number ? `${host.number} · ` : ""}${host.address}${host.address === hostAddress ? " (this host)" : ""}`, hostState(host), [host]);
+  const focused = document.activeElement?.dataset.machine;
+  replace($("host-rows"), places.flatMap(({ name, hosts }) => {
+    if (!health.machines) return hosts.map(hostLine);
+    const button = Object.assign(element("button", name), { ariaExpanded: unfolded.has(name) });
+    button.dataset.machine = name;
+    button.addEventListener("click", () => {
+      if (!unfolded.delete(name)) unfolded.add(name);
+      drawHosts(shownHealth());
+    });
+    const within = unfolded.has(name) ? hosts.map((host) => Object.assign(hostLine(host), { className: "within" })) : [];
+    return [line(button, machineState(hosts), hosts), ...within];
   }));
+  [...$("host-rows").querySelectorAll("button")].find((button) => button.dataset.machine === focused)?.focus({ preventScroll: true });
 }
 
 // What happened before this page was opened, too. Thousands of elections are one line.
@@ -376,13 +450,16 @@ function heat(share) {
   return RAMP[low].map((part, place) => part + (RAMP[low + 1][place] - part) * (at - low));
 }
 
+const heats = () => (whole ? surveys : samples);
+const keysOfGroup = (id) => (groups.get(String(id)) ?? ranges.get(String(id)))?.keys;
+
 // A host that has just started shows a short time, in broad columns.
-const heatColumns = () => Math.max(samples.length, COLUMNS_MIN);
+const heatColumns = () => Math.max(heats().length, COLUMNS_MIN);
 
 const unquoted = (key) => key.replace(/%(..)/g, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
 
 // Ranges divide and unite, and a key stays at its height: the sample with most ranges gives the scale.
-const finest = () => samples.reduce((most, each) => (each.heat.length >= most.heat.length ? each : most)).heat;
+const finest = () => heats().reduce((most, each) => (each.heat.length >= most.heat.length ? each : most)).heat;
 
 function heightsOf(sample, scale) {
   if (!scale.at(-1)?.[0]) return scale.map((_, up) => up); // groups without keys
@@ -405,9 +482,9 @@ function drawHeat() {
   const context = canvas.getContext("2d");
   const image = context.createImageData(columns, rows);
   // Below some dozens a second nothing is hot: elections alone must not glow.
-  const most = Math.max(100, ...samples.map((each) => Math.max(0, ...each.heat.map((row) => row[2]))));
-  samples.forEach((each, place) => {
-    const x = columns - samples.length + place;
+  const most = Math.max(100, ...heats().map((each) => Math.max(0, ...each.heat.map((row) => row[2]))));
+  heats().forEach((each, place) => {
+    const x = columns - heats().length + place;
     heightsOf(each, scale).forEach((range, up) => {
       const row = each.heat[range];
       if (!row) return;
@@ -418,10 +495,39 @@ function drawHeat() {
   context.putImageData(image, 0, 0);
   drawHeatKeys(scale);
   drawHottest();
+  drawPlaces(columns);
+  set($("heat-scope"), whole ? "all ranges of the cluster" : "ranges on this host");
+}
+
+// The same columns, with a row for each machine or host.
+function drawPlaces(columns) {
+  const names = whole ? [...surveys.at(-1).places.keys()] : [];
+  $("places").hidden = names.length < 2;
+  if (names.length < 2) return;
+  set($("places-title"), whole.machines ? "Load by machine" : "Load by host");
+  const canvas = Object.assign($("places-map"), { width: columns, height: names.length });
+  canvas.style.height = `${Math.min(18 * names.length, 260)}px`;
+  const context = canvas.getContext("2d");
+  const most = Math.max(50, ...surveys.map((each) => Math.max(0, ...(each.places?.values() ?? []))));
+  surveys.forEach((each, place) => names.forEach((name, down) => {
+    const load = each.places?.get(name);
+    context.fillStyle = `rgb(${(load ? heat(0.1 + 0.9 * (load / most) ** 0.7) : RAMP[0]).join()})`;
+    context.fillRect(columns - surveys.length + place, down, 1, 1);
+  }));
+  const step = Math.ceil(names.length / HEAT_LABELS);
+  const labels = names.flatMap((name, down) => {
+    if (down % step) return [];
+    const label = element("span", name);
+    label.style.top = `${(100 * down) / names.length}%`;
+    return [label];
+  });
+  replace($("places-keys"), labels);
+  const width = Math.max(parseInt($("heat-keys").style.width, 10), ...names.map((name) => name.length + 1));
+  $("heat-keys").style.width = $("places-keys").style.width = `${width}ch`;
 }
 
 function drawHottest() {
-  const recent = samples.slice(-5);
+  const recent = heats().slice(-5);
   const sums = recent.at(-1).heat.map((_, place) => recent.reduce((sum, each) => sum + (each.heat[place]?.[2] ?? 0), 0));
   const total = sums.reduce((sum, each) => sum + each, 0);
   const place = sums.indexOf(Math.max(...sums));
@@ -434,7 +540,7 @@ function drawHottest() {
   const even = share < 75 && sums[place] * sums.length < 3 * total;
   mark.hidden = even;
   const scale = finest();
-  const heights = heightsOf(samples.at(-1), scale);
+  const heights = heightsOf(heats().at(-1), scale);
   const middle = (heights.indexOf(place) + heights.lastIndexOf(place) + 1) / 2;
   mark.style.top = `${100 * (1 - middle / scale.length)}%`;
   set($("hottest"), `${even ? "Evenly spread; the busiest is" : "Hot:"} ${rangeName(recent.at(-1).heat, place)}, ${rate}/s, ${share}% of the load (group ${row[3]})`);
@@ -442,14 +548,14 @@ function drawHottest() {
 
 function rangeName(rows, place) {
   const [start, count, , group] = rows[place];
-  const keys = groups.get(String(group))?.keys;
+  const keys = keysOfGroup(group);
   if (!keys && !rows.at(-1)[0]) return count > 1 ? `${count} groups around ${group}` : `group ${group}`;
   // The next row need not be adjacent: this host may lack the ranges in between.
-  return count === 1 && keys && rows === samples.at(-1).heat ? keyRange(keys) : `${counted(count, "range")} from ${keyText(start) || "min"}`;
+  return count === 1 && keys && rows === heats().at(-1).heat ? keyRange(keys) : `${counted(count, "range")} from ${keyText(start) || "min"}`;
 }
 
 function drawHeatKeys(scale) {
-  const keyed = scale.at(-1)?.[0] || groups.get(String(scale[0]?.[3]))?.keys;
+  const keyed = scale.at(-1)?.[0] || keysOfGroup(scale[0]?.[3]);
   const step = Math.ceil(scale.length / HEAT_LABELS);
   const labels = scale.flatMap(([start, , , group], place) => {
     if (place % step) return [];
@@ -463,8 +569,8 @@ function drawHeatKeys(scale) {
 
 $("heat-map").addEventListener("pointermove", (event) => {
   const box = event.target.getBoundingClientRect();
-  const x = Math.floor(((event.clientX - box.left) / box.width) * heatColumns()) - (heatColumns() - samples.length);
-  const sample = samples[x];
+  const x = Math.floor(((event.clientX - box.left) / box.width) * heatColumns()) - (heatColumns() - heats().length);
+  const sample = heats()[x];
   const tip = $("heat-tip");
   tip.hidden = !sample;
   if (!sample) return;
@@ -788,7 +894,7 @@ function keyRange({ start, end }) {
   return `[${keyText(start) || "min"}, ${keyText(end) || "max"})`;
 }
 
-export { ask, counted, element, get, keyRange, loadSizes, number, replace, says, set, setCluster };
+export { ask, counted, element, get, keyRange, loadSizes, number, replace, says, set, setCluster, setWhole };
 
 document.addEventListener("visibilitychange", () => { if (!document.hidden) draw(); });
 addEventListener("resize", () => draw());

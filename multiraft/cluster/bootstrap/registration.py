@@ -14,6 +14,7 @@ from multiraft import cbor
 from multiraft.cluster.bootstrap.identity import CALL
 from multiraft.cluster.control.reconciler import ANSWER_S, Reconciler, propose
 from multiraft.cluster.machine.machines import DIRECTORY, MOVE
+from multiraft.cluster.machine.standing import initial_hosts
 from multiraft.cluster.model.site import Site
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import HostClosed, MultiraftError
@@ -56,6 +57,8 @@ async def put_host(router: Router, id_: int, address: str, *site: object) -> obj
     """
     directory = router.host.group(DIRECTORY)
     await directory.read_barrier()  # just after a start the table here may be one from before this host came
+    if not router.table.hosts and len(initial := initial_hosts(router.host)) > 1:
+        await propose(router, "expect", initial)  # first, so that they get the numbers that status has shown
     hosts = router.table.hosts.values()
     takes = any(each.address == address and each.id not in {0, id_} for each in hosts)
     is_known = any(each.id == id_ for each in hosts)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Container
 from itertools import islice
 from typing import Final, NamedTuple
 
+from multiraft.cluster.model.partition import FIRST_GROUP
 from multiraft.cluster.model.table import GroupRow
 from multiraft.groups.group import Group
 from multiraft.host.handover import give_way
@@ -88,6 +89,12 @@ def comes_with(host: Host, half: GroupId, start: bytes, member: MemberId) -> Gro
 def present(group: Group) -> tuple[Member, ...]:
     """The members, without those removed; in the same order on all hosts."""
     return tuple(each for _, each in sorted(group.members.items()) if each.role is not Role.REMOVED)
+
+
+def initial_hosts(host: Host) -> list[str]:
+    """Without a routing table: the hosts' addresses in the order of the numbers that they will get."""
+    first = host.groups.get(FIRST_GROUP)
+    return sorted(each.address for each in present(first)) if first is not None and is_member(first) else []
 
 
 def home_of(group: Group, member: MemberId, own: int) -> int | None:
