@@ -133,10 +133,11 @@ def _drain_leaders(api: Api, number: int, timeout_s: float, as_json: bool) -> in
 
 
 def _leading(api: Api, number: int) -> int:
-    whole = api.whole()
-    return int(
-        named(without_directory(whole) if whole else api.get("cluster", "hosts"), number)["leading"] or 0
-    )
+    """As the host says itself. Of an older one only the planner knows, some seconds later."""
+    row = named(without_directory(whole), number) if (whole := api.whole()) else None
+    if row is None or row["older"]:
+        row = named(api.get("cluster", "hosts"), number)
+    return int(row["leading"] or 0)
 
 
 def _handing_over(api: Api, leaving: str, avoided: set[str], timeout_s: float) -> Work:

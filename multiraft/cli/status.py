@@ -72,9 +72,9 @@ def status(api: Api, as_json: bool) -> int:
         print("  nothing is replicated: this host has the only replica of its groups")
     reasons = _broken_links(body["statistics"]["transport"])
     reasons |= {each["address"]: each["refused"] for each in health["hosts"] if each.get("refused")}
-    for address, reason in reasons.items():
-        if address in known or not health["groups"]:  # others were members once
-            print(f"  {reason}" if address in reason else f"  {address}: {reason}")
+    current = [each for each in reasons if each in known or not health["groups"]]  # others were members once
+    for address in current[:WORST_SHOWN]:
+        print(f"  {reasons[address]}" if address in reasons[address] else f"  {address}: {reasons[address]}")
     for line in (*trouble_lines(health), *advice(api, health)):
         print(f"  {line}")
     for warning in health.get("warnings", ()):
@@ -215,7 +215,7 @@ def duration(seconds: float) -> str:
 
 def trouble_words(trouble: dict[str, Any]) -> str:
     """What is wrong with one group."""
-    lacks = "without " + " and ".join(trouble["missing"])
+    lacks = f"without {_named(trouble['missing'])}"
     if trouble["what"] == "no_leader":
         lacking = f", {lacks}" if trouble["missing"] else ""
         return f"no leader for {duration(trouble['since_s'] or 0)}{lacking}"
@@ -244,8 +244,13 @@ def trouble_lines(health: dict[str, Any]) -> list[str]:
             more = " and many more"
         named = ", ".join(groups[:GROUPS_NAMED]) + more
         lines.append(f"{'group' if len(groups) == 1 else 'groups'} {named}: {words}")
-    problems = [f"{each['address']}: {text}" for each in health["hosts"] for text in each.get("problems", ())]
+    problems = [f"{each['address']}: {text}" for each in _troubled(health) for text in each["problems"]]
     return lines + directory + problems[:WORST_SHOWN] + _stopped_lines(health.get("stopped_replicas", []))
+
+
+def _troubled(health: dict[str, Any]) -> list[dict[str, Any]]:
+    """Other hosts with problems. Those of the contacted host have fields of their own."""
+    return [each for each in health["hosts"] if each.get("problems") and each["address"] != health["address"]]
 
 
 def _stopped_lines(stopped: list[dict[str, Any]]) -> list[str]:
@@ -324,7 +329,7 @@ def verdict_line(health: dict[str, Any]) -> str:
     if incomplete := health.get("incomplete_ranges"):
         told.append(f"{count(incomplete, 'range')} with too few replicas (see `multiraft cluster status`)")
     told += [f"{_named(silent)} unreachable"] if silent else []
-    troubled = [each["address"] for each in health["hosts"] if each.get("problems")]
+    troubled = [each["address"] for each in _troubled(health)]
     told += [f"problems on {_named(troubled)}"] if troubled else []
     told += [
         f"the clock of {address} is {duration(abs(ahead_s))} {'ahead' if ahead_s > 0 else 'behind'}"

@@ -212,7 +212,7 @@ class Survey:
         account = [
             sum(group.id != DIRECTORY for group in self._host.leading),
             [[each.group, each.what.value, each.since_s, each.missing] for each in health.worst],
-            _problems(health),
+            _problems(health, self._host.address),
             health.inconsistent[:TROUBLES_MAX],
             [*islice(silent, SILENT_MAX)],
         ]
@@ -236,8 +236,10 @@ class Survey:
         ]
 
 
-def _problems(health: HostHealth) -> list[str]:
+def _problems(health: HostHealth, address: str) -> list[str]:
     found = [text for text in (health.serves_nothing, health.stalled, health.disk) if text]
+    if (ahead_s := health.clock_outliers.get(address)) is not None:
+        found.append(f"its clock is {abs(ahead_s):.0f} s {'ahead' if ahead_s > 0 else 'behind'}")
     expired = (name for name, left in health.certificates.items() if left <= 0 and name.endswith(".cert"))
     return [text[:500] for text in (*found, *(f"{name} has expired" for name in expired))]
 

@@ -33,7 +33,8 @@ async def described_whole(host: Host, survey: Survey, seconds: float) -> Json:
         hosts = await survey.ask(seconds)
         own, ranges = await host.health(), survey.ranges()
         keys = {group.id: group.membership.key_range for group in host.groups.values()}
-        return await run_in_thread(lambda: _described(own, hosts, ranges(), keys, is_measured=seconds > 0))
+        found = await run_in_thread(lambda: _described(own, hosts, ranges(), keys, is_measured=seconds > 0))
+        return {"address": host.address} | found
 
     return await survey.shared(seconds, run, joins=seconds > 0)
 

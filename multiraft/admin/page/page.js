@@ -189,7 +189,7 @@ function drawVerdict(health) {
   if (health.inconsistent?.length) lines.unshift(`the replicas of ${counted(health.inconsistent.length, "group")} differ: run multiraft check`);
   lines.unshift(...(health.stalled_peers ?? []).map((address) => `the storage of ${address} is stalled`));
   lines.unshift(...[health.serves_nothing, health.stalled, health.disk].filter(Boolean));
-  lines.push(...health.hosts.flatMap((host) => (host.problems ?? []).filter((text) => !lines.includes(text)).map((text) => `${host.address}: ${text}`)).slice(0, 10));
+  lines.push(...health.hosts.filter((host) => host.address !== hostAddress).flatMap((host) => (host.problems ?? []).map((text) => `${host.address}: ${text}`)).slice(0, 10));
   const names = silent.length > 3 ? [`${silent.length} of ${health.hosts.length} hosts are unreachable`]
     : silent.map((host) => `${host.address} has been unreachable for ${span(host.silent_s)}`);
   const gone = silent.filter((host) => !host.refused);  // the others run
