@@ -42,7 +42,7 @@ class Network:
     def __init__(self, fleet, patch):
         self.fleet, self.world, self.random = fleet, fleet.world, fleet.world.random("client network")
         self.sockets, self.requests, self.held, self.refusals, self.dialled = [], Counter(), {}, {}, Counter()
-        self._services = {}
+        self._services, self.processes = {}, {}
         clock = SimpleNamespace(monotonic=lambda: self.world.now, time_ns=lambda: int(1e9 * self.world.now))
         for module in (hosts, keys, leaders, link, stamps, transaction):
             patch.setattr(module, "time", clock)
@@ -54,6 +54,7 @@ class Network:
     def serve(self):
         """Give each running host a service, also after a restart."""
         for process in self.fleet.hosts:
+            self.processes[address_of(process)] = process  # it stays when the fleet has lost it
             if process.ready and self.service(process) is None:
                 db, named = process.server, {each.name: each for each in process.functions}
                 db.cluster.host.upper.http_address = address_of(process)
@@ -97,7 +98,7 @@ class _Socket:
 
     def __init__(self, network, address):
         self.stream, self._network, self._arrives_at = self, network, [0.0, 0.0]
-        self.process = next(each for each in network.fleet.hosts if address_of(each) == address)
+        self.process = network.processes[address]
         self._incarnation, self._here = self.process.incarnation, (address.partition(":")[0], 80)
         self._inbox, self._received = trio.open_memory_channel(inf)
 

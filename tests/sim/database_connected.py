@@ -1,5 +1,7 @@
 """The workloads of `database_clients.py` through `connect`, with hints that are stale or plain wrong."""
 
+from multiraft.errors import HostUnreachable
+from multiraft.testing.simulator.world import Violation
 from tests.clients.network import Network, address_of
 from tests.sim.store_clients import PREFIXES
 
@@ -28,6 +30,10 @@ class ConnectedClients:
             self._fleet.world.after(0.01 * random.random(), random.choice(network.sockets).cut)
         try:
             await getattr(self._clients, random.choice(WORKLOADS))(db)
+        except HostUnreachable as error:
+            named = {address_of(host) for host in hosts if address_of(host) in str(error)}
+            if not named <= {*db.links.remote.failover.hosts}:
+                raise Violation(f"a hinted host has caused {error!r}") from None
         finally:
             self._clients.outcomes["direct"] = sum(x.links.remote.direct_requests for x in self._databases)
 

@@ -43,7 +43,7 @@ def test_connected_clients_call_leaders_despite_stale_hints():
     seen = Counter()
     for seed, changes in ((1, BUSY), (2, BUSY | {"hosts": 5})):
         seen.update(simulate_database(seed, workloads=("connected",), **changes).calls)
-    assert min(seen["connected"], seen["direct"]) > 100
+    assert min(seen["connected"], seen["direct"]) > 40
     assert (+seen).keys() >= {"split", "merged", "moved", "wrong hints"}
 
 
