@@ -11,11 +11,11 @@ from multiraft import LaterVersion, StateMachineFailed
 from multiraft.admin.health import host_health
 from multiraft.cli.status import trouble_lines, verdict_line
 from multiraft.cluster.control import rebuilding
-from multiraft.cluster.control.provisioning import choose_hosts
 from multiraft.cluster.control.reconciler import HALF_S
 from multiraft.cluster.machine.standing import is_member, leads, present
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.planning.notices import NOT_SAID, REASONS_MAX, Notice, Room
+from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.groups.guard import Call
 from multiraft.host import readiness
 from multiraft.membership import conf_change
@@ -479,10 +479,10 @@ async def test_new_ranges_avoid_a_full_host_while_others_have_room(fleet, monkey
 
 @pytest.mark.parametrize(("room", "machines"), [(Room.LITTLE, 3), (Room.NONE, 2)])
 def test_only_a_full_disk_puts_two_replicas_on_one_machine(room, machines):
-    hosts = {n: SimpleNamespace(zone="", machine=n // 2, state=HostState.UP, capacity=1) for n in range(6)}
-    table = SimpleNamespace(settings=None, carried_by=lambda n: n, hosts=hosts)
-    chosen = choose_hosts(table, 3, set(), {}, {0: Room.LITTLE, 4: room, 5: room})
-    assert (chosen[0], len({each // 2 for each in chosen})) == (1, machines)
+    hosts = {n: SimpleNamespace(zone="", machine=n // 2, state=HostState.UP, capacity=1) for n in range(2, 8)}
+    table = SimpleNamespace(settings=None, placed=dict, hosts=hosts)
+    chosen = choose_hosts(table, 3, set(), {}, {2: Room.LITTLE, 6: room, 7: room})
+    assert (chosen[0], len({each // 2 for each in chosen})) == (3, machines)
 
 
 @simulated

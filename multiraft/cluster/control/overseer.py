@@ -68,6 +68,9 @@ CALLS_PROTOCOL: Final = 6
 """Hosts of this version of the protocol, and of later ones, take reports with `Report.calls` and more."""
 PLACEMENT_PROTOCOL: Final = 9
 """The same for `Report.balances_leaders` and the fields after it."""
+COPYSETS_PROTOCOL: Final = 10
+"""The planners of earlier versions would scatter ranges again, so until all hosts have this one nothing moves
+only to be in a copyset."""
 PLAN_S: Final = 1.0
 """Between two rounds of the planner, while copies stay where they are."""
 PLANNING_SHARE: Final = 100
@@ -440,18 +443,18 @@ class Overseer:
         up = sum(each.state is HostState.UP for each in table.hosts.values())
         copies_max, room = self._may_begin(presence, up, now)
         hosts = host_views(table.hosts, presence, now, room)
-        rows, places = dict(table.groups), table.places()
+        rows, places = {row.id: row for row in table.in_order()}, table.places()
         leaders = presence.leaders()
         for group, (host, until) in [*self._handed.items()]:
             if until < now:
                 del self._handed[group]
             elif group in leaders:
                 leaders[group] = host, leaders[group][1]
-        small = small_neighbours(table.in_order(), presence.small(settings, now), presence.refused(now))
+        small = small_neighbours(rows.values(), presence.small(settings, now), presence.refused(now))
         most = max(1, copies_max) + len(self._refused)  # one at least, to know whether any are left
-        made, self._took_s = await run_in_thread(
-            partial(_planned, self._views, hosts, rows, places, leaders, settings, self._turn, small, most)
-        )
+        converts = self._host.group(DIRECTORY).older_host(COPYSETS_PROTOCOL) is None
+        seen = self._views, hosts, rows, places, leaders, settings
+        made, self._took_s = await run_in_thread(partial(_planned, *seen, self._turn, small, most, converts))
         if made.hosts:
             self._mends = made.mends
         if made.hosts and copies_max:
@@ -621,10 +624,11 @@ def _planned(
     turn: int,
     small: list[list[GroupId]],
     most: int,
+    converts: bool,
 ) -> tuple[Plan, float]:
     """In a thread, with rows that never change. Returns the processor time as well."""
     began = thread_time()
-    made = plan(hosts, views.of(rows.values(), places, leaders), settings, turn, small, most)
+    made = plan(hosts, views.of(rows.values(), places, leaders), settings, turn, small, most, converts)
     return made, thread_time() - began
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -23,9 +23,8 @@ import trio
 from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.machine.machines import DIRECTORY, FORMAT, NOT_MINE
 from multiraft.cluster.machine.standing import key_range, present
-from multiraft.cluster.model.table import GroupRow, HostRow, HostState, Table
-from multiraft.cluster.planning.layout import HostView, crowding
-from multiraft.cluster.planning.notices import Room
+from multiraft.cluster.model.table import GroupRow, HostRow, HostState
+from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER
 from multiraft.errors import (
@@ -68,51 +67,14 @@ async def propose(router: Router, *command: object) -> object:
     return result
 
 
-def choose_hosts(
-    table: Table,
-    copies: int,
-    silent: Set[int],
-    pending: Mapping[int, int],
-    rooms: Mapping[int, Room] | None = None,
-    beside: Sequence[int] = (),
-) -> list[int]:
-    """Place a range: on reachable hosts that are not full, across zones and machines, then on the emptiest.
-
-    The first replica goes to one of the `leader_zones`. `beside`: hosts that are chosen already.
-    """
-    up = {
-        n: HostView(host.zone, host.machine)
-        for n, host in table.hosts.items()
-        if host.state is HostState.UP or n in beside
-    }
-    chosen = [*beside]
-    zones = table.settings.leader_zones if table.settings else ()
-
-    def cost(number: int) -> tuple[bool, bool, bool, int, Room, float]:
-        load = (table.carried_by(number) + pending.get(number, 0)) / table.hosts[number].capacity
-        room = (rooms or {}).get(number, Room.ENOUGH)
-        return (
-            number in silent,
-            room is Room.NONE,
-            not chosen and up[number].zone not in zones,
-            crowding(up, [*chosen, number]),
-            room,
-            load,
-        )
-
-    while len(chosen) < min(copies, len(up)):
-        chosen.append(min((number for number in up if number not in chosen), key=cost))
-    return chosen
-
-
 class Provisioning:
     """One host's calls, and its share of the work, which the reconciler schedules."""
 
     def __init__(self, router: Router, bulletin: Bulletin) -> None:
         self._router, self._host, self._bulletin = router, router.host, bulletin
         self._calls = trio.CapacityLimiter(AT_ONCE)
-        self._pending: Counter[int] = Counter()
-        """Replicas by host that were proposed here and are not in the table yet."""
+        self._pending: Counter[tuple[int, ...]] = Counter()
+        """Ranges by their hosts that were proposed here and are not in the table yet."""
         self._deleting: dict[GroupId, KeyRange | None] = {}
         router.register(SEAL, _seal)
         self._host.answer(DELETED, self._wait_deleted)
@@ -135,13 +97,13 @@ class Provisioning:
             silent = {number for number, each in router.table.hosts.items() if host.is_silent(each.address)}
             rooms = self._bulletin.rooms()
             hosts = choose_hosts(router.table, router.settings.copies, silent, self._pending, rooms)
-            self._pending.update(hosts)
+            self._pending[tuple(hosts)] += 1
             try:
                 group = await self._repeat(
                     "create", random.SystemRandom().randrange(1, DIRECTORY), keys.start, keys.end, hosts
                 )
             finally:
-                self._pending.subtract(hosts)
+                self._pending -= Counter([tuple(hosts)])
             assert isinstance(group, int)
             if host.address in host.hosts_of(group):
                 with trio.move_on_after(

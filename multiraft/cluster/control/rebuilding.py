@@ -14,7 +14,7 @@ import attrs
 import trio
 
 from multiraft.cluster.control.bulletin import Bulletin
-from multiraft.cluster.control.provisioning import choose_hosts, propose
+from multiraft.cluster.control.provisioning import propose
 from multiraft.cluster.control.voters import Ask
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import committed, is_blank, is_member, is_outdated, present, stamp
@@ -22,6 +22,7 @@ from multiraft.cluster.model.moves import voters_for
 from multiraft.cluster.model.table import GroupRow
 from multiraft.cluster.planning.layout import HostView, crowding
 from multiraft.cluster.planning.notices import ALL_WELL, Room
+from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import LaterVersion, StateMachineFailed
 from multiraft.groups.checks import mismatch_reason

@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence, Set
 from functools import cached_property
 from itertools import islice, takewhile
 from typing import Any, Final, cast
@@ -180,6 +180,7 @@ class Table:
         self._left: Set[str] | None = None
         self._arriving: Counter[int] | None = None
         self._carried: Counter[int] | None = None
+        self._placed: Counter[tuple[int, ...]] | None = None
 
     def copy(self) -> Table:
         """One that stays as it is."""
@@ -292,6 +293,13 @@ class Table:
             self._carried = Counter(host for row in self.groups.values() for host in _carriers(row, places))
         return self._carried[number]
 
+    def placed(self) -> Mapping[tuple[int, ...], int]:
+        """How many groups are on each set of hosts, or are to be."""
+        if self._placed is None:
+            places = self.places()
+            self._placed = Counter(on for row in self.groups.values() for on in _place(row, places))
+        return self._placed
+
     def numbers(self, members: Iterable[Member]) -> dict[MemberId, int]:
         """The number of each one's host, where that is known."""
         places = self.places()
@@ -377,7 +385,7 @@ class Table:
             for row in [each for each in self.groups.values() if before.number in each.target]:
                 target = [known.number if each == before.number else each for each in row.target]
                 self.groups[row.id] = attrs.evolve(row, target=tuple(dict.fromkeys(target)))
-        self._places = self._left = self._arriving = self._carried = None
+        self._places = self._left = self._arriving = self._carried = self._placed = None
         return known.number
 
     def expect(self, addresses: Iterable[str]) -> None:
@@ -386,7 +394,7 @@ class Table:
             if address not in self.places():
                 self.last_number += 1
                 self.hosts[self.last_number] = HostRow(self.last_number, 0, address)
-                self._places = self._arriving = self._carried = None
+                self._places = self._arriving = self._carried = self._placed = None
 
     def mark(self, number: int, state: HostState) -> None:
         """Say what is to become of a host's copies. Raises: Refusal."""
@@ -399,7 +407,7 @@ class Table:
         if carried:
             raise Refusal(f"host {number} still has replicas of {count(carried, 'group')}: drain it first")
         del self.hosts[number]
-        self._places = self._left = self._arriving = self._carried = None
+        self._places = self._left = self._arriving = self._carried = self._placed = None
 
     def configure(self, changes: Mapping[str, object]) -> None:
         """Change settings. Raises: Refusal, naming the one that is wrong."""
@@ -487,7 +495,7 @@ class Table:
         self.allocation.created.difference_update(gone)
         self.allocation.vacate(keys)
         self._order = order[:first] + order[last:]
-        self._arriving = self._carried = None
+        self._arriving = self._carried = self._placed = None
         self.divisions += 1
         return gone
 
@@ -498,7 +506,7 @@ class Table:
             if len(self.united) > UNITED_MAX:
                 del self.united[next(iter(self.united))]
             self.groups.pop(group, None)
-            self._order = self._arriving = self._carried = None
+            self._order = self._arriving = self._carried = self._placed = None
             self.divisions += 1
         self.report(into)
 
@@ -546,10 +554,14 @@ class Table:
     def _put(self, row: GroupRow) -> None:
         """Have a row in the place of the one before."""
         places, before = self.places(), self.groups.get(row.id)
-        for counted, hosts_of in ((self._arriving, coming), (self._carried, _carriers)):
+        counters: list[tuple[Counter[Any] | None, Callable[[GroupRow, Mapping[str, int]], list[Any]]]]
+        counters = [(self._arriving, coming), (self._carried, _carriers), (self._placed, _place)]
+        for counted, hosts_of in counters:
             if counted is not None:
                 for host in () if before is None else hosts_of(before, places):
                     counted[host] -= 1
+                    if not counted[host]:
+                        del counted[host]
                 for host in hosts_of(row, places):
                     counted[host] += 1
         self.groups[row.id] = row
@@ -608,6 +620,10 @@ def _write_rows(encoder: cbor2.CBOREncoder, rows: Collection[GroupRow]) -> None:
 def _carriers(row: GroupRow, places: Mapping[str, int]) -> list[int]:
     """Hosts that have a copy, or are to have one."""
     return [*{*row.target, *(places[each.address] for each in row.members if each.address in places)}]
+
+
+def _place(row: GroupRow, places: Mapping[str, int]) -> list[tuple[int, ...]]:
+    return [tuple(sorted(row.target or _carriers(row, places)))]
 
 
 def coming(row: GroupRow, places: Mapping[str, int]) -> list[int]:

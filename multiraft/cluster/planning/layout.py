@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
@@ -116,12 +115,17 @@ def shared_by(hosts: Mapping[int, HostView]) -> Callable[[Sequence[int]], bool]:
 
 def least_crowding(hosts: Mapping[int, HostView], copies: int) -> int:
     """What the hosts that are up allow for so many copies."""
+    return crowding(hosts, spread(hosts, copies))
+
+
+def spread(hosts: Mapping[int, HostView], copies: int, beside: Sequence[int] = ()) -> list[int]:
+    """Hosts that are up and far apart, starting with `beside`."""
     up = [number for number, host in hosts.items() if host.state is UP]
-    chosen: list[int] = []
+    chosen = [*beside]
     while len(chosen) < min(copies, len(up)):
         others = (number for number in up if number not in chosen)
         chosen.append(min(others, key=lambda number: crowding(hosts, [*chosen, number])))
-    return crowding(hosts, chosen)
+    return chosen
 
 
 def by_average(hosts: Mapping[int, HostView]) -> dict[int, HostView]:
@@ -131,11 +135,24 @@ def by_average(hosts: Mapping[int, HostView]) -> dict[int, HostView]:
     return {number: host._replace(capacity=host.capacity / unit) for number, host in hosts.items()}
 
 
-def circles(hosts: Mapping[int, HostView]) -> list[tuple[int, ...]]:
-    """The hosts that are up: all, those of each zone, and those of each machine; where there are several."""
-    found = defaultdict[tuple[str, ...], list[int]](list)
-    for number, host in hosts.items():
-        if host.state is UP:
-            for name in ((), (host.zone,), (host.zone, host.machine)):
-                found[name].append(number)
-    return [*dict.fromkeys(tuple(each) for each in found.values() if len(each) > 1)]
+class Measure(NamedTuple):
+    """Something that hosts should have in proportion to their capacity: replicas, leaders or load.
+
+    Its imbalance is the sum over the hosts of their shares squared, weighted by capacity.
+    """
+
+    hosts: Mapping[int, HostView]
+    amounts: Mapping[int, float]
+    mean: float
+    """What an average host has."""
+    band: float
+    """Shares that differ by less are equal."""
+
+    def share(self, host: int) -> float:
+        return self.amounts[host] / self.hosts[host].capacity / self.mean
+
+    def gain(self, source: int, target: int, amount: float) -> float:
+        """By how much the imbalance falls if `amount` moves, less what the move has to be worth."""
+        part = amount / self.mean
+        middle = (1 / self.hosts[source].capacity + 1 / self.hosts[target].capacity) / 2
+        return part * (self.share(source) - self.share(target) - part * middle - self.band)

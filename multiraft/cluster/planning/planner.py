@@ -4,7 +4,7 @@ Every plan lowers one score, which is compared part by part:
 
     copies missing or too many; copies that cannot arrive; copies on draining hosts; copies too close
     together; leaders outside the preferred zones; leaders away from their writers; small neighbours on
-    different hosts; imbalance
+    different hosts; ranges in no copyset (copysets.py); imbalance of replicas; imbalance of leaders
 
 No later part may cost an earlier one, and what is moved for balance has to be worth more than the move. So
 the score only falls, and no group comes back to where it was. What is on its way counts as arrived: else each
@@ -18,25 +18,29 @@ from __future__ import annotations
 
 import random
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from functools import cached_property
 from itertools import chain
 from math import inf
 from typing import Final, NamedTuple
 
 from multiraft.cluster.model.settings import Settings
+from multiraft.cluster.planning.balance import Balance
+from multiraft.cluster.planning.copysets import Copyset
 from multiraft.cluster.planning.layout import (
     DRAINING,
     GONE,
     UP,
     GroupView,
     HostView,
+    Measure,
     by_average,
-    circles,
     crowding,
     least_crowding,
     shared_by,
 )
+from multiraft.cluster.planning.occupancy import Occupancy, first_and_some
 from multiraft.cluster.planning.presence import Burden, report_s
 from multiraft.types import GroupId
 
@@ -51,12 +55,10 @@ FOLLOWS: Final = 0.4
 """What a write costs a follower, as a part of what it costs the leader."""
 LOOKS_MAX: Final = 64
 """Groups of one host that are looked at in a round, for balance."""
-FAILED_PAIRS_MAX: Final = 32
-"""Pairs of hosts between which no group can move; then balance waits for the next round."""
 GATHERED_MAX: Final = 8
 """Small neighbours, one beside the other, that are brought together at a time: how far they will be united
 nobody knows."""
-FULLEST_MAX: Final = 16
+FULLEST_MAX: Final = 64
 """Hosts whose leaders are looked at in a round, for balance."""
 
 MISSING, STRANDED, ON_LEAVING, CLOSE, SURPLUS = range(5)
@@ -98,16 +100,19 @@ def plan(
     turn: int = 0,
     small: Sequence[Sequence[GroupId]] = (),
     most: float = inf,
+    converts: bool = True,
 ) -> Plan:
     """What to change now.
 
     Args:
+        groups: In the order of their keys.
         turn: Another number each time: for balance, each round looks at other groups.
         small: Neighbours that are to become one group, in the order of their keys, two at least in each row.
             The hosts of the first unite them once they are on the same ones (uniter.py).
         most: So many copies may begin to move now; no further places are looked for. Default: all.
+        converts: Whether ranges move only to be in a copyset. If not, they do so when they move anyway.
     """
-    return _Planner(by_average(hosts), groups, settings, turn, small, most).run()
+    return _Planner(by_average(hosts), groups, settings, turn, small, most).run(converts=converts)
 
 
 class _Planner:
@@ -130,40 +135,48 @@ class _Planner:
         self.up = [number for number, host in hosts.items() if host.state is UP]
         self.preferred = {number for number in self.up if hosts[number].zone in settings.leader_zones}
         """Hosts in `leader_zones`. Balance takes neither a leader nor a group's last replica from there."""
-        self.circles = circles(hosts)
         rows = groups.values()
         self.small = small
         self.ending = {group for row in small for group in row[1:]}
         """Groups that others are about to take in. They count as taken in: else balance would make room for
         them, and take that back."""
+        self.sets = Occupancy(hosts, groups, self.ending, self.wanted, self.preferred, self.random)
         staying = [row for id_, row in groups.items() if id_ not in self.ending] if small else rows
         self.copies = Counter(chain.from_iterable([row.hosts for row in staying]))
         self.leaders = Counter([row.leader if row.leader in row.hosts else row.seat for row in rows])
         self.load: defaultdict[int, float] = defaultdict(float)
+        self.served = self.load if self.wanted == 2 else defaultdict[int, float](float)
+        """The load if all replicas took turns to lead. So no data moves because of where leaders are. Of two
+        replicas only one can lead."""
+        self.part = FOLLOWS if self.wanted == 2 else FOLLOWS + (1 - FOLLOWS) / self.wanted
+        """Of a group's load, what each replica adds to that."""
+        self.repairing: set[int] = set()
+        """Hosts that replace lost replicas. Balance would take their time."""
         self.arriving: Counter[int] = Counter()
         self.stuck = Counter[int]()
         """On their way without a leader. They cost a host nothing, but the directory's limit counts them."""
         for row in rows:
             if row.load:
-                for host in row.hosts:
-                    self.load[host] += row.load * FOLLOWS
+                self.count_load(row.hosts, row.load)
                 self.load[row.seat] += row.load * (1 - FOLLOWS)
             if row.coming:  # without a leader it stays on its way, and must not keep others back
                 (self.arriving if row.leader else self.stuck).update(row.coming)
+                if row.leader and any(hosts[h].state is GONE for h in row.leaving):
+                    self.repairing.update((row.leader, *row.coming))
         room = sum(hosts[number].capacity for number in self.up) or 1.0
-        self.copies_mean = max(1.0, len(staying) * settings.copies / room)
-        self.leaders_mean = max(1.0, len(groups) / room)
-        self.load_mean = max(LOAD_LEAST / report_s(settings), sum(self.load.values()) / room)
-        self.ids = list(groups)
+        load_mean = max(LOAD_LEAST / report_s(settings), sum(self.load.values()) / room)
+        self.by_copies = Measure(hosts, self.copies, max(1.0, len(staying) * self.wanted / room), COPIES_BAND)
+        self.by_leaders = Measure(hosts, self.leaders, max(1.0, len(groups) / room), LEADERS_BAND)
+        self.by_load = Measure(hosts, self.load, load_mean, LOAD_BAND)
+        self.by_served = Measure(hosts, self.served, load_mean, LOAD_BAND)
         self.followed: set[GroupId] = set()
 
-    def run(self) -> Plan:
+    def run(self, *, converts: bool) -> Plan:
         if not self.up:
             return self.plan
-        copies, leaders = (
-            self.lacking(self.copies, self.copies_mean),
-            0 if self.preferred else self.lacking(self.leaders, self.leaders_mean),
-        )
+        converts &= self.sets.is_scattered
+        copies = min(self.sets.misplaced(), len(self.groups) if converts else self.lacking(self.by_copies))
+        leaders = 0 if self.preferred else self.lacking(self.by_leaders)
         self.lead_elsewhere()
         self.lead_in_zones()
         self.follow_writers()
@@ -171,7 +184,9 @@ class _Planner:
         copies = max(copies, self.mend())
         self.gather()
         self.balance_leaders()
-        self.balance_copies()
+        balance = Balance(self)
+        balance.collect_strays(always=converts)
+        balance.balance_copysets()
         plan = self.plan
         return plan._replace(
             copies_left=max(copies, len(plan.hosts)),
@@ -179,37 +194,18 @@ class _Planner:
             followed=self.followed,
         )
 
-    def lacking(self, counts: Mapping[int, int], mean: float) -> int:
+    def lacking(self, measure: Measure) -> int:
         """How many all hosts together are short of an even share."""
-        return int(sum(max(0.0, self.hosts[h].capacity * mean - counts[h]) for h in self.up))
-
-    # --- the score ------------------------------------------------------------------------------------
-
-    def benefit(self, source: int, target: int, copies: int, leaders: int, load: float) -> float:
-        """By how much the imbalance falls, less what the move has to be worth.
-
-        The imbalance is the sum over hosts and measures of (share of an average host) squared, by capacity.
-        """
-        one, other = self.hosts[source].capacity, self.hosts[target].capacity
-        middle = (1 / one + 1 / other) / 2
-        gain = 0.0
-        if copies:
-            part = 1 / self.copies_mean
-            differ = part * (self.copies[source] / one - self.copies[target] / other - middle)
-            gain += part * (differ - COPIES_BAND)
-        if leaders:
-            part = 1 / self.leaders_mean
-            differ = part * (self.leaders[source] / one - self.leaders[target] / other - middle)
-            gain += part * (differ - LEADERS_BAND)
-        if load:
-            part = load / self.load_mean
-            differ = (self.load[source] / one - self.load[target] / other) / self.load_mean
-            gain += part * (differ - part * middle - LOAD_BAND)
-        return gain
+        return int(sum(max(0.0, self.hosts[h].capacity * measure.mean - measure.amounts[h]) for h in self.up))
 
     def fullness(self, host: int) -> float:
-        capacity = self.hosts[host].capacity
-        return (self.copies[host] / self.copies_mean + self.load[host] / self.load_mean) / capacity
+        return self.by_copies.share(host) + self.by_served.share(host)
+
+    def count_load(self, hosts: Iterable[int], load: float) -> None:
+        for host in hosts:
+            self.load[host] += load * FOLLOWS
+            if self.served is not self.load:
+                self.served[host] += load * self.part
 
     # --- leaders --------------------------------------------------------------------------------------
 
@@ -324,55 +320,55 @@ class _Planner:
     def balance_leaders(self) -> None:
         """From each host that leads, or does, much more than another one."""
         hosts = self.hosts
-        shares = {h: self.leaders[h] / hosts[h].capacity / self.leaders_mean for h in self.up}
-        loads = {h: self.load[h] / hosts[h].capacity / self.load_mean for h in self.up}
-        few, little = min(shares.values()), min(loads.values())
-        balancing = [h for h in self.up if hosts[h].balances_leaders]
+        measures = self.by_leaders, self.by_load
+        lows = [(each, min(map(each.share, self.up)) + each.band) for each in measures]
+        above = {h: max(each.share(h) - low for each, low in lows) for h in self.up}
+        sources = [h for h in self.up if hosts[h].balances_leaders and above[h] >= 0]
         willing = {h for h, host in hosts.items() if host.balances_leaders and host.ready}
-        for source in sorted(balancing, key=lambda h: -shares[h])[:FULLEST_MAX]:
-            if shares[source] - few < LEADERS_BAND and loads[source] - little < LOAD_BAND:
-                continue
+        for source in first_and_some(sorted(sources, key=lambda h: -above[h]), FULLEST_MAX, self.random):
             takers = willing & self.preferred if source in self.preferred else willing
-            for group in self.some(len(self.up)):
+            for group in self.random.sample(self.led[source], min(LOOKS_MAX, len(self.led[source]))):
                 row = self.groups[group]
-                if row.leader != source or not row.settled or group in self.followed:
+                if not row.settled or group in self.followed:
                     continue
                 if group in self.plan.leaders or group in self.plan.hosts:
                     continue
                 best, target = 0.0, 0
                 for other in self.successors(row):
                     if other in takers and self.reaches_all(other, row):
-                        gain = self.benefit(source, other, 0, 1, row.load * (1 - FOLLOWS))
+                        gain = self.by_leaders.gain(source, other, 1)
+                        gain += self.by_load.gain(source, other, row.load * (1 - FOLLOWS))
                         if gain > best:
                             best, target = gain, other
                 if target:
                     self.hand_over(group, target, "rebalance leaders")
 
-    def some(self, among: float) -> list[GroupId]:
-        """So many that about `LOOKS_MAX` of them are of a kind of which one group in `among` is."""
-        width = int(LOOKS_MAX * among) + 1
-        start = int(self.random.random() * len(self.ids))
-        window = self.ids[start : start + width]
-        if len(window) < width:
-            window += self.ids[: min(start, width - len(window))]
-        return window
+    @cached_property
+    def led(self) -> Mapping[int, list[GroupId]]:
+        found = defaultdict[int, list[GroupId]](list)
+        for group, row in self.groups.items():
+            found[row.leader].append(group)
+        return found
 
     # --- copies ---------------------------------------------------------------------------------------
 
     def move(self, group: GroupId, hosts: tuple[int, ...], why: str) -> None:
         row = self.groups[group]
         self.plan.hosts[group] = hosts
+        self.sets.move(group, hosts)
         self.plan.why[why] += 1
         if row.is_alone and len(hosts) <= 2 and row.seat not in hosts:
             self.count_leader(row._replace(leader=row.seat), hosts[0])
         one = group not in self.ending
         for host in set(row.hosts).difference(hosts):
             self.copies[host] -= one
-            self.load[host] -= row.load * FOLLOWS
+            self.count_load([host], -row.load)
         for host in set(hosts).difference(row.hosts):
             self.copies[host] += one
-            self.load[host] += row.load * FOLLOWS
+            self.count_load([host], row.load)
             self.arriving[host] += 1
+        if any(self.hosts[host].state is GONE for host in row.hosts):
+            self.repairing.update((row.leader, *{*hosts}.difference(row.hosts)))
 
     def open_to(self, host: int) -> bool:
         """Whether the host may be given one more copy now."""
@@ -443,7 +439,7 @@ class _Planner:
         """Copies that are missing, cannot arrive, are on draining hosts, too close together, or too many; in
         this order. Returns how many there are, or were."""
         least = least_crowding(self.hosts, self.wanted)
-        ready = [h for h in self.up if self.hosts[h].ready and self.stuck[h] < self.settings.arriving_max]
+        ready = {h for h in self.up if self.hosts[h].ready and self.stuck[h] < self.settings.arriving_max}
         targets = [h for h in ready if self.open_to(h)]
         refused: set[object] = set()
         faults = self.faults(least)
@@ -456,25 +452,59 @@ class _Planner:
                 continue
             if not targets or len(refused) >= LOOKS_MAX:
                 continue
-            on, sources = row.hosts, self.sources(part, row)
-            case = part, frozenset(on), frozenset(sources)
+            sources = self.sources(part, row)
+            case = part, frozenset(row.hosts), frozenset(sources)
             # Groups without a place are many, and stay so. They must not keep back those after them.
-            if case in refused or (choice := self.choose(row, sources, targets)) is None:
+            if not sources or case in refused:
                 continue
-            if (part == CLOSE and choice[0] >= crowding(self.hosts, on)) or (
-                # A place that is too close to others is not taken while a better one is only busy: the copy
-                # would have to move again.
-                choice[0] > least and choice[0] > (self.choose(row, sources, ready) or choice)[0]
-            ):
+            hosts = self.copyset_for(group, least, ready)
+            if hosts is None:
+                hosts = self.exchange(group, part, sources, least, targets, ready)
+            if hosts:
+                self.move(group, hosts, WHY[part])
+                targets = [h for h in targets if h not in hosts or self.open_to(h)]
+            elif hosts is not None:
                 refused.add(case)
-                continue
-            _, _, source, target = choice
-            if part == CLOSE and group in self.hosts[target].unfit:
-                continue
-            self.move(group, (*(h for h in on if h != source), target), WHY[part])
-            if not self.open_to(target):
-                targets.remove(target)
         return len(faults)
+
+    def copyset_for(self, group: GroupId, least: int, ready: AbstractSet[int]) -> tuple[int, ...] | None:
+        """Where a group with a fault should go. Empty: that copyset is busy. None: no copyset can take it.
+
+        A group that has lost a replica, or may, keeps its healthy ones and waits for nothing.
+        """
+        row, hosts = self.groups[group], self.hosts
+        is_safe = row.settled and row.leader and all(hosts[h].state is not GONE for h in row.hosts)
+        is_safe = is_safe and all(hosts[h].takes_part for h in row.hosts)
+        keep = set() if is_safe else {h for h in row.hosts if hosts[h].state is UP} - {*self.stranded(row)}
+        is_busy = False
+        for each in self.sets.choices(group, keep, self.fullness):
+            if is_busy and self.sets.excess(each) >= 0:
+                break
+            new = {*each}.difference(row.hosts)
+            is_near = not self.preferred or not self.preferred.isdisjoint(each)
+            if is_near and new and new <= ready and (found := self.arranged(group, each, least)):
+                if all(map(self.open_to, new)):
+                    return found
+                is_busy = bool(is_safe)
+        return () if is_busy else None
+
+    def exchange(
+        self, group: GroupId, part: int, sources: list[int], least: int, targets: list[int], ready: set[int]
+    ) -> tuple[int, ...] | None:
+        """The group's hosts with one new replica, in no copyset if need be. Empty: it has to wait."""
+        row = self.groups[group]
+        if (choice := self.choose(row, sources, targets)) is None:
+            return None
+        crowd, _, source, target = choice
+        if (part == CLOSE and crowd >= crowding(self.hosts, row.hosts)) or (
+            # A place that is too close to others is not taken while a better one is only busy: the copy
+            # would have to move again.
+            crowd > least and crowd > (self.choose(row, sources, [*ready]) or choice)[0]
+        ):
+            return ()
+        if part == CLOSE and group in self.hosts[target].unfit:
+            return None
+        return *(h for h in row.hosts if h != source), target
 
     def faults(self, least: int) -> list[tuple[int, int, GroupId]]:
         """What is wrong with which group, the worst first."""
@@ -567,88 +597,18 @@ class _Planner:
                 ):
                     self.move(group, place.hosts, "colocate ranges for a merge")
 
-    def balance_copies(self) -> None:
-        """Between pairs of hosts that differ by more than a move costs, the most different first."""
-        targets = {h for h in self.up if self.open_to(h)}
-        failed: set[tuple[int, int]] = set()
-        carried: dict[int, list[GroupId]] = {}
-        uniting = {group for row in self.small for group in row}  # balance would part them again
-        while targets and len(failed) < FAILED_PAIRS_MAX and len(self.plan.hosts) < self.most:
-            difference, source, target = max(self.pairs(targets, failed), default=(0.0, 0, 0))
-            if difference <= 0:
-                # The emptiest hosts may be unable to take anything. Then it is the turn of the next ones.
-                tried = targets.intersection(host for _, host in failed)
-                if not tried:
-                    return
-                targets -= tried
-                continue
-            if source not in carried:
-                carried[source] = [
-                    group
-                    for group in self.some(len(self.up) / self.wanted)
-                    if self.may_go(source, self.groups[group]) and group not in uniting
-                ]
-            found = self.look(source, target, carried[source])
-            if found is None:
-                failed.add((source, target))
-                continue
-            self.move(*found, "rebalance replicas")
-            if not self.open_to(target):
-                targets = {h for h in targets if self.open_to(h)}
-
-    @staticmethod
-    def may_go(host: int, row: GroupView) -> bool:
-        """Whether its copy may move for balance. That of a leader does not, if another one could lead."""
-        return host in row.hosts and (row.leader != host or row.is_alone) and row.settled
-
-    def pairs(self, targets: set[int], failed: set[tuple[int, int]]) -> Iterator[tuple[float, int, int]]:
-        """The fullest and the emptiest host: of all, of each zone and of each machine. Often nothing may
-        leave its zone or its machine."""
-        measures: list[tuple[Mapping[int, float], float, float, float]]
-        measures = [(self.copies, self.copies_mean, COPIES_BAND, 0.5)]
-        # Load goes with leaders. Where these have yet to go to where they are due, as after a restart of a
-        # host, copies do not follow them.
-        if not self.plan.leaders:
-            measures.append((self.load, self.load_mean, LOAD_BAND, 0.0))
-        if self.wanted == 2:  # one votes: a leader moves only with its copy
-            measures.append((self.leaders, self.leaders_mean, LEADERS_BAND, 0.5))
-        for amounts, mean, band, half in measures:
-            # Shares halfway through a move, as in `benefit`: one copy may be too much for a tiny host.
-            gives = {h: (amounts[h] - half) / self.hosts[h].capacity / mean for h in self.up}
-            takes = {h: (amounts[h] + half) / self.hosts[h].capacity / mean for h in targets}
-            for hosts in self.circles:
-                least = min((h for h in hosts if h in targets), key=takes.__getitem__, default=0)
-                most = max((h for h in hosts if (h, least) not in failed), key=gives.__getitem__, default=0)
-                if least and most and most != least:
-                    yield gives[most] - takes[least] - band, most, least
-
-    def look(self, source: int, target: int, mine: list[GroupId]) -> tuple[GroupId, tuple[int, ...]] | None:
-        """The best of some groups of a host to bring to another."""
-        best, found, gains = 0.0, None, dict[tuple[int, float], float]()
-        full = source if self.hosts[source].burden is Burden.FULL else 0
-        for group in mine:
-            row = self.groups[group]
-            if target in row.hosts or group in self.plan.hosts or group in self.plan.leaders:
-                continue
-            load = 0.0 if self.plan.leaders else row.load * FOLLOWS
-            leads = row.is_alone and row.leader == source
-            if group in self.hosts[target].unfit or (leads and self.hosts[target].lacks_functions):
-                continue
-            moved = (1, row.load) if leads else (0, load)
-            if moved not in gains:
-                gains[moved] = self.benefit(source, target, 1, *moved)
-            if gains[moved] <= best or len(row.hosts) < min(self.wanted, len(self.up)):
-                continue
-            if not all(self.hosts[h].takes_part or h == full for h in row.hosts):
-                continue  # with a member silent, another one's move is a risk that mere balance is not worth
-            stay = [h for h in row.hosts if h != source]
-            if not self.hosts[target].parted.isdisjoint(row.hosts if leads else (row.leader,)):
-                continue  # another would have to lead, which is not weighed here; or nobody could
-            after = (target, *stay) if leads else (*stay, target)  # the first named gets the vote
-            if not full and (
-                self.leaves_zones([source], [target]) if leads else self.leaves_zones(row.hosts, after)
-            ):
-                continue
-            if crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):
-                best, found = gains[moved], (group, after)
-        return found
+    def arranged(self, group: GroupId, copyset: Copyset, crowd: int) -> tuple[int, ...] | None:
+        """The target that brings a group into a copyset. None: it must not go there."""
+        row, hosts = self.groups[group], self.hosts
+        new = [h for h in copyset if h not in row.hosts]
+        if crowding(hosts, copyset) > crowd or any(group in hosts[h].unfit for h in new):
+            return None
+        # Otherwise another would have to lead, which is not weighed here; or nobody could.
+        needed = (row.leader,) if row.leader in copyset else (row.leader, *copyset)
+        if not all(hosts[h].parted.isdisjoint(needed) for h in new):
+            return None
+        if row.leader and row.leader not in copyset and not any(map(self.may_lead, copyset)):
+            return None
+        # Where not all replicas vote, the first named get the votes.
+        new.sort(key=lambda h: (not self.may_lead(h), h not in self.preferred, self.by_leaders.share(h)))
+        return *(h for h in row.hosts if h in copyset), *new

@@ -42,6 +42,8 @@ class Paper:
         """When groups that are on their way arrive."""
         self.round = 0
         self.copies_moved = self.leaders_moved = self.back = 0
+        self.why = Counter[str]()
+        self.converts = True
         self._left: dict[tuple[int, int], int] = {}
 
     def seen(self) -> dict[int, GroupView]:
@@ -64,7 +66,8 @@ class Paper:
 
     def step(self) -> Plan:
         self.round += 1
-        made = plan(self.hosts, self.seen(), self.settings, self.round, self.small)
+        made = plan(self.hosts, self.seen(), self.settings, self.round, self.small, converts=self.converts)
+        self.why += made.why
         for group, host in made.leaders.items():
             if self.random.random() >= self.fails and host in self.members[group]:
                 self.leader[group] = host
@@ -81,6 +84,10 @@ class Paper:
         for group in [group for group, when in self.due.items() if when <= self.round]:
             self._arrive(group)
         return made
+
+    def forget_moves(self) -> None:
+        """Going back to where a copy was until now does not count as `back`."""
+        self._left.clear()
 
     def unite(self) -> None:
         """The first of small neighbours takes in those that are beside it."""
@@ -132,6 +139,15 @@ class Paper:
 
     def carried(self, host: int) -> int:
         return sum(host in members for members in self.members.values())
+
+    def copysets(self) -> Counter[frozenset[int]]:
+        return Counter(map(frozenset, self.members.values()))
+
+    def peers(self) -> list[int]:
+        """With how many others each host shares groups, the fewest first."""
+        sets = self.copysets()
+        found = [{other for each in sets if host in each for other in each} for host in self.hosts]
+        return sorted(len(each) - 1 for each in found if each)
 
     def spread(self, what: str) -> tuple[float, float]:
         """The least and the most of a host that is up, by capacity, against the average: 0.05 is 5 % more."""

@@ -8,10 +8,10 @@ import pytest
 import trio
 
 from multiraft import ConfigError, StateMachine
-from multiraft.cluster.control.provisioning import choose_hosts
 from multiraft.cluster.machine.machines import guarded, machines_of
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import HostState, Table
+from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.node import NodeProcess
 from multiraft.types import DIRECTORY
@@ -43,8 +43,8 @@ def test_leaders_settle_in_the_zones_and_a_drain_keeps_them_there(zones, copies,
     paper.settings = attrs.evolve(paper.settings, leader_zones=["zone0", "zone1"])
     near = [group for group, hosts in paper.members.items() if min(hosts) <= 4]
     paper.settle()
-    led = Counter(paper.leader[group] for group in near)
-    assert led.keys() == {1, 2, 3, 4}
+    assert {paper.leader[group] for group in near} == {1, 2, 3, 4}
+    led = Counter(host for host in paper.leader.values() if host <= 4)
     assert max(led.values()) <= 1.3 * min(led.values())
     paper.change(1, state=HostState.DRAINING)
     paper.settle()
@@ -52,12 +52,17 @@ def test_leaders_settle_in_the_zones_and_a_drain_keeps_them_there(zones, copies,
 
 
 def test_a_new_range_gets_one_replica_in_the_zones():
-    table = Table()
+    table, pending = Table(), Counter()
     for number in range(1, 6):
         table.register(number, f"h{number}:1", f"z{number}", f"m{number}")
     table.configure({"leader_zones": ["z4", "z5"]})
-    assert choose_hosts(table, 3, set(), {4: 1}) == [5, 1, 2]
-    assert choose_hosts(table, 3, {4, 5}, {}) == [1, 2, 3]
+    for _ in range(30):
+        hosts = choose_hosts(table, 3, set(), pending)
+        pending[tuple(hosts)] += 1
+        assert hosts[0] in (4, 5)
+    carried = [sum(n for hosts, n in pending.items() if number in hosts) for number in table.hosts]
+    assert carried == pytest.approx([18] * 5, abs=1)
+    assert sorted(choose_hosts(table, 3, {4, 5}, {})) == [1, 2, 3]
 
 
 @pytest.mark.parametrize("trouble", [{"slow": True}, {"state": HostState.DRAINING}, {"parted": {3}}])

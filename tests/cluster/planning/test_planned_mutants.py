@@ -9,9 +9,9 @@ from types import ModuleType
 import pytest
 
 from multiraft.cluster.model import table
-from multiraft.cluster.planning import planner, presence
+from multiraft.cluster.planning import balance, layout, planner, presence
 from tests.cluster.model import test_table
-from tests.cluster.planning import paper, test_planner, test_presence
+from tests.cluster.planning import paper, test_copysets, test_planner, test_presence
 
 Bug = tuple[str, ModuleType, str, str, Callable[[], None]]
 
@@ -39,17 +39,17 @@ BUGS: list[Bug] = [
     ),
     (
         "a move is worth nothing, and each plan undoes the one before",
-        planner,
-        "self.copies[target] / other - middle)",
-        "self.copies[target] / other + middle)",
+        layout,
+        "- part * middle - self.band)",
+        "+ part * middle - self.band)",
         test_planner.test_every_plan_lowers_the_score,
     ),
     (
-        "balance brings copies closer together",
+        "ranges move between copysets that are equally crowded",
         planner,
-        "if crowding(self.hosts, after) <= crowding(self.hosts, row.hosts):",
-        "if True:",
-        test_planner.test_every_plan_lowers_the_score,
+        "if crowding(hosts, copyset) > crowd or any(",
+        "if any(",
+        test_copysets.test_crowded_ranges_rest_while_the_only_better_host_has_no_room,
     ),
     (
         "groups that nobody can change take the places of others",
@@ -67,8 +67,8 @@ BUGS: list[Bug] = [
     ),
     (
         "balance parts small neighbours that were brought together",
-        planner,
-        " and group not in uniting",
+        balance,
+        " and group not in self.uniting",
         "",
         test_planner.test_neighbours_that_wait_to_unite_stay_together,
     ),
@@ -140,7 +140,9 @@ def test_it_is_caught(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     planted = ModuleType(module.__name__)
     exec(compile(source.replace(right, wrong), module.__name__, "exec"), planted.__dict__)
     for name, users in (
-        ("plan", (paper, test_planner)),
+        ("plan", (paper, test_planner, test_copysets)),
+        ("Balance", (planner,)),
+        ("Measure", (planner,)),
         ("Table", (test_table,)),
         ("Presence", (test_presence,)),
     ):

@@ -9,8 +9,9 @@ import pytest
 
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import HostState
+from multiraft.cluster.planning.balance import COLLECT
 from multiraft.cluster.planning.layout import GroupView, HostView, by_average, crowding, least_crowding
-from multiraft.cluster.planning.planner import LOAD_LEAST, plan
+from multiraft.cluster.planning.planner import FOLLOWS, LOAD_LEAST, MISSING, WHY, plan
 from multiraft.cluster.planning.presence import report_s
 from multiraft.cluster.sizing.loads import SMOOTH
 from multiraft.errors import ConfigError
@@ -19,7 +20,8 @@ from tests.cluster.planning.paper import Paper, machines, settled
 UP, DRAINING, GONE = HostState.UP, HostState.DRAINING, HostState.GONE
 
 
-def test_hosts_that_join_take_their_share_and_no_more_is_moved_than_that_takes() -> None:
+def test_hosts_that_join_take_their_share_and_little_more_is_moved_than_that_takes() -> None:
+    """The copyset that the new host does not join gives whole ranges to the one that it does."""
     paper = settled(machines(6), 1000)
     for what, band in (("copies", 0.05), ("leaders", 0.1)):
         least, most = paper.spread(what)
@@ -28,17 +30,20 @@ def test_hosts_that_join_take_their_share_and_no_more_is_moved_than_that_takes()
     assert before <= 1.1 * 2500
     paper.hosts[7] = HostView("zone6", "machine6")
     paper.settle()
-    assert paper.copies_moved - before <= 1.1 * 3000 / 7
+    assert paper.copies_moved - before <= 1.35 * 3000 / 7
     assert paper.back == 0
     assert paper.faults() == {}
 
 
 def test_what_a_lost_host_had_is_made_anew_once() -> None:
     paper = settled(machines(6), 1000)
-    before, lost = paper.copies_moved, paper.carried(3)
+    before, lost, added = paper.copies_moved, paper.carried(3), paper.why[WHY[MISSING]]
+    paper.forget_moves()
     paper.lose(3)
     paper.settle()
-    assert paper.copies_moved - before == lost > 0
+    assert paper.why[WHY[MISSING]] - added == lost > 0
+    assert paper.copies_moved - before <= 1.4 * lost, "its two peers can take none, so others shift to them"
+    assert paper.back == 0
     assert paper.faults() == {}
 
 
@@ -315,6 +320,7 @@ def test_whatever_hosts_do_it_settles(seed: int) -> None:
 def test_small_neighbours_come_together_and_what_they_become_is_spread_again() -> None:
     paper = settled(machines(6), 600)
     before = paper.copies_moved
+    paper.forget_moves()
     paper.small = [[*range(first, first + 20)] for first in range(1, 600, 40)]
     while paper.small:
         paper.step()
@@ -353,7 +359,7 @@ def test_neighbours_do_not_gather_where_a_host_is_to_leave() -> None:
     assert all(paper.together(1, other) for other in range(2, 9))
 
 
-Score = tuple[int, int, int, int, int, float]
+Score = tuple[int, int, int, int, int, float, float]
 
 
 def score(
@@ -368,23 +374,28 @@ def score(
     close = sum(crowding(hosts, group.hosts) for group in groups.values())
     apart = sum({*groups[other].hosts} != {*groups[row[0]].hosts} for row in small for other in row[1:])
     ending = {group for row in small for group in row[1:]}
-    uneven = 0.0
-    for measure in range(3):
+    in_turns = FOLLOWS + (1 - FOLLOWS) / settings.copies
+    uneven = []
+    for measure in range(4):
         amount = dict.fromkeys(hosts, 0.0)
         for id_, group in groups.items():
             for host in group.hosts:
                 leads = host == group.leader
                 copy = float(id_ not in ending)
-                amount[host] += (copy, float(leads), group.load * (1.0 if leads else 0.4))[measure]
+                load, served = (group.load * part for part in (1.0 if leads else FOLLOWS, in_turns))
+                amount[host] += (copy, float(leads), load, served)[measure]
         room = sum(host.capacity for host in up.values())
         means = (
             (len(groups) - len(ending)) * settings.copies / room,
             len(groups) / room,
             max(LOAD_LEAST / report_s(settings), sum(amount.values()) / room),
         )
-        mean = means[measure] if measure == 2 else max(1.0, means[measure])
-        uneven += sum(host.capacity * (amount[n] / host.capacity / mean) ** 2 for n, host in up.items())
-    return wrong, draining, led, close, apart, uneven
+        mean = means[2] if measure >= 2 else max(1.0, means[measure])
+        uneven.append(sum(host.capacity * (amount[n] / host.capacity / mean) ** 2 for n, host in up.items()))
+    copies, leaders, load, served = (round(each, 9) for each in uneven)
+    if settings.copies <= 2:  # leaders move with their replicas
+        return wrong, draining, led, close, apart, copies + leaders + load, 0.0
+    return wrong, draining, led, close, apart, copies + served, leaders + load
 
 
 def test_every_plan_lowers_the_score_with_one_copy() -> None:
@@ -400,7 +411,10 @@ def test_every_plan_lowers_the_score() -> None:
 
 
 def lowers_the_score(settings: Settings) -> None:
-    """So two plans never undo each other. On random clusters, each until nothing is planned any more."""
+    """So two plans never undo each other. On random clusters, each until nothing is planned any more.
+
+    Only moves into copysets may cost balance, and they must end too.
+    """
     for seed in range(80):
         chance = random.Random(seed)
         hosts = {}
@@ -419,7 +433,8 @@ def lowers_the_score(settings: Settings) -> None:
         while quiet < 5:
             turn += 1
             assert turn < 500, seed
-            made = plan(hosts, groups, settings, turn, small)
+            converts = seed % 2 == 0
+            made = plan(hosts, groups, settings, turn, small, converts=converts)
             quiet = 0 if made.hosts or made.leaders else quiet + 1
             for group, leader in made.leaders.items():
                 groups[group] = groups[group]._replace(leader=leader)
@@ -429,7 +444,10 @@ def lowers_the_score(settings: Settings) -> None:
                 learners = tuple(host for host in target if host != leader and len(target) == 2)
                 groups[group] = groups[group]._replace(hosts=target, leader=leader, learners=learners)
             after = score(hosts, groups, settings, small)
-            assert after <= (*before[:5], before[5] + 1e-9), (seed, turn, made.why)
+            assert after[:5] <= before[:5], (seed, turn, made.why)
+            if after[:5] == before[:5] and not (converts and made.why[COLLECT]):
+                assert after[5] <= before[5] + 1e-8, (seed, turn, made.why)
+                assert after[5] < before[5] or after[6] <= before[6] + 1e-8, (seed, turn, made.why)
             before = after
 
 
