@@ -389,7 +389,8 @@ class Overseer:
             if not leads(group):
                 return False
         self._presence.notices = self._reconciler.bulletin.notices()
-        return await self._plan(nursery, self._presence, table, table.settings)
+        converts = group.older_host(COPYSETS_PROTOCOL) is None
+        return await self._plan(nursery, self._presence, table, table.settings, converts=converts)
 
     def _awaits_voters(self, group: Group, presence: Presence, now: float) -> bool:
         """Whether the directory has a single voter, and enough healthy hosts to get more."""
@@ -432,7 +433,13 @@ class Overseer:
         return None
 
     async def _plan(
-        self, nursery: trio.Nursery, presence: Presence, table: Table, settings: Settings
+        self,
+        nursery: trio.Nursery,
+        presence: Presence,
+        table: Table,
+        settings: Settings,
+        *,
+        converts: bool = True,
     ) -> bool:
         now = trio.current_time()
         self._turn += 1
@@ -452,7 +459,6 @@ class Overseer:
                 leaders[group] = host, leaders[group][1]
         small = small_neighbours(rows.values(), presence.small(settings, now), presence.refused(now))
         most = max(1, copies_max) + len(self._refused)  # one at least, to know whether any are left
-        converts = self._host.group(DIRECTORY).older_host(COPYSETS_PROTOCOL) is None
         seen = self._views, hosts, rows, places, leaders, settings
         made, self._took_s = await run_in_thread(partial(_planned, *seen, self._turn, small, most, converts))
         if made.hosts:

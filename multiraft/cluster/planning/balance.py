@@ -72,13 +72,21 @@ class Balance:
     def benefit(self, row: GroupView, after: Sequence[int]) -> float:
         """By how much a move lowers the imbalance of replicas, less what it has to be worth."""
         going = sorted((h for h in row.hosts if h not in after), key=lambda h: h != row.leader)
-        gain = 0.0
+        gain = self.evens(tuple(sorted(row.hosts)), tuple(sorted(after)))
         for source, target in zip(going, (h for h in after if h not in row.hosts), strict=True):
             leads = row.is_alone and source == row.leader
-            gain += self.round.by_copies.gain(source, target, 1)
             gain += self.round.by_served.gain(source, target, row.load * (1 if leads else self.round.part))
             gain += self.round.by_leaders.gain(source, target, leads)
         return gain
+
+    def evens(self, source: Copyset, target: Copyset) -> float:
+        """The part of `benefit` that is due to the number of replicas."""
+        measure, used, due = self.round.by_copies, self.sets.used, self.sets.due
+        if self.sets.leads_unevenly and source in due:  # even hosts are not enough then
+            differ = (used[source] - 0.5) / due[source] - (used[target] + 0.5) / due[target]
+            return self.wanted * (differ - measure.band) / measure.mean
+        going, new = (h for h in source if h not in target), (h for h in target if h not in source)
+        return sum(measure.gain(*pair, 1) for pair in zip(going, new, strict=True))
 
     def collect_strays(self, *, always: bool) -> None:
         """Ranges in no copyset go to one with room. Unless `always`, only those that improve the balance."""
@@ -128,9 +136,7 @@ class Balance:
         if measure is self.round.by_copies:
             # Only towards what the copysets are due. Any other way would have to be undone in part.
             is_due = self.sets.excess(source) > 0 > self.sets.excess(target)
-            return (
-                is_due * measure.mean * fmean(measure.gain(*pair, 1) for pair in zip(going, new, strict=True))
-            )
+            return is_due * measure.mean * self.evens(source, target) / len(new)
         high, low = (max, min) if self.wanted == 2 else (fmean, fmean)
         return high([*map(measure.share, going)]) - low([*map(measure.share, new)]) - measure.band
 

@@ -57,9 +57,29 @@ def copysets(
     if not capacities:
         return {}
     copies = min(copies, len(capacities))
-    near = sum(count for each, count in used.items() if not preferred.isdisjoint(each)) if preferred else 0
-    root = _tree(hosts, capacities, copies, preferred, near / used.total() if used else 1.0)
+    sides = _sides(hosts, capacities, copies, preferred)
+    if True in sides:
+        near = sum(count for each, count in used.items() if not preferred.isdisjoint(each))
+        sides[True].least = near / used.total() if used else 1.0
+    root = _joined([*sides.values()], 0, copies)
     root.divide(copies)
+    fewer, part = divmod(sides[True].left + NOTHING, 1) if len(sides) > 1 else (0.0, 0.0)
+    if not fewer or part < 2 * NOTHING:
+        return _shares(hosts, root, used, copies)
+    # A host leads less of the sets that it shares with more preferred hosts. So each gets sets of both kinds.
+    shares: dict[Copyset, float] = {}
+    for count, weight in ((fewer, 1 - part), (fewer + 1, part)):
+        root.left = copies
+        sides[True].divide(count)
+        sides[False].divide(copies - count)
+        shares |= {each: weight * share for each, share in _shares(hosts, root, used, copies).items()}
+    return shares
+
+
+def _shares(
+    hosts: Mapping[int, HostView], root: _Domain, used: Counter[Copyset], copies: int
+) -> dict[Copyset, float]:
+    """The exact division, without the many tiny sets that it may need."""
     due = {each.host: each.left for each in root.walk() if each.host}
     given, shares = dict.fromkeys(due, 0.0), dict[Copyset, float]()
     short = {host for host in due if due[host] > NOTHING}
@@ -115,9 +135,10 @@ class _Domain:
     def divide(self, replicas: float) -> None:
         """Share them out by capacity, as far as that crowds no range more than necessary."""
         self.left = replicas
-        if not self.parts or replicas <= NOTHING:
+        if not self.parts:
             return
-        dearest = sorted(chain.from_iterable(each.costs for each in self.parts))[ceil(replicas - NOTHING) - 1]
+        costs = sorted(chain.from_iterable(each.costs for each in self.parts))
+        dearest = costs[ceil(replicas - NOTHING) - 1] if replicas > NOTHING else -1
         highs = [bisect_right(each.costs, dearest) for each in self.parts]
         lows = [
             max(bisect_left(each.costs, dearest), min(each.least, high))
@@ -142,30 +163,28 @@ def _level(capacities: Sequence[float], lows: Sequence[float], highs: Sequence[f
     return level
 
 
-def _tree(
-    hosts: Mapping[int, HostView],
-    capacities: Mapping[int, float],
-    copies: int,
-    preferred: AbstractSet[int],
-    near: float,
-) -> _Domain:
-    def joined(parts: Sequence[_Domain], pair_cost: int) -> _Domain:
-        cheapest = sorted(chain.from_iterable(each.costs for each in parts))[:copies]
-        costs = [cost + pair_cost * others for others, cost in enumerate(cheapest)]
-        if len(parts) == 1:
-            return attrs.evolve(parts[0], costs=costs)
-        return _Domain(parts, sum(each.capacity for each in parts), costs)
-
+def _sides(
+    hosts: Mapping[int, HostView], capacities: Mapping[int, float], copies: int, preferred: AbstractSet[int]
+) -> dict[bool, _Domain]:
+    """The trees of the preferred zones and of the others."""
     zones = defaultdict[tuple[bool, str], defaultdict[str, list[_Domain]]](lambda: defaultdict(list))
     for number, capacity in capacities.items():
         view = hosts[number]
         zones[number in preferred, view.zone][view.machine].append(_Domain((), capacity, [0], number))
     sides = defaultdict[bool, list[_Domain]](list)
     for (is_preferred, _), machines in zones.items():
-        sides[is_preferred].append(
-            joined([joined(each, ON_ONE_MACHINE - 1) for each in machines.values()], 1)
-        )
-    return joined([attrs.evolve(joined(each, 0), least=near * side) for side, each in sides.items()], 0)
+        parts = [_joined(each, ON_ONE_MACHINE - 1, copies) for each in machines.values()]
+        sides[is_preferred].append(_joined(parts, 1, copies))
+    return {side: _joined(each, 0, copies) for side, each in sides.items()}
+
+
+def _joined(parts: Sequence[_Domain], pair_cost: int, copies: int) -> _Domain:
+    """A domain in which each pair of replicas adds `pair_cost` to the crowding."""
+    cheapest = sorted(chain.from_iterable(each.costs for each in parts))[:copies]
+    costs = [cost + pair_cost * others for others, cost in enumerate(cheapest)]
+    if len(parts) == 1:
+        return attrs.evolve(parts[0], costs=costs)
+    return _Domain(parts, sum(each.capacity for each in parts), costs)
 
 
 class _Division:

@@ -57,6 +57,8 @@ class Occupancy:
         or one lacks the host in the preferred zones that each could have."""
         if not any(map(preferred.isdisjoint, self.due)):
             self.is_scattered |= any(map(preferred.isdisjoint, self.used))
+        self.leads_unevenly = len({len(preferred & {*each}) for each in self.due} - {0}) > 1
+        """Whether some copysets have more preferred hosts than others to share their leaders."""
         self._sets_of = defaultdict[int, list[Copyset]](list)
         for each in self.due:
             for host in each:
