@@ -16,7 +16,7 @@ from multiraft.runtime.threads import run_in_thread
 from multiraft.transport.asgi import HttpServer
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.client import Dialer
-from multiraft.transport.link import Link, LinkStatistics
+from multiraft.transport.link import Link, LinkStatistics, Pace
 from multiraft.transport.listening import listen_on
 from multiraft.transport.server import Server
 from multiraft.transport.small_snapshots import SmallSnapshots
@@ -49,6 +49,7 @@ class HttpTransport:
         self._random = random
         self._nursery = nursery
         self._links: dict[tuple[str, Lane], Link] = {}
+        self._pace = Pace()
         small = SmallSnapshots(server, self, nursery)
         self._snapshots = SnapshotSender(dialer, small, nursery)
         SnapshotReceiver(server, small)
@@ -81,11 +82,18 @@ class HttpTransport:
             if (link := self._links.get((address, lane))) is not None:
                 link.meet()
 
+    def stop_meeting(self) -> list[str]:
+        """From now on, let in only hosts that this one dials. Returns those that are in already."""
+        self._server.welcomes = lambda hello: any(
+            link.address == hello.address or link.host_id == hello.host_id for link in self._links.values()
+        )
+        return self._server.callers()
+
     def _start_link(self, address: str, lane: Lane) -> Link:
         plain = normalize_address(address)
         link = self._links.get((plain, lane))
         if link is None:
-            link = Link(plain, lane, self._dialer, self._receiver, self._random, self._links)
+            link = Link(plain, lane, self._dialer, self._receiver, self._random, self._links, self._pace)
             self._links[plain, lane] = link
             self._nursery.start_soon(link.run)
         return link

@@ -34,7 +34,30 @@ busy one would only be asked again, and have more to do."""
 SHORT_TIMES: Final = 3
 """A lane that stalls within so many times `stall_timeout_s` of its opening has hardly ever worked."""
 
+HANDSHAKES_UNPACED: Final = 8
+PACE_TURNS: Final = 16
+"""Turns of the event loop between the starts of further handshakes. One takes about four times as many."""
+
 logger = get_logger(__name__)
+
+
+class Pace:
+    """Keeps a host from beginning more handshakes than it can finish.
+
+    Handshakes that run together all end late. With too little CPU they would all time out, again and again.
+    Turns measure what the host can do, and unlike places they are not held by peers that never answer.
+    """
+
+    def __init__(self) -> None:
+        self.under_way: set[Link] = set()
+        self._line = trio.StrictFIFOLock()
+
+    async def begin(self, link: Link) -> None:
+        if len(self.under_way) >= HANDSHAKES_UNPACED:
+            async with self._line:
+                for _ in range(PACE_TURNS):
+                    await trio.lowlevel.checkpoint()
+        self.under_way.add(link)
 
 
 @attrs.frozen
@@ -69,6 +92,7 @@ class Link:
         receiver: Receiver,
         random: Random,
         links: Mapping[tuple[str, Lane], Link],
+        pace: Pace,
     ) -> None:
         """`links`: all of this host."""
         self.address = address
@@ -78,6 +102,7 @@ class Link:
         self._receiver = receiver
         self._random = random
         self._links = links
+        self._pace = pace
         self._hello: Hello | None = None
         """Who answered there last."""
         self._over = trio.Event()
@@ -236,6 +261,7 @@ class Link:
     # --- one session --------------------------------------------------------------------------
 
     async def _one_session(self) -> Ended:
+        await self._pace.begin(self)
         opening = handshake.lane_request(self._dialer.hello, self.lane)
         limit_s = self._patience_times * self._bounds.handshake_timeout_s
         path = handshake.HELLO_PATH
@@ -246,6 +272,7 @@ class Link:
         try:
             ended = await session.run(self._up)
         finally:
+            self._pace.under_way.discard(self)
             outbox, self._outbox = self._outbox, None
             self._dropped += len(outbox) if outbox is not None else 0
             self._session = self._writer = None
@@ -277,6 +304,7 @@ class Link:
         return _OutboxBody(self)
 
     def _up(self, hello: Hello) -> None:
+        self._pace.under_way.discard(self)
         liveness = self.lane is Lane.LIVENESS
         limit = self._bounds.liveness_outbox_bytes if liveness else self._bounds.bulk_outbox_bytes
         self._outbox = Outbox(self.lane, limit, self._bounds.outbox_frames)

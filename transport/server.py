@@ -161,6 +161,8 @@ class Server:
         """Who hears words that are the transport's own, by topic. May raise WireError."""
         self.met: Callable[[str], None] = lambda _: None
         """Told the address of each host that is let in."""
+        self.welcomes: Callable[[Hello], bool] = lambda _: True
+        """Whether a host may open a lane."""
         self._sessions: dict[str, ServerSession] = {}
         self._by_key: dict[tuple[object, ...], ServerSession] = {}
         self._strangers: OrderedDict[tuple[str, str], None] = OrderedDict()
@@ -202,6 +204,10 @@ class Server:
     def session_for(self, key: tuple[object, ...]) -> ServerSession | None:
         """The open session with that key."""
         return self._by_key.get(key)
+
+    def callers(self) -> list[str]:
+        """The addresses of the hosts that have a lane to this one."""
+        return sorted({each.hello.address for key, each in self._by_key.items() if key[0] == "lane"})
 
     def refuse(self, status: int, reason: str, *, retry: bool = True, stale_folder: bool = False) -> Answer:
         """An answer that is one event: why not."""
@@ -271,6 +277,8 @@ class Server:
         refusal = await self._refuse_copy(hello)
         if refusal is not None:
             return refusal
+        if not self.welcomes(hello):
+            return self.refuse(503, f"{self.hello.address} is closing")
         key = ("lane", hello.host_id, lane)
         older = self._by_key.get(key)
         if older is not None:

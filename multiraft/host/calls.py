@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final, Protocol, cast
 
 import cbor2
 import trio
@@ -80,6 +80,16 @@ Owner = Callable[[bytes], Hashable]
 log = get_logger("multiraft")
 
 
+class Links(Protocol):
+    """The transport, as far as is asked here."""
+
+    def refusal(self, address: str) -> str:
+        """Why the host at `address` is none of ours, where that is known."""
+
+    def stop_meeting(self) -> list[str]:
+        """See `Farewell`."""
+
+
 class _Call:
     """A call that leaves this host, and who waits for its answer."""
 
@@ -116,7 +126,6 @@ class Calls:
     Args:
         scheduler: Its questions carry the messages.
         own: This host, as others know it.
-        refusal: Says why the host at an address is none of ours, where that is known.
         nursery: Calls of other hosts are worked on there.
     """
 
@@ -124,14 +133,14 @@ class Calls:
         self,
         scheduler: Scheduler,
         own: Hello,
-        refusal: Callable[[str], str],
+        transport: Links,
         nursery: trio.Nursery,
     ) -> None:
         self.own = own
         self._scheduler = scheduler
         self._questions = questions = scheduler.questions
         self._pending = scheduler.pending_calls
-        self._refusal = refusal
+        self._refusal = transport.refusal
         self._nursery = nursery
         self._handlers: dict[str, Handler] = {}
         self._owners: dict[str, Owner] = {}
@@ -156,7 +165,7 @@ class Calls:
         self._links_changed = trio.lowlevel.ParkingLot()
         self._frames = CallFrames(questions)
         nursery.start_soon(self._frames.run)
-        self.farewell = Farewell(questions, self._frames, lambda: bool(self._at_work))
+        self.farewell = Farewell(questions, self._frames, lambda: bool(self._at_work), transport.stop_meeting)
         questions.hears.update({CALL: self._called, ANSWER: self._answered, LOOK: self._looked_for})
 
     @property
@@ -352,7 +361,8 @@ class Calls:
     def is_silent(self, address: str) -> bool:
         """See `Host.is_silent`."""
         is_stalled = address in self._scheduler.stalled_peers
-        return is_stalled or address in self._mute or self._questions.silent_s(address) > 0
+        is_mute = address in self._mute and self._questions.knows(address)  # else nothing would end that
+        return is_stalled or is_mute or self._questions.silent_s(address) > 0
 
     def silent_s(self, address: str) -> float:
         return self._questions.silent_s(address)

@@ -42,9 +42,16 @@ class Farewell:
 
     Args:
         at_work: Whether calls of other hosts are worked on, or their answers still have to leave.
+        stop_meeting: Keeps out hosts that have no link yet, and returns the addresses of those that have.
     """
 
-    def __init__(self, questions: Questions, frames: CallFrames, at_work: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        questions: Questions,
+        frames: CallFrames,
+        at_work: Callable[[], bool],
+        stop_meeting: Callable[[], list[str]],
+    ) -> None:
         self.said = False
         """This host closes, and takes no calls."""
         self.until = inf
@@ -52,6 +59,7 @@ class Farewell:
         self._questions = questions
         self._frames = frames
         self._at_work = at_work
+        self._stop_meeting = stop_meeting
         self._closing: dict[str, tuple[int, int]] = {}
         """Other hosts that take none, by address: their ids, and which start of theirs it was."""
         self._left: dict[str, tuple[int, int]] = {}
@@ -67,7 +75,12 @@ class Farewell:
         if self.said:
             return
         self.said, self.until = True, trio.current_time() + patience_s
+        # A host may have a link to this one although the one to it was closed as unused, or is still opening.
+        opening = [self._questions.link(each) for each in self._stop_meeting()]
         with trio.move_on_at(self.until):
+            with trio.move_on_after(AGAIN_S):
+                while any(each.up is None for each in opening):  # noqa: ASYNC110 - rare, and once
+                    await trio.sleep(LOOK_S)
             await self._ask_all()
             while self._at_work():  # noqa: ASYNC110 - many tasks, at the end of a host's life
                 await trio.sleep(LOOK_S)

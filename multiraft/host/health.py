@@ -8,7 +8,7 @@ question has all groups looked at, in pieces, within a bounded share of the host
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from heapq import nsmallest
 from itertools import groupby, islice
 from math import inf
@@ -104,7 +104,8 @@ class HealthCheck:
         return heard - self._unanswered.keys()
 
     def _unheard(self) -> set[str]:
-        return {peer.address for peer in self._questions.neighbours() if not peer.is_heard}
+        unheard = {peer.address for peer in self._questions.neighbours() if not peer.is_heard}
+        return unheard.union(self._questions.hearsay or ())
 
     def _aged(self, found: HostHealth | None) -> HostHealth:
         """The same, with times as they are now."""
@@ -119,14 +120,14 @@ class HealthCheck:
 
     async def _look(self) -> HostHealth:
         self._found_at = self._host.clock.now()
-        look = _Look(self._found_at, self._address, self._unanswered)
+        look = _Look(self._found_at, self._address, self._unanswered, self._questions.silent_s)
         spent_s, began = 0.0, thread_time()
         groups = [group for group in self._host.groups.values() if group.removed is None]
         directory = None
         for place, group in enumerate(groups, 1):
             look.at(group)
             if group.id == DIRECTORY and self._host.keeper is not None:
-                alone = _Look(self._found_at, self._address, self._unanswered)
+                alone = _Look(self._found_at, self._address, self._unanswered, self._questions.silent_s)
                 alone.at(group)
                 directory = alone.health(1)
             if place % PIECE_GROUPS == 0:
@@ -172,10 +173,15 @@ class HealthCheck:
 class _Look:
     """What one look finds, group by group."""
 
-    def __init__(self, now: float, address: str, unanswered: Mapping[str, float]) -> None:
+    def __init__(
+        self, now: float, address: str, unanswered: Mapping[str, float], silent_s: Callable[[str], float]
+    ) -> None:
         self._now = now
         self._address = address
         self._unanswered = unanswered
+        self._silent_s = silent_s
+        self._far: dict[str, float] = {}
+        """Members of the directory group without a route, and for how long their hosts have been silent."""
         self._counted: Counter[Trouble] = Counter()
         self._troubles: list[GroupTrouble] = []
         self._copies: Counter[Peer] = Counter()
@@ -238,6 +244,9 @@ class _Look:
                 # their hosts vouch for them.
                 heard = progress.attachment is not None or (linked and progress.recent_active)
                 there = heard and progress.state is ProgressState.REPLICATE
+            elif peer is None and group.id == DIRECTORY and member in group.membership.members:
+                address = group.membership.members[member].address
+                there = not self._far.setdefault(address, self._silent_s(address))
             else:
                 # Its leader may be known before the way to its host is.
                 there = linked or (peer is None and member == raft.leader)
@@ -259,6 +268,10 @@ class _Look:
             since = self._silent_since(peer)
             silent_s = None if since is None else self._now - since
             hosts.append(HostShare(peer.address, copies, self._leading[peer], silent_s))
+        linked = {each.address for each in hosts}
+        hosts += [
+            HostShare(at, 1, 0, silent_s or None) for at, silent_s in self._far.items() if at not in linked
+        ]
         stopped = islice((each for each in self.unwell if each.failed is not None), TROUBLES_MAX)
         return HostHealth(
             groups=groups,

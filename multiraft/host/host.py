@@ -286,7 +286,7 @@ class Host(RecoveryCalls):
             stopped_replicas=(*health.stopped_replicas, *self.upper.stopped_elsewhere())[:TROUBLES_MAX],
             missing_functions=self.upper.missing_functions(),
             serves_nothing=self.upper.serves_nothing(),
-            clock_outliers=self._scheduler.clocks.outliers,
+            clock_outliers=self._scheduler.clocks.reported | self._scheduler.clocks.outliers,
             stalled=self._scheduler.stalled,
             stalled_peers=tuple(sorted(self._scheduler.stalled_peers)),
         )
@@ -311,7 +311,7 @@ class Host(RecoveryCalls):
         return await self.checks.run(group_id, repair, None if keep is None else dialable(keep, "keep"))
 
     async def heard(self) -> set[str]:
-        """Return the addresses of reachable hosts that share a group with this one."""
+        """Return the addresses of reachable hosts that share a group with this one, and have a link to it."""
         return await self._health.heard()
 
     def _why_unheard(self, address: str) -> str | None:

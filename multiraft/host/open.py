@@ -187,7 +187,7 @@ class _Opening:
         young = Young(scheduler.groups)
         self._stack.callback(young.close)
         nursery = await self._run(scheduler, store, clock, young, identity)
-        calls = self._receiver.calls = Calls(scheduler, environment.hello, transport.refusal, nursery)
+        calls = self._receiver.calls = Calls(scheduler, environment.hello, transport, nursery)
         self._report(scheduler, transport.address, identity)
         if warns:
             warn_of_hooks(group.machine for group in scheduler.groups.values())

@@ -54,6 +54,7 @@ class Clocks:
 
     Attributes:
         outliers: Seconds by which each outlier is ahead (negative: behind), by address.
+        reported: The same, as the directory group's leader sees it. It compares all hosts.
     """
 
     def __init__(self, own: Hello, clock: Clock, wall: WallClock | None, questions: Questions) -> None:
@@ -67,6 +68,7 @@ class Clocks:
         self._reference_ms = self._offset_ms
         self._probe_at_ms = -inf
         self.outliers: dict[str, float] = {}
+        self.reported: dict[str, float] = {}
         questions.hears[PROBE] = self._reply
         questions.hears[REPLY] = self._measure
 
@@ -129,7 +131,10 @@ class Clocks:
             self._update_reference()
 
     def _update_reference(self) -> None:
-        offsets = [sample.offset_ms for sample in self._samples.values()]
+        # Hosts that are only called have no say: they may all be of one machine.
+        neighbours = {peer.address for peer in self._questions.neighbours()}
+        samples = [each for each in self._samples.values() if each.address in neighbours]
+        offsets = [sample.offset_ms for sample in samples or self._samples.values()]
         self._reference_ms = median_low([self._offset_ms, *offsets])
 
     def _report(self) -> None:

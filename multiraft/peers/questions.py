@@ -10,12 +10,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from typing import Final
 
 from multiraft.groups.host_state import HostState
 from multiraft.groups.proposals import Waiter
 from multiraft.messages import Answer, Envelope, Hello, Question
 from multiraft.peers.peer import Peer
 from multiraft.peers.sender import Sender
+
+OPENING_S: Final = 5.0
+"""How long a new link may take before its host counts as silent, whatever others hear."""
 
 Respond = Callable[[Hello, bytes], bytes | None]
 """What to answer to whom; None: nothing. It raises nothing, whatever the bytes."""
@@ -38,6 +42,8 @@ class Questions:
         """Who answers, by topic. Questions about other topics get no answer."""
         self.hears: dict[str, Hear] = {}
         """Who hears what `tell` says, by topic."""
+        self.hearsay: dict[str, float] | None = None
+        """Hosts that the directory group's leader does not hear, and since when. None: it has not said."""
 
     def ask(self, address: str, topic: str, body: bytes, waiter: Waiter) -> int:
         """Ask the host at `address` once; `waiter` gets the bytes of its answer, if one comes.
@@ -86,11 +92,27 @@ class Questions:
         return 0 if peer is None else peer.host_id
 
     def silent_s(self, address: str) -> float:
-        """For how long the host there has not been heard, of those whose beats this one awaits; else 0."""
-        peer = self._sender.peers.get(address)
-        if peer is None or peer.session is None or peer.is_heard:
+        """For how long the host there has not been heard, of those whose beats this one awaits; else 0.
+
+        Without a link, and while one opens, this goes by `hearsay`.
+        """
+        peer, hearsay = self._sender.peers.get(address), self.hearsay
+        if peer is not None and peer.is_heard:
             return 0.0
-        return self._host.clock.now() - peer.silent_since
+        now = self._host.clock.now()
+        if hearsay is not None and (peer is None or self.opens(peer, now)):
+            return now - hearsay.get(address, now)
+        return 0.0 if peer is None or peer.session is None else now - peer.silent_since
+
+    @staticmethod
+    def opens(peer: Peer, now: float) -> bool:
+        """Whether a host that is not heard has just been dialed, or has just dialed this one again."""
+        if peer.up is False:
+            return False
+        session = peer.session
+        return session is None or (
+            not (peer.groups and session.other) and now < peer.silent_since + OPENING_S
+        )
 
     def forget(self, number: int) -> None:
         waiter = self._asked.pop(number, None)

@@ -20,7 +20,7 @@ from multiraft.peers.peer import PASSED_ON, Peer, pieces_of
 from multiraft.peers.sender import Sender
 from multiraft.raft.core import RaftRole
 from multiraft.raft.progress import REPLICATE
-from multiraft.types import GroupId, MemberId
+from multiraft.types import DIRECTORY, GroupId, MemberId
 
 GROUPS_LOOKED_AT: Final = 8
 """Groups that are asked whether a host has moved. Hosts move as a whole, so a few can tell."""
@@ -36,6 +36,10 @@ class Routes:
         self._sender = sender
         self._greetings = greetings
         self._host_id = host_id
+        self.near: set[str] | None = set()
+        """Learners of the directory group that a learner has routes to (roll_call.py). None: all."""
+        self.far: set[str] = set()
+        """The addresses of that group's members to which there is none."""
 
     # --- the members of a group ------------------------------------------------------------------
 
@@ -48,15 +52,30 @@ class Routes:
         before = group.routes.get(leader)
         self.disconnect(group)
         members = group.membership.members
-        for id_ in group.raft.progress:
-            if id_ != group.member_id and (member := members.get(id_)) is not None:
-                listed = self._sender.peer(member.address)
-                listed.groups.add(group.id)
-                listed.idle, listed.listed = False, True
-                _point(group, id_, self._home(group, id_, listed))
+        for id_ in self.wanted(group):
+            listed = self._sender.peer(members[id_].address)
+            listed.groups.add(group.id)
+            listed.idle, listed.listed = False, True
+            _point(group, id_, self._home(group, id_, listed))
+        if group.id == DIRECTORY:
+            others = group.raft.progress.keys() & members.keys() - group.routes.keys() - {group.member_id}
+            self.far = {members[id_].address for id_ in others}
         if group.routes.get(leader) is not before:
             self._leader_found(group)
         self._greetings.greet_everywhere(group)
+
+    def wanted(self, group: Group) -> list[MemberId]:
+        """The members that need a route."""
+        raft, members, near = group.raft, group.membership.members, self.near
+        others = [id_ for id_ in raft.progress if id_ != group.member_id and id_ in members]
+        votes = group.member_id in raft.progress and not raft.is_learner
+        if group.id != DIRECTORY or near is None or votes or raft.role is RaftRole.LEADER:
+            return others
+        return [
+            id_
+            for id_ in others
+            if not raft.progress[id_].is_learner or id_ == raft.leader or members[id_].address in near
+        ]
 
     def disconnect(self, group: Group) -> None:
         """Take the group's routes away. `Sender.sweep` closes links that no group needs any more."""
@@ -170,6 +189,7 @@ class Routes:
         peer = self._sender.peers.get(hello.address)
         if peer is None:
             return
+        peer.listed |= peer.address in self.far
         if peer.lane_up(lane) and self._events.on:
             self._events.emit(PeerUp(peer.address))
         if lane is Lane.BULK:

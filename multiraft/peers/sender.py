@@ -6,6 +6,8 @@ at once is known to be lost, so the cores are told and need not wait to find out
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.proposals import LEADERSHIP_CHANGED
@@ -178,7 +180,7 @@ class Sender:
             refusal = ProposalRefused(message.sender, message.runs[0].sequence, LEADERSHIP_CHANGED)
             self._refuse(route, (group_id, generation, refusal))
 
-    def sweep(self) -> list[Peer]:
+    def sweep(self, lingering: Container[str] = ()) -> list[Peer]:
         """Close links to hosts that no group needs, and return those hosts. Called now and then.
 
         A link stays for a whole interval without any group: what was said last has to get there, and a member
@@ -192,7 +194,7 @@ class Sender:
         for peer in [peer for peer in self.peers.values() if not peer.groups and not peer.kept]:
             if peer.host_id in needed:
                 continue
-            if peer.idle and not peer.queued:
+            if peer.idle and not peer.queued and peer.address not in lingering:
                 del self.peers[peer.address]
                 self._transport.release(peer.address)
                 released.append(peer)

@@ -47,6 +47,7 @@ from multiraft.peers.bindings import Bindings
 from multiraft.peers.clocks import Clocks
 from multiraft.peers.greetings import Greetings
 from multiraft.peers.questions import Questions
+from multiraft.peers.roll_call import RollCall
 from multiraft.peers.routes import Routes
 from multiraft.peers.sender import Sender
 from multiraft.queues.committed import Committed
@@ -105,8 +106,7 @@ class Scheduler(HostState):
         """After the last pass nobody was awake, nor asleep until a certain tick: ticks come with beats."""
         self._holding_log: tuple[GroupId, ...] = ()
         self._collecting = True
-        """The collector runs at once: a host that crashes soon after each start would never get to it
-        otherwise."""
+        """The collector runs at once, or a host that crashes soon after each start would never get to it."""
         self._stopped: set[Group] = set()
 
         # From the ground up: each part is handed what stands below it.
@@ -123,6 +123,7 @@ class Scheduler(HostState):
         questions = self.questions = Questions(self, sender, own.epoch)
         self.clocks = Clocks(own, self.clock, environment.wall_clock, questions)
         self.stalls = Stalls(self, log, questions)
+        self._roll_call = RollCall(self, own, sender, routes, questions, self.clocks)
 
         attachments = self._attachments = Attachments(self, own, sender)
         balance = self._balance = LeaderBalance(config.election_ticks)
@@ -380,13 +381,14 @@ class Scheduler(HostState):
         self._staging.tick()
         self.splits.tick()
         self._bindings.tick()
+        self._roll_call.tick(now)
         if self.config.balance_leaders and self.reclaims_leaders and not self.disk_full:
             for group in self._balance.tick():
                 group.raft.transfer_leadership(group.member_id, WELCOME)
                 self.mark_dirty(group)
         if self.ticks % (10 * self.config.election_ticks) == 0:
             self._greetings.repeat()
-            for peer in self._sender.sweep():
+            for peer in self._sender.sweep(self._roll_call.lingering()):
                 self._pulses.released(peer)
             self.events.refresh()
         if self.disk_full and self.ticks % self.config.election_ticks == 0:

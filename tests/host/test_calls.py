@@ -404,3 +404,21 @@ async def test_a_backlog_of_large_calls_for_a_link_lets_other_calls_pass(tmp_pat
             await a.call(b.address, "small", b"1")
             nursery.cancel_scope.cancel()
     assert heard.index(1) < 40
+
+
+async def test_a_closing_host_tells_a_caller_whose_link_it_had_closed_and_lets_in_no_other(
+    tmp_path: Path,
+) -> None:
+    """Their calls could otherwise leave just before its end, and have an unknown outcome."""
+    async with cluster(tmp_path, 3) as (a, b, c):
+        b.answer("upper", upper)
+        with trio.fail_after(30):
+            await a.call(b.address, "upper", b"")
+            while not a._scheduler.questions.link(b.address).is_heard:  # noqa: ASYNC110 - nothing tells
+                await trio.sleep(0.01)
+            del b._scheduler._sender.peers[a.address]
+            b._transport.release(a.address)
+            await b.stop_answering()
+            assert a._calls.farewell.closes(b.address)
+            with pytest.raises(HostUnreachable, match="cannot be reached"):
+                await c.call(b.address, "upper", b"")

@@ -108,3 +108,11 @@ def test_a_host_that_is_replaced_again_and_again_has_one_vote():
         hello = attrs.evolve(network.nodes["h:2"].hello, host_id=host_id, time_ms=(EPOCH + YEAR) * 1000)
         network.nodes["h:0"].clocks.peer_up(hello)
         assert network.errors() == [0, 0, 0]
+
+
+def test_hosts_that_are_only_called_have_no_say():
+    """They may be the many other hosts of a machine whose clock is wrong."""
+    node = Network(60, 0, 0).nodes["h:0"]
+    for number in range(10, 20):
+        node.clocks.peer_up(Hello("c", number, 1, f"h:{number}", time_ms=node.time() * 1000))
+    assert node.clocks.now_ms() == EPOCH * 1000

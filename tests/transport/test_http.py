@@ -11,6 +11,7 @@ import trio.testing
 from multiraft.errors import AddressInUse, ConfigError
 from multiraft.messages import PROTOCOL_NEWEST, PROTOCOL_OLDEST, Lane
 from multiraft.transport import wire
+from multiraft.transport.link import HANDSHAKES_UNPACED
 from tests.transport.helpers import (
     BULK,
     LIVENESS,
@@ -505,3 +506,20 @@ async def test_another_protocol_version_is_refused() -> None:
         await a.until(lambda r: len(r.downs) == 2)
         assert f"versions {PROTOCOL_NEWEST + 1} to {PROTOCOL_NEWEST + 2}" in a.downs[0][2]
         assert f"versions {PROTOCOL_OLDEST} to {PROTOCOL_NEWEST}" in a.downs[0][2]
+
+
+async def test_many_handshakes_begin_in_turn_and_mute_peers_hold_up_no_other() -> None:
+    a, b = Recorder(), Recorder()
+    mute = [(await trio.open_tcp_listeners(0, host="127.0.0.1"))[0] for _ in range(12)]
+    try:
+        async with serve(hello(1), a) as one, serve(hello(2), b) as two:
+            for listener in mute:
+                one.connect(f"127.0.0.1:{listener.socket.getsockname()[1]}")
+            one.connect(two.address)
+            for _ in range(4):
+                await trio.lowlevel.checkpoint()
+            assert len(one._pace.under_way) == HANDSHAKES_UNPACED
+            await a.until(lambda r: len(r.ups) == 2 and len(one._pace.under_way) == 2 * len(mute))
+    finally:
+        for listener in mute:
+            await listener.aclose()

@@ -38,6 +38,10 @@ TOLD: Final = "it was told to begin a cluster, and is about to"
 JOIN_S: Final = 5.0
 """How long one address may take to let a host in, before the next is asked."""
 PAUSE_S: Final = 0.25
+PAUSE_TIMES: Final = 4
+PAUSE_S_MAX: Final = 5.0
+"""After a slow refusal a host waits so many times as long, up to this. Many that ask would overload the one
+that is to let them in."""
 
 log = get_logger("multiraft.cluster")
 
@@ -125,7 +129,7 @@ class Joining:
         while True:
             # Two that are told at once must not both begin. Each asks the others after it was told, so one
             # at least hears of the other. That one does not begin, and the higher id gives way.
-            told = self.may_begin
+            told, began = self.may_begin, trio.current_time()
             for address in others:
                 reason = await self._enter_by(address, site, [] if ours else own_groups(self.host))
                 if reason is None:
@@ -139,7 +143,7 @@ class Joining:
                     log.warning("not in the cluster yet", by=address, reason=reason)
             if told:
                 return False
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(min(PAUSE_S_MAX, max(PAUSE_S, PAUSE_TIMES * (trio.current_time() - began))))
 
     async def _enter_by(self, address: str, site: Site, groups: Sequence[tuple[GroupId, int]]) -> str | None:
         """Why not, if so."""

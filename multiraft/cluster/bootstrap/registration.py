@@ -60,6 +60,10 @@ async def put_host(router: Router, id_: int, address: str, *site: object) -> obj
     if not router.table.hosts and len(initial := initial_hosts(router.host)) > 1:
         await propose(router, "expect", initial)  # first, so that they get the numbers that status has shown
     hosts = router.table.hosts.values()
+    there = [each for each in hosts if each.address == address]
+    known = [(each.id, each.zone, each.machine, each.capacity) for each in there]
+    if known == [(id_, *site)] and address not in there[0].former:
+        return there[0].number  # a host that waits to join asks often, and an entry costs all hosts
     takes = any(each.address == address and each.id not in {0, id_} for each in hosts)
     is_known = any(each.id == id_ for each in hosts)
     older = directory.older_host(MOVES_PROTOCOL)

@@ -103,7 +103,7 @@ def awaits_folder(host: Host, table: Table, id_: int, address: str) -> str | Non
     heard = {host.address} | {
         each.address
         for each in table.hosts.values()
-        if each is not before and host.met(each.address) == each.id and not host.is_silent(each.address)
+        if each is not before and host.met(each.address) in (0, each.id) and not host.is_silent(each.address)
     }
     for row in table.groups.values():
         voters = {each.address for each in row.members if each.role is Role.VOTER}

@@ -26,6 +26,7 @@ from multiraft.cluster.control.local_planner import LocalPlanner
 from multiraft.cluster.control.reconciler import Reconciler, propose
 from multiraft.cluster.control.voters import lacks_voters
 from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.reach import far
 from multiraft.cluster.machine.standing import hand_over, leads, placed_by_hand, present, reclaim_leaders
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import GroupRow, HostState, Table
@@ -229,7 +230,9 @@ class Overseer:
     def _misses(self) -> tuple[int, ...]:
         """Numbers of the hosts that this one should hear, and does not."""
         hosts = self._router.table.hosts.values()
-        return tuple([each.number for each in hosts if self._host.is_silent(each.address)])
+        silent = {each.number: each.address for each in hosts if self._host.is_silent(each.address)}
+        hearsay = far(self._host, silent.values()) if silent else ()
+        return tuple([number for number, address in silent.items() if address not in hearsay])
 
     async def _report(self) -> bool:
         """Tell the directory's leader how this host is. Returns whether it knows."""

@@ -6,14 +6,17 @@ host. It cannot know of a host that has been unreachable since it started.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import islice
+from math import inf
 from typing import Final
 
 import cbor2
 import trio
 
+from multiraft.cluster.machine.reach import ask_leader, far
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.routing.router import Router
@@ -31,8 +34,11 @@ from multiraft.ranges.state.rows import FORMAT_EFFECTS, FORMAT_RECEIPTS
 
 FUNCTIONS: Final = "ranges-functions"
 OUTDATED: Final = "ranges-outdated"
+OF_OTHERS: Final = "ranges-functions-of-others"
 ANSWER_S: Final = 1.0
 REFRESH_S: Final = 1.0
+FAR_S: Final = 3.0
+"""Between two questions to the directory group's leader about hosts to which there is no link."""
 RETRY_S: Final = 0.02
 PROTOCOL: Final = 8
 """The first wire protocol whose hosts apply entries of format 2."""
@@ -63,6 +69,9 @@ class Peers:
         self.current, self.format = False, commands.FORMAT
         self._names: dict[str, list[str]] = {}
         """For each host that has answered, its functions."""
+        self._hearsay: set[str] = set()
+        """Hosts that are far, or were when their functions were noted. They do not call when they restart."""
+        self._far_at = -inf
         self._lacking: dict[str, str] = {}
         self._reported: set[str] = set()
         """Older hosts that others have met. One may have been down since this host started."""
@@ -70,6 +79,8 @@ class Peers:
         self._refreshing = trio.Lock()
         self._host.answer(FUNCTIONS, self._answer)
         self._host.answer(OUTDATED, lambda _: Later.of(cbor2.dumps(self._outdated_peer())))
+        self._host.answer(OF_OTHERS, lambda _: Later.of(self._of_others()))
+        self._told: bytes | None = None
 
     def make_call(self, invocation: Invocation) -> Call:
         call = make_call(invocation, self.functions, {} if self.current else self._lacking)
@@ -85,6 +96,15 @@ class Peers:
     def _answer(self, body: bytes) -> Later:
         self._heard(*cbor2.loads(body))
         return Later.of(cbor2.dumps([self._older_peer(), self.upgraded, [*self.functions]]))
+
+    def _of_others(self) -> bytes:
+        """Each list of functions, with the hosts that have it."""
+        if self._told is None:
+            hosts = defaultdict[tuple[str, ...], list[str]](list)
+            for address, names in self._names.items():
+                hosts[tuple(names)].append(address)
+            self._told = cbor2.dumps([*hosts.items()])
+        return self._told
 
     def _older_peer(self) -> str | None:
         groups = self._host.groups.values()
@@ -107,6 +127,8 @@ class Peers:
         if address in self._names:
             if EFFECT not in self._names[address]:
                 return True
+            if address in self._hearsay:
+                return False
             with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
                 known = cbor2.loads(await self._host.call(address, OUTDATED, b""))
                 return known not in (None, self._host.address)
@@ -116,11 +138,16 @@ class Peers:
         return self.machines.state.format >= FORMAT_RECEIPTS
 
     def _heard(self, address: str, names: list[str]) -> None:
-        self._names[address] = names
-        self._index()
+        self._hearsay.discard(address)
+        self._note({address: names})
+
+    def _note(self, names: dict[str, list[str]]) -> None:
+        if any(self._names.get(address) != each for address, each in names.items()):
+            self._names |= names
+            self._index()
 
     def _index(self) -> None:
-        own = self.functions.keys()
+        own, self._told = self.functions.keys(), None
         self._lacking = {name: address for address, names in self._names.items() for name in own - names}
         self.needed.compare(self._names)
 
@@ -147,8 +174,13 @@ class Peers:
             # Before the calls: with a leader a majority runs, so they reach whoever knows an older host.
             has_leader = self.upgraded or any(each.leader is not None for each in self._host.groups.values())
             self._reported.clear()
-            if asked := [each for each in addresses if each not in self._names or not self.upgraded]:
+            distant = far(self._host, addresses)
+            self._hearsay = self._hearsay.intersection(addresses) | distant
+            known = (self._names.keys() - self._hearsay if self.upgraded else set()) | distant
+            if asked := [each for each in addresses if each not in known]:
                 await gather(self._exchange, asked)
+            if distant and trio.current_time() >= self._far_at:
+                await self._ask_about(distant)
             self.needed.started(alone=not addresses)
             # Decided together with `upgraded`, or a new cluster's first calls would run on every replica.
             objections = not (self.current or self._has_switched()) and any(
@@ -173,6 +205,11 @@ class Peers:
             self._peer_upgraded |= upgraded
             if older is not None:
                 self._reported.add(older)
+
+    async def _ask_about(self, addresses: set[str]) -> None:
+        if (rows := await ask_leader(self._host, OF_OTHERS)) is not None:
+            self._far_at = trio.current_time() + FAR_S
+            self._note({each: names for names, hosts in rows for each in hosts if each in addresses})
 
     async def is_upgraded(self) -> bool:
         """Return `upgraded`, once the other hosts' versions are known. Raises: NoLeader."""

@@ -8,8 +8,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+import cbor2
 import trio
 
+from multiraft.cluster.machine.reach import ask_leader, far
 from multiraft.cluster.machine.standing import leads
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
@@ -21,6 +23,7 @@ from multiraft.ranges.requests.replica import Replicas, machine_of
 from multiraft.ranges.requests.tasks import gather
 
 SWITCHED: Final = "ranges-switched"
+OTHERS_SWITCHED: Final = "ranges-others-switched"
 INTERVAL_S: Final = 1.0
 
 
@@ -29,6 +32,7 @@ class Switch:
         self._replicas, self._host, self._peers, self._machines = replicas, replicas.host, peers, machines
         self._finished: set[str] = set()
         self._host.answer(SWITCHED, lambda _: Later.of(b"1" * self._is_finished()))
+        self._host.answer(OTHERS_SWITCHED, lambda _: Later.of(cbor2.dumps(sorted(self._finished))))
 
     def _is_finished(self) -> bool:
         return self._peers.current and not self._machines.unswitched
@@ -45,7 +49,9 @@ class Switch:
                 if self._machines.unswitched:
                     await self._switch_replicas()
                 if others := [each for each in self.waiting_for() if each != self._host.address]:
-                    await gather(self._ask, others)
+                    if distant := far(self._host, others):
+                        self._finished.update(await ask_leader(self._host, OTHERS_SWITCHED) or ())
+                    await gather(self._ask, [each for each in others if each not in distant])
 
     async def _switch_replicas(self) -> None:
         unswitched, groups, state = self._machines.unswitched, self._host.groups, self._machines.state

@@ -96,7 +96,7 @@ class NodeProcess(Process):
         environment = self.environment
         transport: Any = environment.transport
         here: Any = _Here(self, nursery)
-        calls = self.receiver.calls = Calls(scheduler, self.hello, transport.refusal, here)
+        calls = self.receiver.calls = Calls(scheduler, self.hello, transport, here)
         snapshots = cast("SnapshotFiles", environment.snapshots)
         departed: object = self.departed
         tombstones = departed if isinstance(departed, Tombstones) else Tombstones(self.files, DATA_DIR)

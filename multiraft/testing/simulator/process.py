@@ -327,6 +327,9 @@ class _Transport:
     def refusal(self, address: str) -> str:
         return self._host.cluster.network.refusal(self._host, address)
 
+    def stop_meeting(self) -> list[str]:
+        return []
+
     def one_way(self, address: str) -> str:  # noqa: ARG002 - as the real one
         return ""  # here both directions of a link open and break together
 
