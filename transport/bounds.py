@@ -27,7 +27,7 @@ class Bounds:
 
     handshake_timeout_s: float = 5.0
     """From dialing until the other side has accepted, and then until the stream is open. Lanes wait for up
-    to four times as long where the other side was too late before. Default: 5 s."""
+    to eight times as long where the other side was too late before. Default: 5 s."""
     stall_timeout_s: float = 10.0
     """A stream that takes no byte for this long is broken; snapshots also wait so long before they begin.
     Default: 10 s."""

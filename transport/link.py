@@ -27,9 +27,9 @@ from multiraft.transport.lane_writer import LaneWriter
 from multiraft.transport.outbox import Outbox
 from multiraft.transport.wire import encode_frames
 
-PATIENCE_TIMES_MAX: Final = 4
-"""How many times `handshake_timeout_s` a host may take that was too late before: twice as long each time. A
-busy one would only be asked again, and have more to do."""
+PATIENCE_TIMES_MAX: Final = 8
+"""How many times `handshake_timeout_s` a host may take that was too late before: 4 times as long each time.
+A busy one would only be asked again, and have more to do."""
 
 SHORT_TIMES: Final = 3
 """A lane that stalls within so many times `stall_timeout_s` of its opening has hardly ever worked."""
@@ -277,7 +277,7 @@ class Link:
             self._dropped += len(outbox) if outbox is not None else 0
             self._session = self._writer = None
             self._over.set()
-        self._patience_times = min(2 * self._patience_times, PATIENCE_TIMES_MAX) if session.late else 1
+        self._patience_times = min(4 * self._patience_times, PATIENCE_TIMES_MAX) if session.late else 1
         self._down(ended, was_up=self._sessions > before)
         if self._sessions > before:
             self._judge(session)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
+from collections import deque
 from typing import Final
 
 import trio
@@ -16,6 +17,10 @@ from multiraft.transport.client import SOCKET_OPTIONS
 logger = get_logger(__name__)
 
 BACKLOG: Final = 1024
+BURST, BURST_S = 16, 5.0
+"""So many connections within so many seconds are accepted at once."""
+PACE_TURNS: Final = 12
+"""Turns of the event loop before each further one."""
 
 NOT_HERE: Final = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 """Errors of binding an address that this machine does not have, such as ::1 where IPv6 is off."""
@@ -103,3 +108,23 @@ def _listening(
         sock.close()
         raise
     return sock
+
+
+class PacedListener(trio.abc.Listener[trio.SocketStream]):
+    """Lets a crowd in one after the other, while the rest wait in the kernel. See `link.Pace` for why."""
+
+    def __init__(self, listener: trio.SocketListener) -> None:
+        self._listener = listener
+        self._accepted_at: deque[float] = deque(maxlen=BURST)
+
+    async def accept(self) -> trio.SocketStream:
+        times = self._accepted_at
+        if len(times) == BURST and trio.current_time() < times[0] + BURST_S:
+            for _ in range(PACE_TURNS):
+                await trio.lowlevel.checkpoint()
+        stream = await self._listener.accept()
+        times.append(trio.current_time())
+        return stream
+
+    async def aclose(self) -> None:
+        await self._listener.aclose()
