@@ -18,6 +18,8 @@ from multiraft.cluster.control import reconciler
 from multiraft.cluster.machine.machines import DIRECTORY, Directory
 from multiraft.cluster.model.moves import VOTERS_MAX, voters_for
 from multiraft.cluster.model.table import GroupRow, Table
+from multiraft.cluster.planning.copysets import by_copyset, copysets
+from multiraft.cluster.planning.layout import HostView
 from multiraft.cluster.routing import verbs
 from multiraft.errors import MultiraftError
 from multiraft.groups.members import Membership
@@ -213,7 +215,7 @@ class Fleet(Cluster):
         self._heal()
         await self._need("every host is in the cluster", lambda: all(host.ready for host in self.hosts))
         await self._need("every call has ended", lambda: not self.clients.pending)
-        await self._need("every group is where it is to be", self._placed)
+        await self._need("every group is where it is to be", lambda: self._in_copysets() and self._placed())
         await self._need("groups that were taken in are gone", self.unions.all_gone)
         await self._need("every group has one leader that all follow", self._led)
         marks = self._Marks(self)
@@ -269,6 +271,17 @@ class Fleet(Cluster):
             and first.complete
             and all(self._is_placed(first, first.groups[group]) for group in self.group_ids)
         )
+
+    def _in_copysets(self) -> bool:
+        """Whatever people have moved, the planner leaves no more sets of hosts in use than it needs."""
+        table = self.tables()[0]
+        if table.settings is None or table.settings.paused:
+            return True
+        hosts = {
+            n: HostView(row.zone, row.machine, row.capacity, row.state) for n, row in table.hosts.items()
+        }
+        used = by_copyset(table.placed())
+        return len(used) <= len(copysets(hosts, used, table.settings.copies, set()))
 
     def _is_placed(self, table: Table, row: GroupRow) -> bool:
         carrying = {host.address for host in self.hosts if row.id in self._groups_of(host)}

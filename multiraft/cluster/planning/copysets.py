@@ -15,6 +15,7 @@ from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from heapq import nsmallest
 from itertools import chain
 from math import ceil
 from typing import Final
@@ -203,7 +204,7 @@ class _Division:
             for leaf in domain.walk():
                 if leaf.host:
                     self._paths[leaf.host].append(domain)
-        known = sorted(used.items(), key=lambda each: (-each[1], each[0]))[: KNOWN_PER_HOST * len(hosts)]
+        known = nsmallest(KNOWN_PER_HOST * len(hosts), used.items(), key=lambda each: (-each[1], each[0]))
         self._known = [each for each, _ in known if len(each) == copies and self._paths.keys() >= {*each}]
         self._shared = defaultdict[int, Counter[int]](Counter)
         """How many ranges each host has in common with others."""

@@ -5,6 +5,7 @@ from collections import Counter
 from itertools import pairwise
 
 import pytest
+import trio
 
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import Table
@@ -16,8 +17,10 @@ from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.cluster.planning.planner import plan
 from multiraft.cluster.planning.presence import Burden
 from multiraft.cluster.planning.views import Views, group_view
+from multiraft.messages import Hello
 from multiraft.types import KeyRange
 from tests.cluster.planning.paper import Paper, machines, settled
+from tests.ranges.simulated_cluster import simulated
 
 
 def cores(*counts):
@@ -261,3 +264,33 @@ def test_new_ranges_avoid_a_copyset_with_a_silent_or_full_host():
     assert table.carried_by(5) > 25, "its peers get ranges with other hosts"
     assert not {1, 4, 9} & {*create(table, 101, silent={1, 4, 9})}
     assert group_view(table.groups[101], table.places()).settled
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_cluster_converts_once_its_last_host_is_upgraded(fleet, monkeypatch):
+    def hello(*fields, **named):
+        return Hello(*fields, **named | ({"newest": 9} if fields[3] in old else {}))
+
+    def places():
+        return Counter(frozenset(each.hosts) for each in first.node.status().groups)
+
+    old = {"h6:1"}
+    monkeypatch.setattr("multiraft.testing.simulator.process.Hello", hello)
+    first, *_, last = await fleet.start(6, tuple(b"%d" % number for number in range(1, 6)))
+    for group in range(1, 7):
+        await first.server.put(b"%d" % (group - 1), b"kept")
+        await first.node.move(group, [(group + step) % 6 + 1 for step in range(3)])
+    await first.node.configure(copies=3)
+    await trio.sleep(20)
+    before = places()
+    await first.node.configure(paused=False)
+    await trio.sleep(30)
+    assert (len(before), places()) == (6, before)
+    last.stop(power_lost=False)
+    old.clear()
+    last.restart()
+    await trio.sleep(60)
+    assert [*places().values()] == [3, 3]
+    assert frozenset().union(*places()) == {1, 2, 3, 4, 5, 6}
+    assert [await last.server.get(b"%d" % number) for number in range(6)] == [b"kept"] * 6
