@@ -30,6 +30,7 @@ QUESTIONS = (
     "ycsb",
     "peers",
     "scaling",
+    "scaleout",
     "transactions",
     "types",
     "feeds",
@@ -51,7 +52,8 @@ QUICK = {
     "many": ("--seconds", "5"),
     "scaling": ("--runs", "1", "--seconds", "3"),
     "peers": ("--runs", "1", "--seconds", "3"),
-    "planner": ("--runs", "1"),
+    "planner": ("--runs", "1", "--hosts", "100", "--groups", "100000"),
+    "scaleout": ("--runs", "1", "--hosts", "3", "12"),
     "postgres": ("--runs", "1"),
     "ycsb": ("--runs", "1", "--seconds", "3"),
 }

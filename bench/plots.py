@@ -119,6 +119,24 @@ def scaling() -> Any:
     return figure
 
 
+def scaleout() -> Any:
+    lines = newest("scaleout")
+    names = {"put": "Puts", "get": "Gets", "batch": "Two-range batches"}
+    figure, parts = plt.subplots(1, len(names), figsize=(11, 3.6), layout="constrained")
+    versions = dict.fromkeys(each["row"]["version"] for each in lines)
+    for axes, (name, title) in zip(parts, names.items(), strict=True):
+        for version, color in zip(versions, (OURS, BARE), strict=False):
+            per_host = points(lines, "hosts", name, version=version)
+            totals = [(x, {key: x * value for key, value in each.items()}) for x, each in per_host]
+            line(axes, totals, version, color)
+        axes.set(title=title, xlabel="hosts (slowed, on one machine)", xlim=(0, None), ylim=(0, None))
+        measured_ticks(axes.xaxis, (each["row"]["hosts"] for each in lines))
+        axes.yaxis.set_major_formatter(FuncFormatter(short))
+    parts[0].set(ylabel="per second, with a core per host")
+    parts[0].legend()
+    return figure
+
+
 def idle() -> Any:
     lines = [each for each in newest("idle") if "hosts" not in each["row"]]
     figure, (left, right) = plt.subplots(1, 2, figsize=(8.4, 3.6), layout="constrained")
@@ -215,6 +233,7 @@ DRAWN: dict[str, tuple[str, Callable[[], Any]]] = {
     "idle": ("idle", idle),
     "peers": ("peers", peers),
     "scaling": ("scaling", scaling),
+    "scaleout": ("scaleout", scaleout),
 }
 """File name: the question whose figures it shows, and who draws it."""
 

@@ -166,7 +166,7 @@ def planner(lines: Sequence[Line]) -> str:
         for line in lines
     ]
     head = ["hosts x groups", "plan, ms", "table scan, ms", "first scan, ms"]
-    return table([*head, "replica moves", "leader moves"], rows)
+    return table([*head, "range moves", "leader moves"], rows)
 
 
 def many(lines: Sequence[Line]) -> str:
@@ -327,6 +327,28 @@ def postgres(lines: Sequence[Line]) -> str:
     )
 
 
+def scaleout(lines: Sequence[Line]) -> str:
+    figures = columns(
+        lines,
+        "hosts, version",
+        "{hosts}, {version}",
+        peers="peers per host",
+        put="puts/s per host",
+        put_frames="frames per put",
+        put_one="puts/s per host, one client",
+        get="gets/s per host",
+        batch="batches/s per host",
+    )
+    return f"![Throughput by hosts](plots/scaleout.svg)\n\n{figures}"
+
+
+def repair(lines: Sequence[Line]) -> str:
+    heads = {"megabytes": "MB", "repair_s": "repair, s", "cpu_s": "CPU-s, all hosts"}
+    return columns(
+        lines, "hosts, version", "{hosts}, {version}", **heads, busiest_cpu_s="CPU-s, busiest host"
+    )
+
+
 def writers(lines: Sequence[Line]) -> str:
     return columns(
         lines,
@@ -399,6 +421,8 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "planner": planner,
     "postgres": postgres,
     "writers": writers,
+    "scaleout": scaleout,
+    "repair": repair,
     "ycsb": ycsb,
     "transactions": transactions,
     "types": data_types,
