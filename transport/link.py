@@ -24,6 +24,7 @@ from multiraft.transport.client import ClientSession, Dialer
 from multiraft.transport.frames import WireError
 from multiraft.transport.handshake import Accepted, Ended
 from multiraft.transport.lane_writer import LaneWriter
+from multiraft.transport.listening import pace
 from multiraft.transport.outbox import Outbox
 from multiraft.transport.wire import encode_frames
 
@@ -35,8 +36,6 @@ SHORT_TIMES: Final = 3
 """A lane that stalls within so many times `stall_timeout_s` of its opening has hardly ever worked."""
 
 HANDSHAKES_UNPACED: Final = 8
-PACE_TURNS: Final = 16
-"""Turns of the event loop between the starts of further handshakes. One takes about four times as many."""
 
 logger = get_logger(__name__)
 
@@ -55,8 +54,7 @@ class Pace:
     async def begin(self, link: Link) -> None:
         if len(self.under_way) >= HANDSHAKES_UNPACED:
             async with self._line:
-                for _ in range(PACE_TURNS):
-                    await trio.lowlevel.checkpoint()
+                await pace()
         self.under_way.add(link)
 
 
@@ -92,7 +90,7 @@ class Link:
         receiver: Receiver,
         random: Random,
         links: Mapping[tuple[str, Lane], Link],
-        pace: Pace,
+        pacing: Pace,
     ) -> None:
         """`links`: all of this host."""
         self.address = address
@@ -102,7 +100,7 @@ class Link:
         self._receiver = receiver
         self._random = random
         self._links = links
-        self._pace = pace
+        self._pace = pacing
         self._hello: Hello | None = None
         """Who answered there last."""
         self._over = trio.Event()

@@ -35,7 +35,7 @@ ROLL_CALL_PROTOCOL: Final = 10
 REPEAT_S: Final = 5.0
 """Between two roll calls that say the same."""
 LASTS_S: Final = 3 * REPEAT_S
-ALONE_TIMEOUTS: Final = 10
+ALONE_TIMEOUTS: Final = 60
 """Election timeouts after which a host that has reached no voter since its start dials all hosts."""
 LINGER_SWEEPS: Final = 5
 """Further sweeps for which an unused link to a far host stays: a minute in all, so that probes and scrapes do
@@ -59,8 +59,6 @@ class RollCall:
         self._said: object = None
         self._repeat_at = -inf
         self._untold: list[Peer] = []
-        self._term = 0
-        """Of the last roll call that was heard; 0: none was since the start."""
         self._lasts_until = inf
         self._unusual: set[str] = set()
         self._sweeps_left: dict[str, int] = {}
@@ -115,7 +113,7 @@ class RollCall:
             if group is not None and generation == group.generation and term >= group.raft.term:
                 self._questions.hearsay = {address: now - age_s for address, age_s in ages.items()}
                 self._clocks.reported = {address: float(ahead_s) for address, ahead_s in outliers.items()}
-                self._term, self._lasts_until, self._unusual = term, now + LASTS_S, {*unusual}
+                self._lasts_until, self._unusual = now + LASTS_S, {*unusual}
 
     def _near(self, group: Group, now: float) -> set[str] | None:
         """The addresses of the learners that need a route all the same. None: all of them."""
@@ -135,11 +133,12 @@ class RollCall:
         voters = [group.routes.get(id_) for id_ in group.raft.tracker.config.incoming]
         if group.raft.leader or not voters:  # a member that joins knows none yet
             return False
-        lost = sum(peer is not None and peer.up is False for peer in voters)
-        if self._term:
-            return 2 * lost >= len(voters)
-        # Machines of a cluster start one after the other.
-        return lost == len(voters) and self._host.ticks >= ALONE_TIMEOUTS * self._host.config.election_ticks
+        down = [peer for peer in voters if peer is not None and peer.up is False]
+        # One that was never heard may be starting, or too busy to answer. More handshakes would not help it.
+        if 2 * sum(peer.session is not None and peer.session.other > 0 for peer in down) >= len(voters):
+            return True
+        has_waited = self._host.ticks >= ALONE_TIMEOUTS * self._host.config.election_ticks
+        return has_waited and len(down) == len(voters)
 
     def lingering(self) -> set[str]:
         """The far hosts whose links the next sweep is to leave open."""

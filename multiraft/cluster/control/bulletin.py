@@ -85,9 +85,10 @@ class Bulletin:
         found = {address: notice for address, (notice, _) in self._heard.items()}
         relayed, until = self._relayed
         if trio.current_time() < until:
-            hearsay = far(self._host, [*found, *relayed])
-            found = {address: each for address, each in found.items() if address not in hearsay}
-            found |= {address: each for address, each in relayed.items() if address in hearsay}
+            # A host may have become far since it spoke last, or may count this one as far by itself.
+            hearsay = far(self._host, found)
+            found = relayed | {address: each for address, each in found.items() if address not in hearsay}
+            found.pop(self._host.address, None)
         return found
 
     def by_number(self) -> dict[int, Notice]:

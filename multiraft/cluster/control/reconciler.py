@@ -30,6 +30,7 @@ from multiraft.cluster.control.provisioning import propose as propose
 from multiraft.cluster.control.rebuilding import Rebuilding
 from multiraft.cluster.control.voters import keep_voters
 from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.reach import far
 from multiraft.cluster.machine.standing import (
     Stand,
     comes_with,
@@ -53,7 +54,7 @@ from multiraft.cluster.planning.layout import HostView, crowding
 from multiraft.cluster.planning.pace import Timetable
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import HostClosed, MemberRemoved, MembershipRejected, MultiraftError
-from multiraft.events import Event, GroupUnited
+from multiraft.events import Event, GroupUnited, PeerUp
 from multiraft.groups.checks import mismatch_reason
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
@@ -164,6 +165,8 @@ class Reconciler:
 
     def _note(self, events: list[Event]) -> None:
         """Whatever happens to a group here may be news for the table."""
+        # Links to far hosts open whenever a call needs one.
+        events = [each for each in events if not (type(each) is PeerUp and far(self._host, [each.address]))]
         if any(getattr(event, "group", None) is None for event in events):
             self._all_due()
         for event in events:

@@ -180,7 +180,7 @@ class Peers:
             if asked := [each for each in addresses if each not in known]:
                 await gather(self._exchange, asked)
             if distant and trio.current_time() >= self._far_at:
-                await self._ask_about(distant)
+                await self._ask_about({*addresses})  # a host that is near may count this one as far
             self.needed.started(alone=not addresses)
             # Decided together with `upgraded`, or a new cluster's first calls would run on every replica.
             objections = not (self.current or self._has_switched()) and any(
