@@ -127,6 +127,25 @@ def idle(lines: Sequence[Line]) -> str:
     )
 
 
+def hosts(lines: Sequence[Line]) -> str:
+    def both(line: Line, figure: str, unit: str = "") -> str:
+        return f"{cell(line, figure, unit)} ({cell(line, f'{figure}_max')})"
+
+    rows = [
+        [
+            f"{line['row']['hosts']}" + ", separately" * line["row"]["separate"],
+            *(cell(line, figure, " s") for figure in ("ready_s", "settled_s")),
+            both(line, "cpu_percent", " %"),
+            *(both(line, figure) for figure in ("wakeups_per_second", "frames_per_second", "sockets")),
+            both(line, "rss_mib", " MiB"),
+        ]
+        for line in lines
+    ]
+    return table(
+        ["hosts", "ready", "settled", "idle CPU", "wake-ups/s", "frames/s", "sockets", "memory"], rows
+    )
+
+
 def soak(lines: Sequence[Line]) -> str:
     figures = ("connections", "failed", "peak_mib_1", "peak_mib_2", "peak_mib_3", "growth_mib_per_hour")
     names = {None: "mixed load", False: "cleartext", True: "TLS"}
@@ -413,6 +432,7 @@ TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "throughput": throughput,
     "rate": rate,
     "idle": idle,
+    "hosts": hosts,
     "soak": soak,
     "startup": startup,
     "many": many,
