@@ -37,7 +37,7 @@ from multiraft.logs import get_logger
 from multiraft.transport.accepted import AcceptedStream, UnreadStream
 from multiraft.transport.app import Body
 from multiraft.transport.entrance import Entrance, Stream
-from multiraft.transport.listening import BACKLOG, PacedListener
+from multiraft.transport.listening import BACKLOG
 from multiraft.transport.visits import Visits, connections_max
 
 require_internals(
@@ -180,8 +180,7 @@ class HttpServer:
             for copy in copies:
                 stack.enter_context(copy)
             with scope:
-                paced = [PacedListener(each) if self._lanes else each for each in listeners]
-                await trio.serve_listeners(self._serve_one, paced, handler_nursery=nursery)
+                await trio.serve_listeners(self._serve_one, listeners, handler_nursery=nursery)
             for copy in copies:
                 with suppress(OSError):
                     for _ in range(BACKLOG):

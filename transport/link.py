@@ -24,7 +24,6 @@ from multiraft.transport.client import ClientSession, Dialer
 from multiraft.transport.frames import WireError
 from multiraft.transport.handshake import Accepted, Ended
 from multiraft.transport.lane_writer import LaneWriter
-from multiraft.transport.listening import pace
 from multiraft.transport.outbox import Outbox
 from multiraft.transport.wire import encode_frames
 
@@ -36,6 +35,8 @@ SHORT_TIMES: Final = 3
 """A lane that stalls within so many times `stall_timeout_s` of its opening has hardly ever worked."""
 
 HANDSHAKES_UNPACED: Final = 8
+PACE_TURNS, PACE_S = 24, 0.5
+"""Turns of the event loop for which each further one waits at most, and their time: they can be long."""
 
 logger = get_logger(__name__)
 
@@ -54,7 +55,11 @@ class Pace:
     async def begin(self, link: Link) -> None:
         if len(self.under_way) >= HANDSHAKES_UNPACED:
             async with self._line:
-                await pace()
+                with trio.move_on_after(PACE_S):
+                    for _ in range(PACE_TURNS):
+                        if len(self.under_way) < HANDSHAKES_UNPACED:
+                            break
+                        await trio.lowlevel.checkpoint()
         self.under_way.add(link)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections import deque
 from typing import Final
 
 import trio
@@ -17,10 +16,6 @@ from multiraft.transport.client import SOCKET_OPTIONS
 logger = get_logger(__name__)
 
 BACKLOG: Final = 1024
-BURST, BURST_S = 16, 5.0
-"""So many connections within so many seconds are accepted at once."""
-PACE_TURNS, PACE_S = 12, 0.1
-"""Turns of the event loop before each further one, and their time at most: other work can make them long."""
 
 NOT_HERE: Final = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 """Errors of binding an address that this machine does not have, such as ::1 where IPv6 is off."""
@@ -108,29 +103,3 @@ def _listening(
         sock.close()
         raise
     return sock
-
-
-async def pace() -> None:
-    """Let the handshakes that have begun get ahead."""
-    with trio.move_on_after(PACE_S):
-        for _ in range(PACE_TURNS):
-            await trio.lowlevel.checkpoint()
-
-
-class PacedListener(trio.abc.Listener[trio.SocketStream]):
-    """Lets a crowd in one after the other, while the rest wait in the kernel. See `link.Pace` for why."""
-
-    def __init__(self, listener: trio.SocketListener) -> None:
-        self._listener = listener
-        self._accepted_at: deque[float] = deque(maxlen=BURST)
-
-    async def accept(self) -> trio.SocketStream:
-        times = self._accepted_at
-        if len(times) == BURST and trio.current_time() < times[0] + BURST_S:
-            await pace()
-        stream = await self._listener.accept()
-        times.append(trio.current_time())
-        return stream
-
-    async def aclose(self) -> None:
-        await self._listener.aclose()

@@ -71,11 +71,16 @@ class Routes:
         votes = group.member_id in raft.progress and not raft.is_learner
         if group.id != DIRECTORY or near is None or votes or raft.role is RaftRole.LEADER:
             return others
-        return [
-            id_
-            for id_ in others
-            if not raft.progress[id_].is_learner or id_ == raft.leader or members[id_].address in near
-        ]
+
+        def is_near(id_: MemberId) -> bool:
+            address = members[id_].address
+            if id_ == raft.leader or address in near:
+                return True
+            # A host that has just got a vote dials first, at its own pace. All at once would overwhelm it.
+            return not raft.progress[id_].is_learner and (address not in self.far or address in peers)
+
+        peers = self._sender.peers
+        return [*filter(is_near, others)]
 
     def disconnect(self, group: Group) -> None:
         """Take the group's routes away. `Sender.sweep` closes links that no group needs any more."""
