@@ -174,7 +174,7 @@ class Survey:
     async def _ping(self, seen: Seen) -> None:
         host, address, began = self._host, self._address(seen.row), trio.current_time()
         answered = False
-        with trio.move_on_after(SILENT_ANSWER_S if host.is_silent(address) else ANSWER_S):
+        with trio.move_on_after(SILENT_ANSWER_S if host.is_silent(address) else ANSWER_S) as waiting:
             try:
                 seen.version = (await host.call(address, VERSION, b""))[:64].decode(errors="replace")
                 answered = True
@@ -183,6 +183,8 @@ class Survey:
                 answered = isinstance(error, HostUnreachable) and VERSION in str(error)
         if address == host.address:  # it runs, also while it closes
             answered, seen.version = True, __version__
+        elif waiting.cancelled_caught and self._is_opening(address):
+            return
         there = host.id if address == host.address else host.met(address)
         seen.is_asked, name = True, (seen.row.number, address)
         if answered and (not seen.row.id or there in (0, seen.row.id)):  # else another host has come there
@@ -191,6 +193,12 @@ class Survey:
         since, now = self._missed.get(name, (began, 0.0))[0], trio.current_time()
         self._missed[name] = since, now
         seen.version, seen.silent_s = None, max(now - since, host.silent_s(address))
+
+    def _is_opening(self, address: str) -> bool:
+        """Whether only a new link is slow, as on a busy machine: the directory's leader hears the host."""
+        directory = self._host.groups.get(DIRECTORY)
+        is_led = directory is not None and directory.leader is not None
+        return is_led and not self._host.met(address) and not self._host.is_silent(address)
 
     async def _ask_account(self, seen: Seen, body: bytes, seconds: float) -> None:
         with trio.move_on_after(seconds + ANSWER_S), suppress(MultiraftError):
