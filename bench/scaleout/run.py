@@ -11,6 +11,7 @@ import json
 import os
 import random
 import re
+import signal
 import subprocess
 import sys
 import tempfile
@@ -90,7 +91,7 @@ class Store:
             nonlocal seen, since
             status = self.status()
             now = [each["hosts"] for each in status["groups"]], [each["leading"] for each in status["hosts"]]
-            if now != seen or status["waiting"] or not all(now[1]):
+            if now != seen or status["waiting"] or not all(each["copies"] for each in status["hosts"]):
                 seen, since = now, time.monotonic()
             return time.monotonic() > since + STEADY_S
 
@@ -221,4 +222,5 @@ def main(what: str, size: int, megabytes: int = 0) -> dict[str, float]:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
     print(json.dumps(main(sys.argv[1], *map(int, sys.argv[2:]))))
