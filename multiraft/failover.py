@@ -59,7 +59,7 @@ def split(address: str) -> tuple[str, int]:
     return name.rpartition("/")[2].strip("[]"), int(port)
 
 
-def _is_numeric(address: str) -> bool:
+def is_numeric(address: str) -> bool:
     name = split(address)[0]
     try:
         socket.inet_pton(socket.AF_INET6 if ":" in name else socket.AF_INET, name)
@@ -80,7 +80,7 @@ class Failover:
         self.cluster = ANY_CLUSTER
         self._attempt_s = attempt_s
         self._silent_since: dict[str, float] = {}
-        self._names = frozenset(host for host in self.hosts if not _is_numeric(host))
+        self._names = frozenset(host for host in self.hosts if not is_numeric(host))
         self._doubted: dict[str, bool] = {}
         self._is_working: dict[str, bool] = {}
         """For each host that has ever answered, whether it has done so since its last failure."""

@@ -103,6 +103,26 @@ async def test_every_call_with_a_key_goes_to_its_leader(fleet, monkeypatch):
 
 
 @simulated
+async def test_a_stale_read_stays_with_a_listed_host_that_has_a_replica(fleet, monkeypatch):
+    async def servers():
+        reads = db.get(b"h"), db.get(b"h", stale=True), db.scan_page(b"h", b"i", stale=True)
+        return [await stage.servers(read) for read in reads]
+
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    await stage.place(b"h", *stage.hosts)
+    group = stage.hosts[0].node.router.table.find(b"h").id
+    db.links._leaders.learn([b"", None, None])
+    for at in (1, 2):  # the second hint comes from a hinted host
+        replica = stage.hosts[at].node.host.group(group)
+        await hand_over(replica, replica.member_id)
+        await stage.learn([b"h"])
+        assert await servers() == [[at], [0], [0]]
+    await stage.place(b"h", stage.hosts[2])
+    await servers()
+    assert await servers() == [[2], [2], [2]]
+
+
+@simulated
 async def test_hints_follow_moves_splits_and_merges(fleet, monkeypatch):
     db = await (stage := Stage()).start(fleet, monkeypatch)
     for at in (2, 0, 1):

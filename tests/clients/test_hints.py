@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
+from unittest.mock import patch
 
 import attrs
 import pytest
@@ -16,6 +17,7 @@ from multiraft.ranges import connect
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client import hints
 from multiraft.ranges.remote.client.client import configure, connected
+from multiraft.ranges.remote.server import connection
 from multiraft.ranges.remote.server.hints import Guide
 from tests.clients.forms import server
 from tests.clients.test_failover import mutations
@@ -48,6 +50,7 @@ def test_any_request_has_a_key_or_none():
     ):
         assert wire.key_of(request) == b"a"
         assert all(isinstance(wire.key_of(each), bytes | None) for each in mutations(request))
+    assert wire.key_of({0: "tx", 3: [None, b"a"]}) is None
 
 
 @pytest.mark.parametrize("wrong", ["host", "0.0.0.0:1", "[::]:1", "::1:1", "10.0.0.256:1", 1])
@@ -82,6 +85,11 @@ async def test_the_address_of_a_host_and_who_has_dialled_it(fleet):
         ("tunnel:81", [loop, ("127.0.0.1", 1)], loop, ("127.0.0.1", 2), False),
     ]:
         assert guide.is_dialled_directly(name, seen, here, peer) is expected, name
+    # A load balancer that keeps the destination address, or an interface that other hosts do not name.
+    host.config, floating = attrs.evolve(host.config, http_advertise=None), ("10.2.0.1", 81)
+    guide.own_address = lambda: "10.0.0.1:81"
+    for here, peer, expected in [(own, client, True), (floating, client, False), (loop, loop, True)]:
+        assert guide.is_dialled_directly("any:81", [here, peer], here, peer) is expected, here
     # A loopback address means another host to a client elsewhere, or if its host is elsewhere.
     guide._addresses = dict.fromkeys(["h1:2", "h2:1"], ("127.0.0.1:80", trio.current_time()))
     host.is_silent = lambda _: False
@@ -140,6 +148,15 @@ async def test_a_client_behind_a_proxy_calls_leaders_only_if_told_to(tmp_path):
                 for _ in range(10):
                     await db.add(b"h", 1)
                 assert not db._backend._hosts()._leaders.links
+
+
+@pytest.mark.slow
+async def test_a_proxy_on_the_hosts_machine_does_not_make_a_client_local(tmp_path):
+    async with server(tmp_path) as (address, _, _), connect([address]) as db:
+        for ends, expected in ((["10.0.0.1", "10.1.0.1"], False), (["10.0.0.1"] * 2, True)):
+            with patch.object(connection, "Guided", wraps=connection.Guided) as guided:
+                await db._backend._hosts().repeat(["hints", "always", address, [[ip, 1] for ip in ends]])
+            assert guided.call_args.kwargs["is_near"] is expected
 
 
 @pytest.mark.slow

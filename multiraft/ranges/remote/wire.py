@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final, NoReturn
 
 from multiraft import cbor, errors
@@ -27,7 +28,7 @@ POLL_S: Final = 5.0
 HOLD_S: Final = 25.0
 """The length of `tx-hold`. A proxy that timed it out would end the transaction."""
 HINT_ID: Final = 0
-"""In place of a request's id, for a hint: `[start, end, the client address of their leader or None]`."""
+"""In place of a request's id, for a hint: `[start, end, their leader's client address, has a replica]`."""
 HINTED_IDLE_S: Final = 30.0
 """After this long, a host closes an idle connection that a hint has caused."""
 REPORTED: Final = (MultiraftError, TypeError, ValueError)
@@ -86,7 +87,7 @@ def _count(value: object) -> int:
 def key_of(request: Any) -> bytes | None:
     """The key whose leader serves a request best, if there is one. The request need not be valid."""
     try:
-        method = request[0]
+        method = request[0] if type(request) is list else None
         if method in ("read", "write"):
             stamp = request[3]
             if type(stamp) is list and len(stamp) == 3:
@@ -102,6 +103,11 @@ def key_of(request: Any) -> bytes | None:
     except (LookupError, TypeError, ValueError):
         return None
     return key if isinstance(key, bytes) else None
+
+
+def is_stale(request: Sequence[Any]) -> bool:
+    """Whether any replica can answer a client's own request."""
+    return request[3] is True if request[0] == "read" else request[0] == "scan" and request[6] is True
 
 
 def first_scanned(start: bytes, end: bytes | None, reverse: bool) -> bytes:

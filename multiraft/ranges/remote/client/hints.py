@@ -20,21 +20,30 @@ FAILURES_MAX: Final = 1024
 
 
 class Hints:
-    """`leaders` has the client address of each key's leader; None means the host that the client dialled."""
+    """What hints have said about each key.
+
+    Attributes:
+        leaders: The client address of its leader; None means the host that the client dialled.
+        replicas: Whether the dialled host has said that it has a replica.
+    """
 
     def __init__(self) -> None:
-        self.leaders, self._bytes = SpanMap[str | None](None), 0
+        self.leaders, self.replicas, self._bytes = SpanMap[str | None](None), SpanMap(False), 0
         self._pauses: dict[str, tuple[float, float]] = {}
         """For each address, its last pause and when that ends."""
 
-    def learn(self, start: bytes, end: bytes | None, address: str | None) -> None:
-        if self.leaders.pieces(start, end) == [(start, end, address)]:
-            return
-        size = SPAN_BYTES + len(start) + len(end or b"") + len(address or "")
-        if self._bytes + size > BYTES_MAX:
-            self.leaders, self._bytes = SpanMap(None), 0
-        self._bytes += size
-        self.leaders.set(start, end, address)
+    def learn(
+        self, start: bytes, end: bytes | None, address: str | None, has_replica: bool | None = None
+    ) -> None:
+        if self._bytes > BYTES_MAX:
+            self.leaders, self.replicas, self._bytes = SpanMap(None), SpanMap(False), 0
+        size = SPAN_BYTES + len(start) + len(end or b"")
+        if self.leaders.pieces(start, end) != [(start, end, address)]:
+            self._bytes += size + len(address or "")
+            self.leaders.set(start, end, address)
+        if has_replica is not None and self.replicas.pieces(start, end) != [(start, end, has_replica)]:
+            self._bytes += size
+            self.replicas.set(start, end, has_replica)
 
     def failed(self, address: str, now: float) -> None:
         pause_s, until = self._pauses.pop(address, (0.0, now))

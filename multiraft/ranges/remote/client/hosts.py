@@ -67,14 +67,15 @@ class Hosts:
         link = self._current.get(self.remote.failover.hosts[0])
         return None if link is None or link.hello is None else link.hello.get("address")
 
-    def hinted(self, key: bytes | None, retry: Retry) -> Link | None:
+    def hinted(self, key: bytes | None, retry: Retry, is_stale: bool = False) -> Link | None:
         """The link to a key's leader, if the call's next attempt is to go there."""
-        link = self._leaders.link_for(key) if retry.may_be_direct else None
+        link = self._leaders.link_for(key, is_stale) if retry.may_be_direct else None
         retry.is_direct = link is not None
         return link
 
     def _link_for(self, request: Sequence[Any], retry: Retry) -> Link:
-        return (self._leaders.links and self.hinted(wire.key_of(request), retry)) or self.link()
+        link = self._leaders.links and self.hinted(wire.key_of(request), retry, wire.is_stale(request))
+        return link or self.link()
 
     def _link_to(self, host: str) -> Link:
         link = self._current.get(host)

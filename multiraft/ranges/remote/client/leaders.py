@@ -38,18 +38,24 @@ class Leaders:
         self.links: dict[str, HintedLink] = {}
         """A link that has failed stays until it has closed."""
 
-    def link_for(self, key: bytes | None) -> Link | None:
+    def link_for(self, key: bytes | None, is_stale: bool) -> Link | None:
         if key is None or (address := self.hints.leaders.get(key)) is None:
+            return None
+        if is_stale and self.hints.replicas.get(key):  # the leader may be far away, or hung
             return None
         link = self.links.get(address)
         return None if link is None or link.is_retired or link.hello is None else link
 
     def learn(self, hint: Any) -> None:
         match hint:
-            case [bytes(start), bytes() | None as end, str() | None as address, *_]:
+            case [bytes(start), bytes() | None as end, str() | None as address, *rest]:
                 if address is None or address == self._dialled() or not self._open(address):
                     address = None
-                self.hints.learn(start, end, address)
+                self.hints.learn(start, end, address, bool(rest[0]) if rest else None)
+
+    def learn_leader(self, hint: Any) -> None:
+        """From a hinted host, whose replicas say nothing about those of the dialled one."""
+        self.learn(hint[:3] if isinstance(hint, list) else None)
 
     def _open(self, address: str) -> bool:
         old, now = self.links.get(address), time.monotonic()
@@ -85,7 +91,7 @@ class HintedLink(Link):
         failover.cluster = shared.failover.cluster
         attempt_s = min(shared.attempt_s, max(PATIENCE * shared.attempt_s, PATIENCE_S_MIN))
         remote = replace(shared, failover=failover, attempt_s=attempt_s)
-        super().__init__(remote, leaders.driver, failover.hosts[0], leaders.learn)
+        super().__init__(remote, leaders.driver, failover.hosts[0], leaders.learn_leader)
 
     def start(self, request: Request) -> None:
         shared, own_s = self._leaders.remote, self._remote.attempt_s

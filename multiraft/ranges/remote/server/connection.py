@@ -12,7 +12,6 @@ from typing import Any, Final
 
 import trio
 
-from multiraft.admin.guard import is_loopback
 from multiraft.admin.memory import BUSY, DECODED_FACTOR, LARGE_BYTES, SMALL_BYTES, MemoryBudget, Reservation
 from multiraft.admin.upgrade import Upgraded
 from multiraft.errors import HostClosed, ProposalDropped
@@ -20,7 +19,7 @@ from multiraft.host.unexpected import log_unexpected
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.frames import BATCH_BYTES, Frames
-from multiraft.ranges.remote.server.hints import EVERYTHING_HERE, Guided, endpoint
+from multiraft.ranges.remote.server.hints import EVERYTHING_HERE, Guided, endpoint, is_one_machine
 from multiraft.ranges.remote.server.service import Service, is_read
 from multiraft.ranges.remote.server.sessions import Session
 from multiraft.runtime.poller import Standby
@@ -183,7 +182,8 @@ class Connection:
                 except OSError as error:
                     raise HostClosed(f"the connection has ended: {error}") from None
                 if mode != "auto" or guide.is_dialled_directly(name, seen, here, peer):
-                    is_near = is_loopback(peer[0]) or peer[0] == here[0]
+                    # As both ends see it: the peer may be a proxy on this machine.
+                    is_near = is_one_machine(here, peer) and is_one_machine(*map(endpoint, seen))
                     self._guided = Guided(guide, may_stay=mode == "auto", is_near=is_near)
                 if mode == "hinted":
                     self._idle_s = min(self._idle_s, wire.HINTED_IDLE_S)

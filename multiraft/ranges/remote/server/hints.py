@@ -13,7 +13,7 @@ from multiraft.admin.guard import is_loopback
 from multiraft.cluster.planning.writers import SoleHost
 from multiraft.config import normalize_address
 from multiraft.errors import MultiraftError
-from multiraft.failover import split
+from multiraft.failover import is_numeric, split
 from multiraft.groups.later import Later
 from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.remote import wire
@@ -39,6 +39,10 @@ def _is_local(name: str) -> bool:
 def endpoint(address: Any) -> Endpoint:
     """Of a socket, spelled as the other end would."""
     return address[0].removeprefix("::ffff:").partition("%")[0], address[1]
+
+
+def is_one_machine(server: Endpoint, client: Endpoint) -> bool:
+    return is_loopback(client[0]) or client[0] == server[0]
 
 
 class Guide:
@@ -75,10 +79,13 @@ class Guide:
             seen: The host's end of the connection and the client's, as the client sees them.
         """
         own, bound = self.own_address(), self.host.upper.http_address
+        is_advertised = self.host.config.http_advertise is not None
         # A tunnel can have the same loopback address at both of its ends.
         if endpoint(seen[0]) == here and (endpoint(seen[1]) == peer or not is_loopback(here[0])):
-            return True
-        if own is None or bound is None or self.host.config.http_advertise is None:
+            # Some load balancers keep the destination address, which a wildcard listener then has too.
+            is_other = own is not None and is_numeric(own) and split(own)[0] != here[0]
+            return is_advertised or not is_other or is_one_machine(here, peer)
+        if own is None or bound is None or not is_advertised:
             return False
         # The port that the hosts of a machine share is as far from this one's own outside as inside.
         return split(name) == (split(own)[0], split(own)[1] + here[1] - split(bound)[1])
@@ -133,7 +140,7 @@ class Guided:
         self._told: dict[GroupId, object] = {}
         self._looks = -1
 
-    def after(self, request: Any) -> tuple[bytes, bytes | None, str | None] | None:
+    def after(self, request: Any) -> tuple[object, ...] | None:
         """The hint to send with a request's reply. By then, a host that forwarded it knows the leader."""
         guide, router = self._guide, self._router
         if (key := wire.key_of(request)) is None:
@@ -153,7 +160,9 @@ class Guided:
             router.guided[group] = router.guided.get(group, 0) + 1
         if (leader := router.leader_of(group)) == self._address:
             return None
-        hint = start, end, guide.address_of(leader, is_near=self._is_near)
+        replica = guide.host.groups.get(group)
+        has_replica = replica is not None and router.serves(replica, True)
+        hint = start, end, guide.address_of(leader, is_near=self._is_near), has_replica
         if self._told.get(group) == hint:
             return None
         self._told[group] = hint
