@@ -96,11 +96,12 @@ def _print_peers(health: Found, ranges: list[Found], as_json: bool, *, all_group
             host_state(each),
             each["copies"],
             each["leading"],
+            _machine(each),
             version_of(each),
         )
         for each in health["hosts"]
     ]
-    print_table("Hosts", ("number", "address", "state", "replicas", "leading", "version"), hosts)
+    print_table("Hosts", ("number", "address", "state", "replicas", "leading", "machine", "version"), hosts)
     print(verdict_line(health), *trouble_lines(health), sep="\n")
     print("Replicas stay on these hosts. Any other `multiraft cluster` command enables automatic placement.")
     if all_groups:
@@ -272,12 +273,12 @@ def remove(
     # Hosts that may be refused, as running with replicas, come first: then nothing has changed yet.
     rows = sorted(
         _machine_hosts(api, which, machine),
-        key=lambda each: (each["silent_s"] is not None, each["left"] == 0),
+        key=lambda each: (each["silent_s"] is not None, each.get("left") == 0),
     )
     numbers = [each["number"] for each in rows]
 
     def again() -> Found:
-        found = api.get("cluster", "hosts", "groups")
+        found = cluster_of(api) or api.post("cluster/remove", {"host": numbers[0]}, TIMEOUT_S)
         if found["host"] in numbers:
             raise HostRefused(f"machine {machine} cannot remove itself: ask a host on another machine")
         for each in _rows(found, numbers):
@@ -300,8 +301,8 @@ def _machine_hosts(api: Api, which: int | str | None, machine: str | None) -> li
     """Raises: HostRefused; UsageError unless only `machine` is given."""
     if which is not None or not machine:
         raise click.UsageError("give either HOST or --machine NAME")
-    # Only the directory group knows machines, and a change of no settings creates it.
-    hosts = (cluster_of(api) or api.post("cluster/settings", {}, TIMEOUT_S))["hosts"]
+    # Without a directory group, the hosts that run name their machines. An older host raises NoCluster.
+    hosts = (cluster_of(api) or api.whole() or api.get("cluster", "hosts"))["hosts"]
     if rows := [each for each in hosts if machine in (each["machine"], _machine(each))]:
         return rows
     known = ", ".join(sorted({*map(_machine, hosts)} - {""}))
@@ -500,7 +501,7 @@ def _print(found: Found, as_json: bool, *, all_groups: bool = False) -> None:
 
 
 def _machine(host: Found) -> str:
-    return machine_name(host["machine"])
+    return machine_name(host.get("machine", ""))
 
 
 def _waiting(found: Found, numbers: list[int] | None) -> list[Found]:

@@ -16,10 +16,10 @@ import click
 from click.core import ParameterSource
 
 from multiraft.cli.admin import Api, HostRefused, HostUnreachable, asks_host, timeout_option
-from multiraft.cli.cluster_commands import POLL_S, cluster_of, drained, left, named
+from multiraft.cli.cluster_commands import POLL_S, TIMEOUT_S, cluster_of, drained, left, named
 from multiraft.cli.exits import DONE, FAILED
 from multiraft.cli.output import how_far, print_json, print_table, progress
-from multiraft.cli.status import host_table, verdict_line, without_directory
+from multiraft.cli.status import host_table, verdict_line, whole_if_any, without_directory
 from multiraft.config import normalize_address
 from multiraft.counts import count
 from multiraft.errors import MultiraftError
@@ -71,12 +71,12 @@ def list_hosts(api: Api, as_json: bool) -> None:
     \b
       multiraft host list --host 10.0.0.1:8001
     """
-    health = api.whole() or api.get("health", "verdict", "hosts")
+    health, whole = api.get("health", "verdict", "hosts"), whole_if_any(api)
     if as_json:
-        print_json({"hosts": health["hosts"]})
+        print_json({"hosts": health["hosts"], "cluster": whole})
         return
-    print_table("", *host_table(health, by_machine=False))
-    print(verdict_line(health))
+    print_table("", *host_table(whole or health, by_machine=False))
+    print(verdict_line(whole or health))
 
 
 @command.command("drain")
@@ -116,26 +116,37 @@ def _drain_leaders(api: Api, number: int, timeout_s: float, as_json: bool) -> in
     avoided = {each["address"] for each in found["hosts"] if each["state"] != "up"}
     work = _handing_over(api, row["address"], avoided, timeout_s)
     more = {"host": number, "left": row["left"]}
-    status = for_all(api, work, as_json, more=more)
-    # The leaders of other ranges are the planner's to move.
+    status = for_all(api, work, as_json, more=more, nothing=f"no group on {api.place} needed a change")
     is_elsewhere = any(number in each["hosts"] and each["id"] not in here for each in found["groups"])
     until = time.monotonic() + timeout_s
     while status == DONE and is_elsewhere and (leading := _leading(api, number)):
-        if found["settings"]["paused"] or time.monotonic() > until:
+        if time.monotonic() > until or (not _step_down(api, number) and found["settings"]["paused"]):
             raise HostRefused(
                 f"host {number} still leads {count(leading, 'range')} that {api.place} has no replica of: "
                 "run the command again with --host set to that host's own HTTP address"
             )
         time.sleep(POLL_S)
     if not as_json:
-        print(f"host {number} keeps its replicas for now; to undo: `multiraft cluster resume {number}`")
+        leads = "leads no range and " * (status == DONE)
+        print(f"host {number} {leads}keeps its replicas; to undo: `multiraft cluster resume {number}`")
     return status
 
 
+def _step_down(api: Api, number: int) -> bool:
+    """False: one of the two hosts runs an earlier release, so only the planner can move the leaders."""
+    try:
+        api.post("cluster/step-down", {"host": number}, TIMEOUT_S)
+    except HostRefused:
+        return False
+    return True
+
+
 def _leading(api: Api, number: int) -> int:
-    """As the host says itself. Of an older one only the planner knows, some seconds later."""
+    """As the host says itself. Of an older or slow one only the planner knows, some seconds later."""
     row = named(without_directory(whole), number) if (whole := api.whole()) else None
-    if row is None or row["older"]:
+    if row is not None and row["silent_s"] is not None:
+        return 0  # its ranges elect others
+    if row is None or row["version"] is None:
         row = named(api.get("cluster", "hosts"), number)
     return int(row["leading"] or 0)
 

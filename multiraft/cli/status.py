@@ -9,7 +9,7 @@ from urllib.parse import unquote
 
 import click
 
-from multiraft.cli.admin import Api, asks_host
+from multiraft.cli.admin import Api, HostRefused, HostUnreachable, asks_host
 from multiraft.cli.exits import DEGRADED, DONE, FAILING
 from multiraft.cli.output import print_facts, print_json, print_table
 from multiraft.counts import count
@@ -27,22 +27,25 @@ VERDICTS = {"healthy": DONE, "degraded": DEGRADED, "failing": FAILING}
 
 
 @click.command("status")
+@click.option("--cluster", "of_cluster", is_flag=True, help="Exit with the status of the whole cluster.")
 @asks_host
-def status(api: Api, as_json: bool) -> int:
+def status(of_cluster: bool, api: Api, as_json: bool) -> int:
     """Report the health of the whole cluster through any host, with advice on any problem.
 
     Exit status: 0 healthy, 3 degraded (available but impaired, for example under-replicated), 4 failing (some
-    groups are unavailable), 1 the host could not be reached.
+    groups are unavailable), 1 the host could not be reached. Without --cluster, it describes the contacted
+    host and its groups.
 
     \b
       multiraft status --host 10.0.0.1:8001
-      multiraft status --host 10.0.0.1:8001 --json || send-alert
+      multiraft status --host 10.0.0.1:8001 --cluster --json || send-alert
     """
     health = api.get("health", "verdict", "hosts", "worst")
-    whole = api.whole()
+    whole = api.whole() if of_cluster else whole_if_any(api)
+    verdict = (whole if whole and of_cluster else health)["verdict"]
     if as_json:
         print_json({**api.status(), "health": health, "cluster": whole})
-        return VERDICTS[(whole or health)["verdict"]]
+        return VERDICTS[verdict]
     body = api.get("status", "address", "statistics", after=DIRECTORY - 1, limit=1)
     scheduler, log = body["statistics"]["scheduler"], body["statistics"]["log"]
     files = count(log["segments"], "file")
@@ -79,8 +82,19 @@ def status(api: Api, as_json: bool) -> int:
         print(f"  {line}")
     for warning in health.get("warnings", ()):
         print(f"warning: {warning}")
+    if verdict != health["verdict"]:
+        print(f"exit status {VERDICTS[verdict]} describes this host; use --cluster for the whole cluster's")
     print(verdict_line(health))
-    return VERDICTS[health["verdict"]]
+    return VERDICTS[verdict]
+
+
+def whole_if_any(api: Api) -> dict[str, Any] | None:
+    """`Api.whole`, for a command that can do with the host's own view."""
+    try:
+        return api.whole()
+    except (HostRefused, HostUnreachable) as error:
+        click.echo(f"warning: showing only this host's groups: {error}", err=True)
+        return None
 
 
 def _functions(unswitched: list[str] | None) -> dict[str, str]:

@@ -8,6 +8,7 @@ import termios
 import time
 import tty
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
@@ -76,8 +77,10 @@ def command(
         return 0
     by = KEYS[sort[0]]
     if as_json:
-        now = _Sample.of(api, interval)
-        print_json({**api.get("health", "verdict"), "busiest": now.busiest, "cluster": now.whole})
+        with ThreadPoolExecutor(1) as pool:  # both over the same interval
+            whole = pool.submit(api.whole, interval)
+            busiest = api.get("busiest", "groups", interval_ms=round(interval * 1000))["groups"]
+        print_json({**api.get("health", "verdict"), "busiest": busiest, "cluster": whole.result()})
         return 0
     before = _Sample.of(api, 0)
     from rich.console import Console

@@ -27,7 +27,8 @@ from multiraft.admin.status import described_keys
 from multiraft.admin.web import HttpApp
 from multiraft.backup import CLIENT_CALL
 from multiraft.cluster import by_hand
-from multiraft.cluster.machine.standing import initial_hosts
+from multiraft.cluster.machine.standing import initial_hosts, is_member
+from multiraft.cluster.model.partition import FIRST_GROUP
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.planning.status import OUTDATED, UNLED
@@ -78,6 +79,7 @@ def install(app: HttpApp, cluster: Cluster, guard: Guard) -> None:
         "drain": routes.drain,
         "resume": routes.resume,
         "remove": routes.remove,
+        "step-down": routes.step_down,
     }
     for name, change in changes.items():
         app.add_url_rule(
@@ -183,8 +185,18 @@ class _Routes:
         await self._cluster.mark(_host(body), HostState.UP)
 
     async def remove(self, body: Body) -> None:
-        await self._need_directory(hosts=[_host(body)])
+        await self._need_directory(hosts=[_host(body)], are_lost=True)
         await self._cluster.forget_host(_host(body))
+
+    async def step_down(self, body: Body) -> None:
+        cluster = self._cluster
+        if not cluster.router.has_table:
+            raise Refused(NO_DIRECTORY)
+        for number, row in cluster.hosts.items():
+            if _host(body) in (number, row.address):
+                await cluster.host.call(row.address, by_hand.STEP_DOWN, b"")
+                return
+        raise _unknown(_host(body))
 
     async def _look(self) -> object:
         return await described(self._cluster, self._looking, *_listing())
@@ -228,19 +240,20 @@ class _Routes:
             await self._found()
         return {"host": self._cluster.host.address, "begun": self._cluster.router.has_table}
 
-    async def _need_directory(self, groups: Sequence[int] = (), hosts: Sequence[int | str] = ()) -> None:
+    async def _need_directory(
+        self, groups: Sequence[int] = (), hosts: Sequence[int | str] = (), *, are_lost: bool = False
+    ) -> None:
         """Give a store that began with `--peers` its directory group, for a change that names these.
 
-        That cannot be undone, so a request with a wrong name is refused first.
+        That cannot be undone, so a request that is bound to fail is refused first. `are_lost`: the change
+        needs the hosts to be down.
 
         Raises: Refused, MembershipRejected, ConfigError.
         """
         cluster, asked = self._cluster, self._cluster.directory_request
         if cluster.router.has_table:
-            if (
-                asked is not None and cluster.router.table.settings is None
-            ):  # another request has just made it
-                await self._wait_filled(FILLED_S)
+            if asked is not None and cluster.router.table.settings is None:
+                await self._wait_filled(FILLED_S)  # another request has just made it
             return
         ranges = cluster.range_list.all()
         if (
@@ -251,11 +264,21 @@ class _Routes:
         ):
             raise Refused(NO_DIRECTORY)
         numbered = dict(enumerate(initial_hosts(cluster.host), 1))
-        known = {*numbered, *(address for each in ranges for address in each.replicas)}
-        for each in hosts:
-            if (each if isinstance(each, int) else dialable(each, "host")) not in known:
-                name = each if isinstance(each, int) else f"at {each}"
-                raise MembershipRejected(f"there is no host {name}; `multiraft cluster status` lists all")
+        known = {*numbered.values(), *(address for each in ranges for address in each.replicas)}
+        seen = await cluster.survey.ask() if are_lost else ()
+        addresses = [
+            numbered.get(each) if isinstance(each, int) else dialable(each, "host") for each in hosts
+        ]
+        for each, address in zip(hosts, addresses, strict=True):
+            if address not in known:
+                raise _unknown(each)
+            if addresses.count(address) > 1:
+                raise MembershipRejected("a host is named twice")
+            if any(there.row.address == address and there.silent_s is None for there in seen):
+                raise MembershipRejected(f"host {each} is running and still has replicas: drain it first")
+        if (first := cluster.host.groups.get(FIRST_GROUP)) is not None and is_member(first):
+            # Without a quorum the request would stand, and create the group long after the change has failed.
+            await first.read_barrier()
         await self._found("no")
         places = cluster.router.table.places()
         if any(places.get(numbered[each]) != each for each in hosts if isinstance(each, int)):
@@ -367,6 +390,11 @@ def _host(body: Body) -> int | str:
     if not _is_host(host) or len(body) != 1:
         raise _bad('give a host by its number or address: {"host": 2}')
     return cast("int | str", host)
+
+
+def _unknown(host: int | str) -> MembershipRejected:
+    name = host if isinstance(host, int) else f"at {host}"
+    return MembershipRejected(f"there is no host {name}; `multiraft cluster status` lists all")
 
 
 def _bad(reason: str) -> Refused:

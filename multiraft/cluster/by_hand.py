@@ -1,4 +1,4 @@
-"""Splits and merges that people ask for by the ids of groups, through any host of a cluster."""
+"""Splits, merges and transfers that people ask for through any host of a cluster."""
 
 from __future__ import annotations
 
@@ -8,14 +8,17 @@ from typing import Final
 import trio
 
 from multiraft.cluster.control.reconciler import propose
-from multiraft.cluster.model.table import GroupRow
+from multiraft.cluster.machine.standing import step_aside
+from multiraft.cluster.model.table import GroupRow, HostState
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import MembershipRejected
-from multiraft.types import GroupId
+from multiraft.types import DIRECTORY, GroupId
 
 REPORTED_S: Final = 3.0
 """How long the table may take to know of a split or a merge that was made just now."""
 LOOK_S: Final = 0.05
+STEP_DOWN: Final = "cluster-step-down"
+STEP_DOWN_S: Final = 3.0
 
 
 async def split(router: Router, group: GroupId, at: bytes) -> GroupId:
@@ -61,6 +64,16 @@ async def merge(router: Router, left: GroupId, right: GroupId) -> str | None:
         await router.at_group(right, "merge", taken.key_range.start, again=False)
         return None
     return f"the two groups are moving to hosts {','.join(map(str, hosts))}"
+
+
+async def step_down(router: Router) -> bytes:
+    """Answers `STEP_DOWN`: transfer this host's leaderships to hosts that are not drained."""
+    host, until = router.host, trio.current_time() + STEP_DOWN_S
+    drained = {each.address for each in router.table.hosts.values() if each.state is not HostState.UP}
+    await step_aside(
+        host.group(DIRECTORY), lambda: bool(host.leading) and trio.current_time() < until, drained
+    )
+    return b""
 
 
 async def _reported(is_so: Callable[[], bool]) -> None:

@@ -10,6 +10,7 @@ import attrs
 import trio
 
 from multiraft import cbor
+from multiraft.cluster import by_hand
 from multiraft.cluster.bootstrap.homes import Home
 from multiraft.cluster.bootstrap.identity import PROGRAM
 from multiraft.cluster.bootstrap.join import DirectoryRequest, Joining
@@ -65,12 +66,14 @@ class Cluster(Joining):
         runs: str,
         home: Home,
         request: DirectoryRequest | None,
+        machine: str,
     ) -> None:
         router = Router(host, key_ranges)
         super().__init__(router, Reconciler(router, key_ranges), runs, home, request)
         self.splitter = Splitter(self.router)
         self.range_list = RangeList(self.router, self.splitter)
-        self.survey = Survey(self.router)
+        self.survey = Survey(self.router, machine)
+        host.answer(by_hand.STEP_DOWN, lambda _: by_hand.step_down(router))
         self.uniter = Uniter(self.router, self.splitter)
         self.overseer = Overseer(self.router, self.reconciler, self.uniter, self.splitter)
         self.router.register("forget", self.reconciler.forget)

@@ -84,8 +84,8 @@ class _Round:
 class Survey:
     """Both sides: the host that asks, and those that answer."""
 
-    def __init__(self, router: Router) -> None:
-        self._router, self._host = router, router.host
+    def __init__(self, router: Router, machine: str) -> None:
+        self._router, self._host, self._machine = router, router.host, machine
         self._rounds: dict[Hashable, _Round] = {}
         self._missed: dict[tuple[int, str], tuple[float, float]] = {}
         """When each host failed to answer first, and last."""
@@ -159,9 +159,12 @@ class Survey:
             for _ in range(min(AT_ONCE, len(hosts))):
                 nursery.start_soon(dial)
         accounts = [each.account for each in hosts if each.account]
+        # A new leader of the directory group finds a host that hung before its time only when it is asked.
+        leader = self._leader()
+        missed = next((at.account.silent_s for at in hosts if at.account and at.row.address == leader), {})
         for seen in hosts:
             if not seen.is_asked:
-                seen.silent_s = self._host.silent_s(seen.row.address) or None
+                seen.silent_s = self._host.silent_s(seen.row.address) or missed.get(seen.row.address)
             if seen.silent_s is not None:
                 longest = (each.silent_s.get(seen.row.address, 0.0) for each in accounts)
                 seen.silent_s = max([seen.silent_s, *longest])
@@ -173,7 +176,7 @@ class Survey:
 
     async def _ping(self, seen: Seen) -> None:
         host, address, began = self._host, self._address(seen.row), trio.current_time()
-        answered = False
+        answered, is_new = False, not host.met(address)
         with trio.move_on_after(SILENT_ANSWER_S if host.is_silent(address) else ANSWER_S) as waiting:
             try:
                 seen.version = (await host.call(address, VERSION, b""))[:64].decode(errors="replace")
@@ -183,8 +186,8 @@ class Survey:
                 answered = isinstance(error, HostUnreachable) and VERSION in str(error)
         if address == host.address:  # it runs, also while it closes
             answered, seen.version = True, __version__
-        elif waiting.cancelled_caught and self._is_opening(address):
-            return
+        elif waiting.cancelled_caught and is_new and self._leader() and not host.is_silent(address):
+            return  # the directory's leader hears it, so only the link is slow, as on a busy machine
         there = host.id if address == host.address else host.met(address)
         seen.is_asked, name = True, (seen.row.number, address)
         if answered and (not seen.row.id or there in (0, seen.row.id)):  # else another host has come there
@@ -194,11 +197,9 @@ class Survey:
         self._missed[name] = since, now
         seen.version, seen.silent_s = None, max(now - since, host.silent_s(address))
 
-    def _is_opening(self, address: str) -> bool:
-        """Whether only a new link is slow, as on a busy machine: the directory's leader hears the host."""
+    def _leader(self) -> str | None:
         directory = self._host.groups.get(DIRECTORY)
-        is_led = directory is not None and directory.leader is not None
-        return is_led and not self._host.met(address) and not self._host.is_silent(address)
+        return None if directory is None or directory.leader is None else directory.leader.address
 
     async def _ask_account(self, seen: Seen, body: bytes, seconds: float) -> None:
         with trio.move_on_after(seconds + ANSWER_S), suppress(MultiraftError):
@@ -223,6 +224,7 @@ class Survey:
             _problems(health, self._host.address),
             health.inconsistent[:TROUBLES_MAX],
             [*islice(silent, SILENT_MAX)],
+            self._machine,
         ]
         return cbor2.dumps([account, load])
 
@@ -254,9 +256,9 @@ def _problems(health: HostHealth, address: str) -> list[str]:
 
 def _decoded(answer: bytes) -> Account:
     """Later releases may add to each list."""
-    (leading, troubles, problems, inconsistent, silent, *_), load, *_ = cbor.loads(answer)
+    (leading, troubles, problems, inconsistent, silent, machine, *_), load, *_ = cbor.loads(answer)
     worst = [GroupTrouble(each[0], Trouble(each[1]), each[2], tuple(each[3])) for each in troubles]
-    account = Account(leading, worst, problems, inconsistent, dict(silent))
+    account = Account(leading, worst, problems, inconsistent, dict(silent), machine)
     if not load:
         return account
     rates = {each[0]: (each[1], each[2]) for each in load[1]}

@@ -90,7 +90,7 @@ def _host(
         "refused": None if seen.silent_s is None else share.refused,
         "number": row.number or None,
         "zone": row.zone,
-        "machine": row.machine,
+        "machine": row.machine if account is None else account.machine,
         "state": row.state.value,
         "version": seen.version,
         "older": seen.is_older,

@@ -6,7 +6,8 @@ import trio
 from multiraft.cluster.bootstrap.registration import put_host
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.planning.notices import Room
-from multiraft.messages import PROTOCOL_NEWEST, Hello
+from multiraft.cluster.whole import described_whole
+from multiraft.messages import PROTOCOL_NEWEST, Hello, Lane
 from multiraft.ranges import function
 from multiraft.testing.simulator import process
 from multiraft.types import DIRECTORY, Role
@@ -95,6 +96,30 @@ async def test_dead_and_hung_hosts_are_known_without_a_link(fleet):
     await trio.sleep(6)
     assert await silent_in_health(one) == ({voters[0].address}, 1)
     assert links(one) == {each.address for each in voters[1:]}
+
+
+@simulated
+async def test_a_survey_tells_a_slow_new_link_from_a_hung_host(fleet):
+    _, (one, slow, hung) = await by_role(await start(fleet, HOSTS))
+    network, dial = fleet.network, fleet.network._dial
+
+    def dial_slowly(link):
+        is_slow = (link.source, link.address) == (one, slow.address) and link.lane in lanes
+        network._world.after(4 * is_slow, lambda: dial(link))
+
+    network._dial = dial_slowly
+    for lanes in ({*Lane}, {Lane.BULK}):  # noqa: B007 - read above
+        hung.pause(8)
+        await trio.sleep(1)
+        directory = one.node.host.group(DIRECTORY)
+        heir = next(at for at in present(directory) if at.role is Role.VOTER and at != directory.leader)
+        await directory.transfer_leadership(heir.id)
+        await trio.sleep(2)
+        found = await described_whole(one.node.host, one.node.survey, 0)
+        assert [each["address"] for each in found["hosts"] if each["silent_s"] is not None] == [hung.address]
+        assert found["warnings"] == ["1 host did not report in time, so this view is incomplete"]
+        await trio.sleep(UNUSED_S + 10)
+        assert slow.address not in links(one)
 
 
 @simulated

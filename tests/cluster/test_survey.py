@@ -2,14 +2,14 @@
 
 import trio
 
-from multiraft.cluster import survey
+from multiraft.cluster import by_hand, survey
 from multiraft.cluster.admin import described
-from multiraft.cluster.model.table import GroupRow
+from multiraft.cluster.model.table import GroupRow, HostState
 from multiraft.cluster.planning.summary import Account, whole_health
 from multiraft.cluster.whole import described_whole
 from multiraft.status import GroupTrouble, HostHealth, Trouble
 from multiraft.types import DIRECTORY, KeyRange, Member
-from tests.cluster.tenant_fleet import isolate, start
+from tests.cluster.tenant_fleet import isolate, restart, start
 from tests.ranges.hosts import until
 from tests.ranges.simulated_cluster import simulated
 
@@ -97,6 +97,22 @@ async def test_an_older_host_is_up_and_viewers_share_a_survey(fleet):
     assert all(each is found[0] for each in found)
     assert (found[0]["verdict"], found[0]["warnings"]) == ("healthy", [])
     assert [each["address"] for each in found[0]["hosts"] if each["older"]] == [having[0].address]
+
+
+@simulated
+async def test_a_drained_host_of_a_paused_cluster_gives_up_its_leaders_for_good(fleet):
+    hosts = await start(fleet, 3)
+    for key in b"abcdef":
+        await hosts[0].node.create_range(bytes([key]), bytes([key + 1]))
+    await trio.sleep(10)
+    drained = max(hosts, key=lambda each: len(each.node.host.leading))
+    asker = next(each for each in hosts if each is not drained)
+    await asker.node.mark(drained.address, HostState.DRAINING)
+    await asker.node.host.call(drained.address, by_hand.STEP_DOWN, b"")
+    assert not drained.node.host.leading
+    await restart(drained)
+    await trio.sleep(20)
+    assert not drained.node.host.leading
 
 
 def test_one_replica_that_is_cut_off_leaves_its_range_available():

@@ -59,7 +59,12 @@ class Node:
         home = Home(host, peers.state if peers else None, joins=bool(config.join))
         request = DirectoryRequest() if peers else None
         self.cluster = Cluster(
-            host, lambda group: key_range(group) or spans.get(group.id), kind, home, request
+            host,
+            lambda group: key_range(group) or spans.get(group.id),
+            kind,
+            home,
+            request,
+            config.site.machine,
         )
         self._peers = Peers(self.cluster, peers, spans) if peers else None
 

@@ -217,9 +217,9 @@ class Overseer:
     def _follow_zones(self, settings: Settings) -> None:
         """Where the planner wants no leaders, the engine must not ask for them after a restart or split."""
         if (directory := self._host.groups.get(DIRECTORY)) is not None:
-            own = self._reconciler.own if settings.leader_zones else None
+            own, zones = self._reconciler.own, settings.leader_zones
             lacks_functions = self._host.address in self._reconciler.bulletin.missing_functions()
-            is_preferred = own is None or own.zone in settings.leader_zones
+            is_preferred = own is None or (own.state is HostState.UP and (not zones or own.zone in zones))
             reclaim_leaders(directory, wanted=is_preferred and not lacks_functions)
 
     def _news(self) -> tuple[object, ...]:

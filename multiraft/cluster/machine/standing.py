@@ -177,6 +177,11 @@ async def lead_nothing(group: Group, lasts: Callable[[], bool], unfit: Callable[
     reclaim_leaders(group, wanted=True)
 
 
+async def step_aside(group: Group, lasts: Callable[[], bool], unfit: Container[str]) -> None:
+    """Have the group's host transfer all its leaderships, while `lasts`."""
+    await give_way(group.host, lasts, lambda: unfit)
+
+
 def placed_by_hand(group: Group) -> list[GroupId]:
     """The groups of this group's host that `transfer_leadership` gave to it, or `step_down` took from it."""
     return group.host.placed_by_hand()

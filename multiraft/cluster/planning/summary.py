@@ -34,6 +34,7 @@ class Account:
     inconsistent: Sequence[GroupId]
     silent_s: Mapping[str, float]
     """Some of the hosts that it misses."""
+    machine: str = ""
     load: float | None = None
     """Reads a second that it answered, and writes to groups that it leads. None: not measured."""
     rates: Mapping[GroupId, tuple[float, float]] = attrs.field(factory=dict)
