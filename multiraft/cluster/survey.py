@@ -186,7 +186,7 @@ class Survey:
                 answered = isinstance(error, HostUnreachable) and VERSION in str(error)
         if address == host.address:  # it runs, also while it closes
             answered, seen.version = True, __version__
-        elif waiting.cancelled_caught and is_new and self._leader() and not host.is_silent(address):
+        elif waiting.cancelled_caught and is_new and self._leader() and not host.silent_s(address):
             return  # the directory's leader hears it, so only the link is slow, as on a busy machine
         there = host.id if address == host.address else host.met(address)
         seen.is_asked, name = True, (seen.row.number, address)

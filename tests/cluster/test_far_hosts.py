@@ -104,11 +104,11 @@ async def test_a_survey_tells_a_slow_new_link_from_a_hung_host(fleet):
     network, dial = fleet.network, fleet.network._dial
 
     def dial_slowly(link):
-        is_slow = (link.source, link.address) == (one, slow.address) and link.lane in lanes
+        is_slow = (link.source, link.address) == way and link.lane is Lane.BULK
         network._world.after(4 * is_slow, lambda: dial(link))
 
     network._dial = dial_slowly
-    for lanes in ({*Lane}, {Lane.BULK}):  # noqa: B007 - read above
+    for way in ((one, slow.address), (slow, one.address)):  # noqa: B007 - read above
         hung.pause(8)
         await trio.sleep(1)
         directory = one.node.host.group(DIRECTORY)
