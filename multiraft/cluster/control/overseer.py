@@ -184,6 +184,8 @@ class Overseer:
                         raise
                     except MultiraftError as error:
                         log.info("the directory group is not accepting plans", reason=str(error))
+                    except Exception:  # it would end each host in turn that comes to lead the directory
+                        log.exception("the planner failed")
                     if moved and self._presence is not None and self._presence.asked:
                         pause_s = PLAN_S  # moves have their times until then, and each plan costs all hosts
                     elif moved:

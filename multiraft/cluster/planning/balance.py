@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from statistics import fmean
 from typing import TYPE_CHECKING, Final
 
@@ -23,6 +24,9 @@ LOOKS_MAX: Final = 64
 """Ranges of one copyset that are compared for a move, and ranges in none that may fail to find a place."""
 PAIRS_MAX: Final = 64
 """Pairs of copysets that are looked at in a round, for each measure."""
+SENDING_LATE_MAX: Final = 18
+"""New replicas at a time from a leader that is short of CPU time. Many new hosts would overwhelm a few old
+ones: their joins time out, and the retries take what time is left."""
 COLLECT: Final = "move a range into a copyset"
 
 
@@ -63,8 +67,13 @@ class Balance:
             and group not in self.round.plan.leaders
             and group not in self.uniting
             and row.leader not in self.round.repairing
+            and not (self.hosts[row.leader].is_late and self.round.sending[row.leader] >= SENDING_LATE_MAX)
             and all(self.hosts[h].state is UP for h in row.hosts)
         )
+
+    def is_placed(self, group: GroupId) -> bool:
+        """Whether its leader is with its writer, or where an operator wants it."""
+        return group in self.round.followed or not self.hosts[self.groups[group].leader].balances_leaders
 
     def takes(self, new: Iterable[int]) -> bool:
         return all(self.round.open_to(h) and h not in self.round.repairing for h in new)
@@ -82,7 +91,7 @@ class Balance:
     def evens(self, source: Copyset, target: Copyset) -> float:
         """The part of `benefit` that is due to the number of replicas."""
         measure, used, due = self.round.by_copies, self.sets.used, self.sets.due
-        if self.sets.leads_unevenly and source in due:  # even hosts are not enough then
+        if self.sets.leads_unevenly and due.get(source) and due[target]:  # even hosts are not enough then
             differ = (used[source] - 0.5) / due[source] - (used[target] + 0.5) / due[target]
             return self.wanted * (differ - measure.band) / measure.mean
         going, new = (h for h in source if h not in target), (h for h in target if h not in source)
@@ -104,7 +113,9 @@ class Balance:
 
     def homes(self, group: GroupId, *, always: bool) -> Iterator[tuple[int, ...]]:
         """Targets in copysets with room. Others only if `always`, and if it may go to none of those."""
-        for each in self.sets.choices(group, set(), self.round.fullness):
+        choices = partial(self.sets.choices, group, fullness=self.round.fullness)
+        led = choices({self.groups[group].leader}) if self.is_placed(group) else ()
+        for each in chain((each for each in led if self.sets.excess(each) < 0), choices(set())):
             has_room = self.sets.excess(each) < 0
             if not has_room and not always:
                 return
@@ -136,7 +147,7 @@ class Balance:
         if measure is self.round.by_copies:
             # Only towards what the copysets are due. Any other way would have to be undone in part.
             is_due = self.sets.excess(source) > 0 > self.sets.excess(target)
-            return is_due * measure.mean * self.evens(source, target) / len(new)
+            return measure.mean * self.evens(source, target) / len(new) if is_due else 0.0
         high, low = (max, min) if self.wanted == 2 else (fmean, fmean)
         return high([*map(measure.share, going)]) - low([*map(measure.share, new)]) - measure.band
 
@@ -145,25 +156,25 @@ class Balance:
         border = self.sets.border(source, target)
         while len(self.round.plan.hosts) < self.round.most and self.tilt(measure, source, target) > 0:
             is_last = not border
-            candidates = self.sets.some(source, LOOKS_MAX) if is_last else [border.pop()]
-            if (found := self.best_of(candidates, source, target)) is not None:
+            groups = self.sets.some(source, LOOKS_MAX) if is_last else [border.pop()]
+            groups = [each for each in groups if self.sets.is_in(each, source) and self.is_free(each)]
+            loose = [
+                each for each in groups if self.groups[each].leader in target or not self.is_placed(each)
+            ]
+            # A leader that was placed stays, unless the target could get no range otherwise.
+            if loose or not is_last or not {*source}.isdisjoint(target):
+                groups = loose
+            if (found := self.best_of(groups, target)) is not None:
                 self.round.move(*found, "rebalance replicas")
                 border += self.sets.neighbours(found[0])
             elif is_last:
                 return
 
-    def best_of(
-        self, groups: list[GroupId], source: Copyset, target: Copyset
-    ) -> tuple[GroupId, tuple[int, ...]] | None:
+    def best_of(self, groups: list[GroupId], target: Copyset) -> tuple[GroupId, tuple[int, ...]] | None:
         best, found = 0.0, None
         for group in groups:
-            if not (self.sets.is_in(group, source) and self.is_free(group)):
-                continue
-            row = self.groups[group]
-            # A leader that was placed stays, unless its copyset can give ranges away only as a whole.
-            is_placed = group in self.round.followed or not self.hosts[row.leader].balances_leaders
-            if is_placed and row.leader not in target and not {*source}.isdisjoint(target):
-                continue
-            if (after := self.may_go(group, target)) and (gain := self.benefit(row, after)) > best:
+            if (after := self.may_go(group, target)) and (
+                gain := self.benefit(self.groups[group], after)
+            ) > best:
                 best, found = gain, (group, after)
         return found

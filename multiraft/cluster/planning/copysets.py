@@ -68,13 +68,14 @@ def copysets(
     if not fewer or part < 2 * NOTHING:
         return _shares(hosts, root, used, copies)
     # A host leads less of the sets that it shares with more preferred hosts. So each gets sets of both kinds.
-    shares: dict[Copyset, float] = {}
+    shares = defaultdict[Copyset, float](float)
     for count, weight in ((fewer, 1 - part), (fewer + 1, part)):
         root.left = copies
         sides[True].divide(count)
         sides[False].divide(copies - count)
-        shares |= {each: weight * share for each, share in _shares(hosts, root, used, copies).items()}
-    return shares
+        for each, share in _shares(hosts, root, used, copies).items():
+            shares[each] += weight * share
+    return dict(shares)
 
 
 def _shares(
@@ -99,20 +100,22 @@ def _shares(
 
 
 def _capacities(hosts: Mapping[int, HostView], used: Counter[Copyset], copies: int) -> dict[int, float]:
-    """Of the hosts that are up. A full or slow one takes no more, so it counts only for what it has."""
+    """Of the hosts that are up. A full or slow one takes no more, so it counts only for what it has.
+
+    One that is not ready for another reason counts fully unless it is empty: it may be back in a moment.
+    """
     found = {number: host.capacity for number, host in sorted(hosts.items()) if host.state is UP}
-    burdened = {number: 0 for number in found if hosts[number].burden is not Burden.NONE}
-    for each, count in used.items() if burdened else ():
-        for number in burdened.keys() & each:
-            burdened[number] += count
+    carried = {h: 0 for h in found if hosts[h].burden is not Burden.NONE or not hosts[h].ready}
+    for each, count in used.items() if carried else ():
+        for number in carried.keys() & each:
+            carried[number] += count
     per_capacity = max(1, used.total()) * copies / (sum(found.values()) or 1)
-    for number, count in burdened.items():
-        found[number] *= min(1, round(PIECES_MAX * count / per_capacity / found[number]) / PIECES_MAX)
-    for number in [each for each in burdened if not found[each]]:
-        if burdened[number]:
-            found[number] = burdened[number] / per_capacity
-        else:
+    for number, count in carried.items():
+        if not count:
             del found[number]
+        elif hosts[number].burden is not Burden.NONE:
+            part = count / per_capacity / found[number]
+            found[number] *= min(1, round(PIECES_MAX * part) / PIECES_MAX or part)
     return found
 
 
@@ -238,9 +241,9 @@ class _Division:
         machines: set[str] = set()
         zones: set[str] = set()
 
-        def rank(leaf: _Domain) -> tuple[bool, bool, int, float, int]:
+        def rank(leaf: _Domain) -> tuple[bool, bool, bool, int, float, int]:
             view = self._hosts[leaf.host]
-            is_apart = view.machine not in machines, view.zone not in zones
+            is_apart = view.machine not in machines, view.zone not in zones, view.parted.isdisjoint(chosen)
             return *is_apart, shared.get(leaf.host, 0), round(leaf.left, 6), -leaf.host
 
         for _ in range(self._copies):

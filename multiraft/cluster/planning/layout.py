@@ -41,6 +41,8 @@ class HostView(NamedTuple):
     """Calls would fail on the groups that it leads: others are to lead them."""
     unfit: AbstractSet[int] = frozenset()
     """Groups whose replicas keep stopping there. Only a repair or a drain brings them back."""
+    is_late: bool = False
+    """It is short of CPU time."""
 
     @property
     def takes_part(self) -> bool:
@@ -72,7 +74,9 @@ class GroupView(NamedTuple):
     @property
     def is_alone(self) -> bool:
         """It is to have one voter, so it is led where that is: its leader goes with that copy."""
-        return self.leader != 0 and (len(self.hosts) == 1 or (len(self.hosts) == 2 and bool(self.learners)))
+        # Hosts that have no member yet are no learners.
+        has_one = len(self.hosts) == 2 and (bool(self.learners) or self.leader not in self.hosts)
+        return self.leader != 0 and (len(self.hosts) == 1 or has_one)
 
     @property
     def seat(self) -> int:

@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 
 from multiraft.cluster.planning.copysets import NOTHING, Copyset, by_copyset, copysets
 from multiraft.cluster.planning.layout import GroupView, HostView
+from multiraft.cluster.planning.presence import Burden
 from multiraft.types import GroupId
 
 EXTREMES_MAX: Final = 16
@@ -52,6 +53,7 @@ class Occupancy:
             each: total * part for each, part in copysets(hosts, self.used, copies, preferred).items()
         }
         """How many ranges each copyset should have."""
+        self._spare_full({number for number, host in hosts.items() if host.burden is Burden.FULL})
         self.is_scattered = len(self.used) > len(self.due)
         """Whether ranges should move only to be in a copyset: more sets of hosts are in use than are needed,
         or one lacks the host in the preferred zones that each could have."""
@@ -63,6 +65,13 @@ class Occupancy:
         for each in self.due:
             for host in each:
                 self._sets_of[host].append(each)
+
+    def _spare_full(self, full: AbstractSet[int]) -> None:
+        """A copyset with a host that takes no writes gets no more ranges. The others are due them."""
+        closed = {each: min(due, self.used[each]) for each, due in self.due.items() if full & {*each}}
+        if closed and (rest := sum(due for each, due in self.due.items() if each not in closed)):
+            factor = (self.used.total() - sum(closed.values())) / rest
+            self.due = {each: due * factor for each, due in self.due.items()} | closed
 
     @cached_property
     def _ids(self) -> list[GroupId]:

@@ -31,7 +31,9 @@ def choose_hosts(
     short = {number: room for number, room in (rooms or {}).items() if room is not Room.ENOUGH}
     burdens = dict.fromkeys(short, Burden.STRAINED)
     hosts = {
-        n: HostView(row.zone, row.machine, row.capacity, burden=burdens.get(n, Burden.NONE))
+        n: HostView(
+            row.zone, row.machine, row.capacity, UP, n not in silent, burden=burdens.get(n, Burden.NONE)
+        )
         for n, row in table.hosts.items()
         if row.state is UP or n in beside
     }

@@ -153,6 +153,8 @@ class _Planner:
         self.repairing: set[int] = set()
         """Hosts that replace lost replicas. Balance would take their time."""
         self.arriving: Counter[int] = Counter()
+        self.sending = Counter[int]()
+        """Replicas on their way, by the host of their leader."""
         self.stuck = Counter[int]()
         """On their way without a leader. They cost a host nothing, but the directory's limit counts them."""
         for row in rows:
@@ -161,6 +163,7 @@ class _Planner:
                 self.load[row.seat] += row.load * (1 - FOLLOWS)
             if row.coming:  # without a leader it stays on its way, and must not keep others back
                 (self.arriving if row.leader else self.stuck).update(row.coming)
+                self.sending[row.leader] += len(row.coming)
                 if row.leader and any(hosts[h].state is GONE for h in row.leaving):
                     self.repairing.update((row.leader, *row.coming))
         room = sum(hosts[number].capacity for number in self.up) or 1.0
@@ -367,6 +370,7 @@ class _Planner:
             self.copies[host] += one
             self.count_load([host], row.load)
             self.arriving[host] += 1
+            self.sending[row.leader] += 1
         if any(self.hosts[host].state is GONE for host in row.hosts):
             self.repairing.update((row.leader, *{*hosts}.difference(row.hosts)))
 
@@ -601,13 +605,14 @@ class _Planner:
         """The target that brings a group into a copyset. None: it must not go there."""
         row, hosts = self.groups[group], self.hosts
         new = [h for h in copyset if h not in row.hosts]
+        if len(copyset) < min(self.wanted, len(row.hosts)):  # too few hosts are up
+            return None
         if crowding(hosts, copyset) > crowd or any(group in hosts[h].unfit for h in new):
             return None
-        # Otherwise another would have to lead, which is not weighed here; or nobody could.
-        needed = (row.leader,) if row.leader in copyset else (row.leader, *copyset)
-        if not all(hosts[h].parted.isdisjoint(needed) for h in new):
-            return None
-        if row.leader and row.leader not in copyset and not any(map(self.may_lead, copyset)):
+        if any(row.leader in hosts[h].parted for h in new):
+            return None  # another would have to lead, which is not weighed here
+        heirs = (h for h in copyset if self.may_lead(h) and hosts[h].parted.isdisjoint(copyset))
+        if row.leader and row.leader not in copyset and not any(heirs):
             return None
         # Where not all replicas vote, the first named get the votes.
         new.sort(key=lambda h: (not self.may_lead(h), h not in self.preferred, self.by_leaders.share(h)))

@@ -73,7 +73,7 @@ class Paper:
                 self.leader[group] = host
                 self.leaders_moved += 1
         for group, hosts in made.hosts.items():
-            assert len(set(hosts)) == len(hosts)
+            assert len(set(hosts)) == len(hosts) >= min(self.settings.copies, len(self.target[group]))
             for new in set(hosts) - set(self.target[group]):
                 self.copies_moved += 1
                 self.back += self.round - self._left.get((group, new), -SOON) < SOON

@@ -9,7 +9,7 @@ import trio
 
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import Table
-from multiraft.cluster.planning.balance import COLLECT
+from multiraft.cluster.planning.balance import COLLECT, SENDING_LATE_MAX
 from multiraft.cluster.planning.copysets import PIECES_MAX, copysets
 from multiraft.cluster.planning.layout import DRAINING, GONE, GroupView, HostView, crowding, least_crowding
 from multiraft.cluster.planning.notices import Room
@@ -294,3 +294,66 @@ async def test_a_cluster_converts_once_its_last_host_is_upgraded(fleet, monkeypa
     assert [*places().values()] == [3, 3]
     assert frozenset().union(*places()) == {1, 2, 3, 4, 5, 6}
     assert [await last.server.get(b"%d" % number) for number in range(6)] == [b"kept"] * 6
+
+
+@pytest.mark.parametrize("hosts", [machines(2, 2), machines(5, 2), machines(3), machines(1)])
+@pytest.mark.parametrize("zones", [[], ["zone0"], ["zone0", "zone1"]])
+def test_a_cluster_without_ranges_has_an_empty_plan(hosts, zones):
+    made = plan(hosts, {}, Settings(leader_zones=zones))
+    assert (made.hosts, made.leaders, made.copies_left) == ({}, {}, 0)
+
+
+def test_ranges_are_repaired_while_fewer_hosts_are_up_than_they_need():
+    hosts = machines(6)
+    for number in (4, 5):
+        hosts[number] = hosts[number]._replace(state=GONE, ready=False)
+    assert plan(hosts, {1: GroupView((1, 2, 3, 4, 5), 1)}, Settings(copies=5)).hosts == {1: (1, 2, 3, 5, 6)}
+    hosts = {number: host._replace(state=DRAINING) for number, host in machines(2).items()}
+    hosts |= {number: HostView(f"z{number}", f"m{number}") for number in (3, 4)}
+    assert plan(hosts, {1: GroupView((1, 2, 3), 3)}, Settings()).hosts == {1: (2, 3, 4)}
+
+
+@pytest.mark.parametrize("hosts", [machines(6), cores(4, 4, 4)])
+@pytest.mark.parametrize("trouble", ["link", "unready"])
+def test_trouble_among_new_hosts_keeps_no_healthy_one_empty(hosts, trouble):
+    hosts = dict(hosts)
+    if trouble == "link":
+        hosts[4], hosts[5] = hosts[4]._replace(parted={5}), hosts[5]._replace(parted={4})
+    else:
+        hosts[4] = hosts[4]._replace(ready=False)
+    paper = grown(hosts, 60)
+    assert all(paper.carried(number) >= 170 / len(hosts) for number, host in hosts.items() if host.ready)
+
+
+@pytest.mark.parametrize("start", [grown, scattered])
+def test_ranges_that_nobody_has_placed_move_first(start):
+    paper = start(machines(3 if start is grown else 6), 60)
+    mine = [group for group, on in paper.members.items() if 1 in on][-15:]
+    paper.leader |= dict.fromkeys(mine, 1)
+    paper.hosts = machines(6)
+    paper.change(1, writes={*mine})
+    paper.settle()
+    assert paper.peers() == [2] * 6
+    assert sum(paper.leader[group] == 1 for group in mine) >= (15 if start is grown else 12)
+
+
+def test_a_new_host_takes_half_of_what_a_full_one_has():
+    paper = settled(machines(3), 60)
+    paper.hosts = machines(4)
+    paper.change(1, ready=False, burden=Burden.FULL)
+    paper.settle()
+    assert (paper.carried(1), paper.carried(4)) == pytest.approx((30, 30), abs=2)
+
+
+def test_a_single_voter_counts_as_arrived_before_its_new_hosts_have_members():
+    assert GroupView((3, 4), leader=1, settled=False, coming=(3, 4)).seat == 3
+
+
+def test_hosts_that_are_short_of_cpu_send_few_replicas_at_a_time():
+    hosts = {number: host._replace(is_late=True) for number, host in cores(16, 16, 16).items()}
+    paper = settled({number: hosts[number] for number in (1, 2, 3)}, 96)
+    paper.hosts = hosts
+    for _ in range(40):
+        paper.step()
+        assert len(paper.due) <= SENDING_LATE_MAX
+    assert paper.peers() == [2] * 48
