@@ -327,18 +327,20 @@ class Calls:
         if address not in self._sending and self._say(address, topic, body):
             return
         self._sending[address] = self._sending.get(address, 0) + 1
+        doubts_at = trio.current_time() + SILENT_S
         try:
             # Calls are tried one at a time, as each try encodes the whole body. Their owners take turns.
             with trio.move_on_after(REACH_S):
                 async with self._lines.enter((address, owner)), self._lines.enter((address,)):
-                    await self._send_in_turn(address, topic, body)
+                    await self._send_in_turn(address, topic, body, doubts_at)
                     return
         finally:
             if left := self._sending.pop(address) - 1:
                 self._sending[address] = left
         raise HostUnreachable(f"no call to the host at {address} could leave within {REACH_S:g} s")
 
-    async def _send_in_turn(self, address: str, topic: str, body: bytes) -> None:
+    async def _send_in_turn(self, address: str, topic: str, body: bytes, doubts_at: float) -> None:
+        """From `doubts_at` on, a call waits for no link to a host that is silent by hearsay."""
         while True:
             if topic == CALL:
                 self.farewell.check(address)
@@ -349,10 +351,15 @@ class Calls:
                 await trio.sleep(FULL_PAUSE_S)
             elif refusal := self._refusal(address):
                 raise ClusterMismatch(refusal)
-            elif link.up is False:
+            elif link.up is False or (
+                topic == CALL
+                and address in (self._questions.hearsay or ())
+                and trio.current_time() >= doubts_at
+            ):
                 raise HostUnreachable(f"the host at {address} cannot be reached")
             else:
-                await self._links_changed.park()
+                with trio.move_on_after(LOOK_S):
+                    await self._links_changed.park()
 
     def met(self, address: str) -> int:
         """As `Questions.met`."""

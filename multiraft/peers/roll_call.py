@@ -12,8 +12,8 @@ cluster would answer each late heartbeat with a round of handshakes. Nothing her
 from __future__ import annotations
 
 from contextlib import suppress
-from math import inf
-from typing import Final
+from math import inf, isfinite
+from typing import Any, Final
 
 import cbor2
 
@@ -36,7 +36,7 @@ REPEAT_S: Final = 5.0
 """Between two roll calls that say the same."""
 LASTS_S: Final = 3 * REPEAT_S
 ALONE_TIMEOUTS: Final = 60
-"""Election timeouts after which a host that has reached no voter since its start dials all hosts."""
+"""Election timeouts after which a host that knows no leader dials all hosts, whatever the cause."""
 LINGER_SWEEPS: Final = 5
 """Further sweeps for which an unused link to a far host stays: a minute in all, so that probes and scrapes do
 not open it anew each time."""
@@ -60,21 +60,30 @@ class RollCall:
         self._repeat_at = -inf
         self._untold: list[Peer] = []
         self._lasts_until = inf
+        self._led_at_tick = 0
         self._unusual: set[str] = set()
         self._sweeps_left: dict[str, int] = {}
         questions.hears[ROLL_CALL] = self._hear
 
     def tick(self, now: float) -> None:
         """A tick interval is over."""
-        group = self._host.groups.get(DIRECTORY)
+        group = self._running()
         if now >= self._lasts_until:
             self._lasts_until, self._questions.hearsay, self._clocks.reported = inf, None, {}
-        if group is None or group.failed is not None or group.removed is not None:
-            return
-        if group.raft.role is RaftRole.LEADER:
+        if group is None or group.raft.leader or not group.raft.tracker.config.incoming:
+            self._led_at_tick = self._host.ticks
+        if group is not None and group.raft.role is RaftRole.LEADER:
             self._call(group, now)
         elif self._host.ticks % self._host.config.election_ticks == 0:
-            self._routes.near = self._near(group, now)
+            self._route()
+
+    def _running(self) -> Group | None:
+        group = self._host.groups.get(DIRECTORY)
+        return group if group is not None and group.failed is None and group.removed is None else None
+
+    def _route(self) -> None:
+        if (group := self._running()) is not None:
+            self._routes.near = self._near(group, self._host.clock.now())
             if self._routes.wanted(group) != [id_ for id_ in group.raft.progress if id_ in group.routes]:
                 self._routes.connect(group)
 
@@ -89,7 +98,7 @@ class RollCall:
         if said != self._said or now >= self._repeat_at:
             self._said, self._repeat_at, self._untold = said, now + REPEAT_S, [*group.routes.values()]
         if self._untold:
-            ages = {address: now - since for address, since in silent.items()}
+            ages = {address: float(now - since) for address, since in silent.items()}
             body = cbor2.dumps([group.generation, group.raft.term, ages, unusual, self._clocks.outliers])
             tell = self._questions.tell
             self._untold = [each for each in self._untold if not tell(each.address, ROLL_CALL, body)]
@@ -110,9 +119,15 @@ class RollCall:
         group, now = self._host.groups.get(DIRECTORY), self._host.clock.now()
         with suppress(cbor2.CBORDecodeError, AttributeError, TypeError, ValueError):
             generation, term, ages, unusual, outliers, *_more = cbor.loads(body)
-            if group is not None and generation == group.generation and term >= group.raft.term:
+            if group is None or generation != group.generation or term < group.raft.term:
+                return
+            if _are_seconds(ages) and _are_seconds(outliers) and _are_addresses(unusual):
+                ages.pop(self._own.address, None)
                 self._questions.hearsay = {address: now - age_s for address, age_s in ages.items()}
-                self._clocks.reported = {address: float(ahead_s) for address, ahead_s in outliers.items()}
+                self._clocks.reported = outliers
+                # At once: until an older host is met, this one would propose what that one cannot apply.
+                if not self._unusual.issuperset(unusual):
+                    self._host.call_soon(self._route)
                 self._lasts_until, self._unusual = now + LASTS_S, {*unusual}
 
     def _near(self, group: Group, now: float) -> set[str] | None:
@@ -137,8 +152,7 @@ class RollCall:
         # One that was never heard may be starting, or too busy to answer. More handshakes would not help it.
         if 2 * sum(peer.session is not None and peer.session.other > 0 for peer in down) >= len(voters):
             return True
-        has_waited = self._host.ticks >= ALONE_TIMEOUTS * self._host.config.election_ticks
-        return has_waited and len(down) == len(voters)
+        return self._host.ticks - self._led_at_tick >= ALONE_TIMEOUTS * self._host.config.election_ticks
 
     def lingering(self) -> set[str]:
         """The far hosts whose links the next sweep is to leave open."""
@@ -149,6 +163,14 @@ class RollCall:
             if address in far
         }
         return {address for address, left in self._sweeps_left.items() if left >= 0}
+
+
+def _are_addresses(found: Any) -> bool:
+    return type(found) is list and all(type(each) is str for each in found)
+
+
+def _are_seconds(by_address: Any) -> bool:
+    return all(type(each) is float and isfinite(each) for each in by_address.values())
 
 
 def _is_lost(peer: Peer) -> bool:

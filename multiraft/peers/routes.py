@@ -77,7 +77,9 @@ class Routes:
             if id_ == raft.leader or address in near:
                 return True
             # A host that has just got a vote dials first, at its own pace. All at once would overwhelm it.
-            return not raft.progress[id_].is_learner and (address not in self.far or address in peers)
+            # Without a leader nobody says whether it is alive, and to a replay every voter looks new.
+            is_awaited = raft.leader != NO_MEMBER and address in self.far and address not in peers
+            return not raft.progress[id_].is_learner and not is_awaited
 
         peers = self._sender.peers
         return [*filter(is_near, others)]

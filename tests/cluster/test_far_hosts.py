@@ -1,14 +1,23 @@
 """Learners of the directory group keep no links to each other, and still know how the others are."""
 
+from math import inf, nan
+
+import cbor2
 import pytest
 import trio
 
+from multiraft.cluster.bootstrap import join
 from multiraft.cluster.bootstrap.registration import put_host
+from multiraft.cluster.control.addresses import awaits_folder
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.planning.notices import Room
 from multiraft.cluster.whole import described_whole
+from multiraft.errors import HostUnreachable
+from multiraft.groups.host_state import as_keeper
 from multiraft.messages import PROTOCOL_NEWEST, Hello, Lane
+from multiraft.peers.roll_call import ROLL_CALL
 from multiraft.ranges import function
+from multiraft.storage.memory import MemoryFiles
 from multiraft.testing.simulator import process
 from multiraft.types import DIRECTORY, Role
 from tests.cluster.tenant_fleet import isolate, revive, start
@@ -216,3 +225,142 @@ async def test_functions_and_upgrades_are_known_without_a_link(fleet):
     assert one.server._local.peers.needed.uneven == {"far_hosts_new"}
     assert other.node.host.upper.database_statistics()["unswitched"] == ()
     assert links(one) == links(other) == {each.address for each in voters}
+
+
+@simulated
+async def test_a_far_host_counts_for_a_majority_only_once_its_data_directory_was_met(fleet):
+    voters, (one, lost, other) = await by_role(await fleet.start(HOSTS))
+    [group] = one.node.router.table.groups
+    await fleet.place(group, voters[0], lost, other)
+    await trio.sleep(UNUSED_S)
+    assert other.address not in links(one)
+
+    async def ask(id_):
+        body = cbor2.dumps([id_, lost.address, True, [], "", lost.name, 1.0])
+        return cbor2.loads(await voters[0].node.host.call(one.address, join.JOIN, body))
+
+    lost.stop(power_lost=True)
+    other.stop(power_lost=True)
+    files, other.files, other.join = other.files, MemoryFiles(), (voters[0].address,)  # it is not mounted
+    await trio.sleep(2)
+    other.start()
+    for _ in range(1000):
+        assert awaits_folder(one.node.host, one.node.router.table, 99, lost.address)
+        await trio.sleep(0.001)
+    assert "Is its volume mounted?" in await ask(99)
+
+    other.stop(power_lost=True)
+    other.files = files
+    await revive(other)
+    await trio.sleep(UNUSED_S + 5)
+    assert other.address not in links(one)
+    assert await ask(99) == HOSTS + 1
+
+
+@simulated
+async def test_a_restarted_host_finds_out_for_itself_while_a_minority_of_voters_runs(fleet):
+    voters, (one, other, dead) = await by_role(await start(fleet, HOSTS))
+    for host in (*voters[:3], dead, one):
+        host.stop(power_lost=False)
+    await revive(one)
+    await trio.sleep(2)
+    assert all(one.node.host.is_silent(each.address) for each in voters[:3])
+    await trio.sleep(30)
+    assert one.node.host.is_silent(dead.address)
+    assert not one.node.host.is_silent(other.address)
+
+
+@simulated
+async def test_a_restarted_host_dials_one_of_an_earlier_release_at_once(fleet, versions):
+    _, (one, _, old) = await by_role(await start(fleet, HOSTS))
+    old.stop(power_lost=False)
+    versions[old.address] = 9
+    await revive(old)
+    await trio.sleep(2)
+    for _ in range(3):
+        one.stop(power_lost=False)
+        one.start()
+        while one.scheduler.questions.hearsay is None:  # noqa: ASYNC110 - finer than `until`
+            await trio.sleep(0.001)
+        await trio.sleep(0.01)
+        assert old.address in {each.address for each in one.scheduler.groups[DIRECTORY].routes.values()}
+
+
+@simulated
+async def test_no_format_is_chosen_before_a_voter_has_said_what_far_hosts_run(fleet):
+    voters, (one, other, _) = await by_role(await fleet.start(HOSTS))
+    [group] = one.node.router.table.groups
+    await fleet.place(group, one)
+    for host in (*voters, one, other):
+        host.stop(power_lost=False)
+    await revive(one, other)
+    await trio.sleep(5)
+    peers = one.server._local.peers
+    assert not peers._has_switched()
+    assert not peers.current or other.address in peers._names
+    await until(lambda: peers.current)
+    assert other.address in peers._names
+
+
+@simulated
+async def test_a_roll_call_is_checked_and_never_names_its_hearer(fleet):
+    voters, (one, other, _) = await by_role(await start(fleet, HOSTS))
+    group, questions = one.node.host.group(DIRECTORY), one.scheduler.questions
+
+    def hear(*row):
+        questions.hears[ROLL_CALL](voters[0].hello, cbor2.dumps([group.generation, group.raft.term, *row]))
+
+    silent = {other.address: 1.0}
+    for row in (
+        [silent],
+        [silent, [[]], {}],
+        [silent, [7], {}],
+        [silent, "h9:1", {}],
+        [silent, [], {"h9:1": "x"}],
+        [silent, [], {"h9:1": inf}],
+        [silent | {"h9:1": nan}, [], {}],
+    ):
+        hear(*row)
+        assert questions.hearsay == {}, row
+    hear(silent | {one.address: 1.0}, [], {}, "of a later release")
+    assert [*questions.hearsay] == [other.address]
+    assert not one.node.host.is_silent(one.address)
+
+
+@simulated
+async def test_learners_wait_for_a_new_voter_to_dial_them(fleet):
+    voters, (one, new, _) = await by_role(await start(fleet, HOSTS))
+    group = voters[0].node.host.group(DIRECTORY)
+    ids = {each.address: each.id for each in present(group)}
+    new.pause(2)
+    with as_keeper():
+        await group.change_membership(promote=[ids[new.address]], demote=[ids[voters[1].address]])
+    await trio.sleep(1.5)
+    assert one.node.host.group(DIRECTORY).members[ids[new.address]].role is Role.VOTER
+    assert not one.scheduler.questions.knows(new.address)
+    await trio.sleep(3)
+    assert one.node.host.group(DIRECTORY).hears(ids[new.address])
+
+
+@pytest.mark.parametrize(("refusal_s", "pause_s"), [(0, 0.25), (0.5, 2), (3, 5)])
+@simulated
+async def test_a_slow_refusal_makes_a_joining_host_wait_longer(fleet, monkeypatch, refusal_s, pause_s):
+    asked = []
+
+    async def refuse(*_):
+        asked.append(trio.current_time())
+        await trio.sleep(refusal_s)
+        return cbor2.dumps("not now")
+
+    monkeypatch.setattr(join.Joining, "_let_in", refuse)
+    with trio.move_on_after(30):
+        await start(fleet, 2)
+    assert asked[-1] - asked[-2] == pytest.approx(refusal_s + pause_s, abs=0.1)
+
+
+@simulated
+async def test_a_first_call_gives_up_on_a_host_that_the_leader_does_not_hear(fleet):
+    _, (one, hung, _) = await by_role(await start(fleet, HOSTS))
+    hung.pause(10)
+    with trio.fail_after(2.5), pytest.raises(HostUnreachable):
+        await one.node.host.call(hung.address, "echo", b"")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import attrs
@@ -11,9 +12,9 @@ import trio
 
 from multiraft import cbor
 from multiraft.cluster.bootstrap.homes import STRANGE, Home, belongs
-from multiraft.cluster.bootstrap.identity import check_alike, tell_which
+from multiraft.cluster.bootstrap.identity import ANSWER_S, RUNS, check_alike, tell_which
 from multiraft.cluster.bootstrap.registration import answer_hosts, put_host
-from multiraft.cluster.control.addresses import awaits_folder, awaits_lists
+from multiraft.cluster.control.addresses import awaits_folder, awaits_lists, unmet_partners
 from multiraft.cluster.control.reconciler import Reconciler
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import is_blank, own_groups, present
@@ -82,6 +83,10 @@ class Joining:
     async def _let_in(self, body: bytes) -> bytes:
         """A host wants to be in the table."""
         id_, address, empty, groups, *site = cbor.loads(body)  # as `_enter_by` made it
+        if empty and awaits_folder(self.host, self.router.table, id_, address) is not None:
+            async with trio.open_nursery() as nursery:
+                for partner in unmet_partners(self.host, self.router.table, address):
+                    nursery.start_soon(self._meet, partner)
         group = self.host.groups.get(DIRECTORY)
         if not belongs(self.router, id_, address, groups):
             return cbor2.dumps(STRANGE)
@@ -99,6 +104,10 @@ class Joining:
             return cbor2.dumps(await put_host(self.router, id_, address, *site))
         except MultiraftError as error:
             return cbor2.dumps(str(error))
+
+    async def _meet(self, address: str) -> None:
+        with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
+            await self.host.call(address, RUNS, b"")
 
     async def enter(
         self,

@@ -91,11 +91,21 @@ def awaits_lists(group: Group, table: Table, address: str) -> str | None:
     return f"host {before.number} was at {address} before, and some groups still have that address"
 
 
+def unmet_partners(host: Host, table: Table, address: str) -> list[str]:
+    """Hosts that vote together with the one at `address`, and may run, but to which there is no link."""
+    voters = (
+        {each.address for each in row.members if each.role is Role.VOTER} for row in table.groups.values()
+    )
+    found = set[str]().union(*(each for each in voters if address in each)) - {address, host.address}
+    return sorted(each for each in found if not host.met(each) and not host.is_silent(each))
+
+
 def awaits_folder(host: Host, table: Table, id_: int, address: str) -> str | None:
     """Why the new folder `id_` may not take the place of the one at an address yet. None: it may.
 
     The old one never comes back afterwards, and its volume may only be unmounted. So it keeps its place while
-    a group has no majority without it, until it is gone.
+    a group has no majority without it, until it is gone. Only a link tells that another host still has its
+    folder, so the caller first dials the `unmet_partners`.
     """
     before = table.host_at(address)
     if before is None or before.id in (0, id_) or before.state is HostState.GONE or address in before.former:
@@ -103,7 +113,7 @@ def awaits_folder(host: Host, table: Table, id_: int, address: str) -> str | Non
     heard = {host.address} | {
         each.address
         for each in table.hosts.values()
-        if each is not before and host.met(each.address) in (0, each.id) and not host.is_silent(each.address)
+        if each is not before and host.met(each.address) == each.id and not host.is_silent(each.address)
     }
     for row in table.groups.values():
         voters = {each.address for each in row.members if each.role is Role.VOTER}

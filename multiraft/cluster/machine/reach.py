@@ -5,7 +5,7 @@ Whatever is exchanged with all hosts unasked must leave those out, or every host
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -30,6 +30,14 @@ def far(host: Host, addresses: Iterable[str]) -> set[str]:
     if (own is not None and own.role is Role.VOTER) or group.older_host(RELAY_PROTOCOL) is not None:
         return set()
     return {*addresses} - {peer.address for peer in group.routes.values()} - {host.address}
+
+
+def has_witness(host: Host, answered: Container[str]) -> bool:
+    """Whether there is a leader, or a voter among those that have `answered`. Voters meet all hosts."""
+    group = host.groups.get(DIRECTORY)
+    if group is None or group.leader is not None:
+        return True
+    return any(each.role is Role.VOTER and each.address in answered for each in present(group))
 
 
 def learners(host: Host) -> list[str]:

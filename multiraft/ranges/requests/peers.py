@@ -16,7 +16,7 @@ from typing import Final
 import cbor2
 import trio
 
-from multiraft.cluster.machine.reach import ask_leader, far
+from multiraft.cluster.machine.reach import ask_leader, far, has_witness
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.routing.router import Router
@@ -181,6 +181,8 @@ class Peers:
                 await gather(self._exchange, asked)
             if distant and trio.current_time() >= self._far_at:
                 await self._ask_about({*addresses})  # a host that is near may count this one as far
+            # A far host may be older, and nobody here would have heard of it.
+            is_blind = distant and not (self._has_switched() or has_witness(self._host, self._names))
             self.needed.started(alone=not addresses)
             # Decided together with `upgraded`, or a new cluster's first calls would run on every replica.
             objections = not (self.current or self._has_switched()) and any(
@@ -193,7 +195,7 @@ class Peers:
                     or self._peer_upgraded
                     or (self._names and (not self.may_be_older or self._has_new_format()))
                 )
-                self.upgraded = bool(is_known) and self.older is None
+                self.upgraded = bool(is_known) and not is_blind and self.older is None
             if self.upgraded and not objections and self._outdated_peer() is None:
                 self.current, self.format = True, commands.FORMAT_EFFECTS
 
