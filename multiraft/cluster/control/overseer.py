@@ -31,7 +31,7 @@ from multiraft.cluster.machine.standing import hand_over, leads, placed_by_hand,
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import GroupRow, HostState, Table
 from multiraft.cluster.planning.layout import ROOM_MAX
-from multiraft.cluster.planning.pace import BESIDE_LEADERS, Brake, pace_of_copies, pace_of_leaders
+from multiraft.cluster.planning.pace import BESIDE_LEADERS, Brake, Window, pace_of_copies, pace_of_leaders
 from multiraft.cluster.planning.planner import Plan, plan
 from multiraft.cluster.planning.presence import (
     BEHIND,
@@ -146,7 +146,7 @@ class Overseer:
         """Hosts that groups were handed to, and until when that counts more than older reports."""
         self._places = trio.CapacityLimiter(HANDED_MAX)
         self._copies_pace, self._leaders_pace = pace_of_copies(), pace_of_leaders()
-        self._brake = Brake()
+        self._brake, self._window = Brake(), Window()
         self._mends = False
         """What the last plan that moved copies said of itself."""
         self._left = 0
@@ -454,7 +454,9 @@ class Overseer:
         paced = presence.asked
         up = sum(each.state is HostState.UP for each in table.hosts.values())
         copies_max, room = self._may_begin(presence, up, now)
-        hosts = host_views(table.hosts, presence, now, room)
+        strained = presence.late or bool(presence.pairs_parted(now))
+        sends = self._window.look(now, report_s(settings), moving=bool(moving), strained=strained)
+        hosts = host_views(table.hosts, presence, now, room, sends)
         rows, places = {row.id: row for row in table.in_order()}, table.places()
         leaders = presence.leaders()
         for group, (host, until) in [*self._handed.items()]:

@@ -24,9 +24,6 @@ LOOKS_MAX: Final = 64
 """Ranges of one copyset that are compared for a move, and ranges in none that may fail to find a place."""
 PAIRS_MAX: Final = 64
 """Pairs of copysets that are looked at in a round, for each measure."""
-SENDING_LATE_MAX: Final = 18
-"""New replicas at a time from a leader that is short of CPU time. Many new hosts would overwhelm a few old
-ones: their joins time out, and the retries take what time is left."""
 COLLECT: Final = "move a range into a copyset"
 
 
@@ -67,7 +64,7 @@ class Balance:
             and group not in self.round.plan.leaders
             and group not in self.uniting
             and row.leader not in self.round.repairing
-            and not (self.hosts[row.leader].is_late and self.round.sending[row.leader] >= SENDING_LATE_MAX)
+            and self.round.sending[row.leader] < self.hosts[row.leader].sends
             and all(self.hosts[h].state is UP for h in row.hosts)
         )
 

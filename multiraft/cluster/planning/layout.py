@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from math import inf
 from typing import Final, NamedTuple
 
 from multiraft.cluster.model.table import HostState
@@ -41,8 +42,8 @@ class HostView(NamedTuple):
     """Calls would fail on the groups that it leads: others are to lead them."""
     unfit: AbstractSet[int] = frozenset()
     """Groups whose replicas keep stopping there. Only a repair or a drain brings them back."""
-    is_late: bool = False
-    """It is short of CPU time."""
+    sends: float = inf
+    """New replicas that rebalancing may have on their way from the groups that it leads (pace.py)."""
 
     @property
     def takes_part(self) -> bool:

@@ -55,6 +55,7 @@ JUDGED_S: Final = 1.5
 SOFTER: Final = 1.2
 HARDER: Final = 0.7
 """What the pace is multiplied by, each time that calls were fast enough, or were not."""
+WINDOW_LEAST, WINDOW_MAX = 18, 1000
 USUAL_WEIGHT: Final = 0.3
 """Of the last measurement, in what is usual."""
 
@@ -111,6 +112,25 @@ class Brake:
             self.per_host = max(LEAST, HARDER * min(pace, self.per_host))
         else:
             self.per_host = max(min(self.per_host, FIRST), SOFTER * min(pace, self.per_host))
+
+
+@attrs.define
+class Window:
+    """How many new replicas rebalancing may have on their way from one leader's host.
+
+    Many new hosts would overwhelm a few old ones: joins time out, and their retries take what time is left.
+    So it starts small, and doubles with each round of reports in which all hosts keep up.
+    """
+
+    size: int = WINDOW_LEAST
+    _since: float = -inf
+
+    def look(self, now: float, report_s: float, *, moving: bool, strained: bool) -> int:
+        if strained or not moving:
+            self.size, self._since = WINDOW_LEAST, now
+        elif now - self._since >= report_s:
+            self.size, self._since = min(2 * self.size, WINDOW_MAX), now
+        return self.size
 
 
 class Planned(NamedTuple):

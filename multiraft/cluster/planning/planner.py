@@ -562,6 +562,8 @@ class _Planner:
     ) -> tuple[int, float, int, int] | None:
         """(crowding, fullness, source, target) of the best exchange."""
         best, emptiest = None, sorted([(self.fullness(target), target) for target in targets])
+        if row.leaving:  # a replica that is still there costs nothing
+            emptiest.sort(key=lambda each: each[1] not in row.leaving)
         for source in sources:
             stay = [h for h in row.hosts if h != source]
             least = crowding(self.hosts, stay)

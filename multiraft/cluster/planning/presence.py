@@ -43,6 +43,8 @@ LATE_MS: Final = 10.0
 """Where tasks are woken later than that on the average, clients wait, too: moves get no faster."""
 PARTED_S: Final = 2.0
 """How long a link has to be broken until others are to lead the groups that need it."""
+PARTED_LATE_S: Final = 15.0
+"""The same while hosts are short of CPU time. They miss each other then, and moves would make it worse."""
 ASKED_MIN: Final = 5.0
 """Operations a second of the whole cluster below which nobody waits, and moves need no pace."""
 WAITS_MAX: Final = 100
@@ -302,7 +304,8 @@ class Presence:
         It takes a while until that is believed. Hosts do not find out at the same moment that another one has
         ended, or is back.
         """
-        pairs = (pair for pair, since in self._parted_since.items() if now - since >= PARTED_S)
+        wait_s = PARTED_LATE_S if self._parted_since and self.late else PARTED_S
+        pairs = (pair for pair, since in self._parted_since.items() if now - since >= wait_s)
         return tuple(sorted({(min(pair), max(pair)) for pair in pairs}))
 
     def parted(self, now: float) -> Mapping[int, AbstractSet[int]]:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Set
+from math import inf
 
 from multiraft.cluster.model.moves import voters_for
 from multiraft.cluster.model.table import GroupRow, HostRow, coming
 from multiraft.cluster.planning.layout import ROOM_MAX, GroupView, HostView
 from multiraft.cluster.planning.notices import ALL_WELL, missing_functions
-from multiraft.cluster.planning.presence import LATE_MS, Presence
+from multiraft.cluster.planning.presence import Presence
 from multiraft.types import GroupId, Role
 
 Places = Mapping[str, int]
@@ -16,9 +17,9 @@ Places = Mapping[str, int]
 
 
 def host_views(
-    hosts: Mapping[int, HostRow], presence: Presence, now: float, room: int = ROOM_MAX
+    hosts: Mapping[int, HostRow], presence: Presence, now: float, room: int = ROOM_MAX, sends: float = inf
 ) -> dict[int, HostView]:
-    """`room`: how many groups may be on their way to a host."""
+    """`room`: how many groups may be on their way to a host. `sends`: see `HostView`."""
     parted = presence.parted(now)
     written = presence.writers.by_host(hosts.keys() - presence.silent, now)
     lacking = missing_functions(presence.notices)
@@ -37,7 +38,7 @@ def host_views(
             writes=written.get(number, frozenset()),
             lacks_functions=host.address in lacking,
             unfit=presence.notices.get(host.address, ALL_WELL).unfit,
-            is_late=number in presence.reports and presence.reports[number].late_ms > LATE_MS,
+            sends=sends,
         )
         for number, host in hosts.items()
     }

@@ -9,13 +9,14 @@ import trio
 
 from multiraft.cluster.model.settings import Settings
 from multiraft.cluster.model.table import Table
-from multiraft.cluster.planning.balance import COLLECT, SENDING_LATE_MAX
+from multiraft.cluster.planning.balance import COLLECT
 from multiraft.cluster.planning.copysets import PIECES_MAX, copysets
 from multiraft.cluster.planning.layout import DRAINING, GONE, GroupView, HostView, crowding, least_crowding
 from multiraft.cluster.planning.notices import Room
+from multiraft.cluster.planning.pace import WINDOW_LEAST, Window
 from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.cluster.planning.planner import plan
-from multiraft.cluster.planning.presence import Burden
+from multiraft.cluster.planning.presence import PARTED_LATE_S, PARTED_S, Burden, Presence, Report
 from multiraft.cluster.planning.views import Views, group_view
 from multiraft.messages import Hello
 from multiraft.types import KeyRange
@@ -349,11 +350,35 @@ def test_a_single_voter_counts_as_arrived_before_its_new_hosts_have_members():
     assert GroupView((3, 4), leader=1, settled=False, coming=(3, 4)).seat == 3
 
 
-def test_hosts_that_are_short_of_cpu_send_few_replicas_at_a_time():
-    hosts = {number: host._replace(is_late=True) for number, host in cores(16, 16, 16).items()}
+def test_a_few_hosts_send_few_replicas_at_a_time_to_many():
+    hosts = {number: host._replace(sends=WINDOW_LEAST) for number, host in cores(16, 16, 16).items()}
     paper = settled({number: hosts[number] for number in (1, 2, 3)}, 96)
     paper.hosts = hosts
     for _ in range(40):
         paper.step()
-        assert len(paper.due) <= SENDING_LATE_MAX
+        assert len(paper.due) <= WINDOW_LEAST
     assert paper.peers() == [2] * 48
+
+
+def test_the_window_doubles_with_each_report_until_hosts_fall_behind():
+    window = Window()
+    sizes = [window.look(now, 2, moving=now > 0, strained=now == 6) for now in range(9)]
+    assert [size // WINDOW_LEAST for size in sizes] == [1, 1, 2, 2, 4, 4, 1, 1, 2]
+
+
+@pytest.mark.parametrize(("late_ms", "after_s"), [(0, PARTED_S), (100, PARTED_LATE_S)])
+def test_hosts_that_are_short_of_cpu_must_miss_each_other_for_longer(late_ms, after_s):
+    presence, table = Presence(0), table_of(machines(3))
+    presence.hear(Report(1, None, (3,), {}, late_ms=late_ms, misses=(2,)), 0)
+    presence.hear(Report(3, None, (1, 2), {}), 0)
+    presence.look(table, Settings(), 0)
+    assert (presence.pairs_parted(after_s - 0.1), presence.pairs_parted(after_s)) == ((), ((1, 2),))
+
+
+def test_a_blocked_move_falls_back_on_a_replica_that_is_still_there():
+    hosts = machines(9)
+    hosts[6] = hosts[6]._replace(ready=False, burden=Burden.FULL)
+    groups = {group: GroupView((1, 2, 3), leader=1) for group in range(9)}
+    groups |= {group: GroupView((7, 8, 9), leader=7) for group in range(9, 12)}
+    groups[20] = GroupView((4, 7, 6), leader=4, settled=False, coming=(6,), leaving=(3,))
+    assert plan(hosts, groups, Settings()).hosts[20] == (4, 7, 3)
