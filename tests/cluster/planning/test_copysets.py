@@ -380,5 +380,6 @@ def test_a_blocked_move_falls_back_on_a_replica_that_is_still_there():
     hosts[6] = hosts[6]._replace(ready=False, burden=Burden.FULL)
     groups = {group: GroupView((1, 2, 3), leader=1) for group in range(9)}
     groups |= {group: GroupView((7, 8, 9), leader=7) for group in range(9, 12)}
+    hosts[5] = hosts[5]._replace(room=0)  # the copyset that could take it is busy
     groups[20] = GroupView((4, 7, 6), leader=4, settled=False, coming=(6,), leaving=(3,))
     assert plan(hosts, groups, Settings()).hosts[20] == (4, 7, 3)
