@@ -102,10 +102,11 @@ def _shares(
 def _capacities(hosts: Mapping[int, HostView], used: Counter[Copyset], copies: int) -> dict[int, float]:
     """Of the hosts that are up. A full or slow one takes no more, so it counts only for what it has.
 
-    One that is not ready for another reason counts fully unless it is empty: it may be back in a moment.
+    One that is unreachable counts fully unless it is empty: it may be back in a moment.
     """
     found = {number: host.capacity for number, host in sorted(hosts.items()) if host.state is UP}
-    carried = {h: 0 for h in found if hosts[h].burden is not Burden.NONE or not hosts[h].ready}
+    absent = {h for h in found if not (hosts[h].ready or hosts[h].is_awaited)}
+    carried = {h: 0 for h in found if hosts[h].burden is not Burden.NONE or h in absent}
     for each, count in used.items() if carried else ():
         for number in carried.keys() & each:
             carried[number] += count

@@ -42,6 +42,8 @@ class HostView(NamedTuple):
     """Calls would fail on the groups that it leads: others are to lead them."""
     unfit: AbstractSet[int] = frozenset()
     """Groups whose replicas keep stopping there. Only a repair or a drain brings them back."""
+    is_awaited: bool = False
+    """It is not ready only because it is starting or catching up."""
     sends: float = inf
     """New replicas that rebalancing may have on their way from the groups that it leads (pace.py)."""
 

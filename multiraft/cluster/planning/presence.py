@@ -228,6 +228,11 @@ class Presence:
         """Whether a host has no time for more than it does."""
         return any(each.late_ms > LATE_MS for each in self.reports.values() if each.number not in self.silent)
 
+    @property
+    def overwhelmed(self) -> bool:
+        """Whether hosts are so short of CPU time that they have begun to miss each other."""
+        return self.late and bool(self._parted_since)
+
     def _judge(self, number: int, step_ms: float, now: float) -> None:
         """Whether a host holds up all groups that it leads."""
         # Hosts with hardly any copies are no measure: beside new ones every busy host would be slow.

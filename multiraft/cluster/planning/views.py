@@ -9,7 +9,7 @@ from multiraft.cluster.model.moves import voters_for
 from multiraft.cluster.model.table import GroupRow, HostRow, coming
 from multiraft.cluster.planning.layout import ROOM_MAX, GroupView, HostView
 from multiraft.cluster.planning.notices import ALL_WELL, missing_functions
-from multiraft.cluster.planning.presence import Presence
+from multiraft.cluster.planning.presence import BEHIND, STARTING, Presence
 from multiraft.types import GroupId, Role
 
 Places = Mapping[str, int]
@@ -38,6 +38,7 @@ def host_views(
             writes=written.get(number, frozenset()),
             lacks_functions=host.address in lacking,
             unfit=presence.notices.get(host.address, ALL_WELL).unfit,
+            is_awaited=presence.not_ready(number, now) in (STARTING, BEHIND),
             sends=sends,
         )
         for number, host in hosts.items()

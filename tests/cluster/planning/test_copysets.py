@@ -372,6 +372,7 @@ def test_hosts_that_are_short_of_cpu_must_miss_each_other_for_longer(late_ms, af
     presence.hear(Report(1, None, (3,), {}, late_ms=late_ms, misses=(2,)), 0)
     presence.hear(Report(3, None, (1, 2), {}), 0)
     presence.look(table, Settings(), 0)
+    assert presence.overwhelmed == bool(late_ms)
     assert (presence.pairs_parted(after_s - 0.1), presence.pairs_parted(after_s)) == ((), ((1, 2),))
 
 
@@ -383,3 +384,9 @@ def test_a_blocked_move_falls_back_on_a_replica_that_is_still_there():
     hosts[5] = hosts[5]._replace(room=0)  # the copyset that could take it is busy
     groups[20] = GroupView((4, 7, 6), leader=4, settled=False, coming=(6,), leaving=(3,))
     assert plan(hosts, groups, Settings()).hosts[20] == (4, 7, 3)
+
+
+def test_a_new_host_that_is_catching_up_is_waited_for():
+    hosts = machines(6)
+    hosts[4] = hosts[4]._replace(ready=False, is_awaited=True)
+    assert grown(hosts, 30).copysets().keys() == {frozenset((1, 2, 3))}
