@@ -104,7 +104,7 @@ async def test_ids_and_limits_that_are_none(tmp_path: Path) -> None:
     not_here: list[Any] = [None, "7", 7, [1], {}]
     wrong_limits: list[dict[str, Any]] = [
         {"snapshot_interval": 5},
-        {"max_proposal_bytes": "1"},
+        {"max_proposal_bytes": "1 byte or so"},
         {"max_proposal_bytes": 0},
         {"max_proposal_bytes": None},
         {"snapshot_interval_entries": 1.5},
