@@ -68,7 +68,7 @@ from multiraft.snapshots.send import SnapshotSender
 from multiraft.snapshots.take import Snapshots
 from multiraft.statistics import Histogram, SchedulerStatistics, Timings
 from multiraft.status import StagingStatus
-from multiraft.types import GroupId, MemberId, ReadMode
+from multiraft.types import DIRECTORY, GroupId, MemberId, ReadMode
 
 BACKLOG_MESSAGES = 1024
 """Messages and rows waiting for a pass above which a host is behind: some 50 ms of work."""
@@ -381,7 +381,8 @@ class Scheduler(HostState):
         self._staging.tick()
         self.splits.tick()
         self._bindings.tick()
-        self._roll_call.tick(now)
+        if DIRECTORY in self.groups:
+            self._roll_call.tick(now)
         if self.config.balance_leaders and self.reclaims_leaders and not self.disk_full:
             for group in self._balance.tick():
                 group.raft.transfer_leadership(group.member_id, WELCOME)

@@ -63,6 +63,10 @@ async def _propose_once(group: Group, arguments: Any) -> object:
             f"{type(machine).__name__} is durable (it sets applied_index), so it must implement find_receipt "
             "to accept idempotency keys"
         )
+    # A merge may yet bring the key, with its receipt. Readers of the log would not see that this is a repeat.
+    if machine.key_range is not None and key not in machine.key_range:
+        await trio.lowlevel.checkpoint()
+        return NOT_MINE
     token = Token(id_, now_ms, now_ms + keep_ms, group.applied)
     stored: Any = await group.local_query(token)
     if stored is None:

@@ -241,7 +241,7 @@ def test_a_copy_that_is_to_go_leads_while_nobody_else_reaches_all() -> None:
 
 def test_balance_waits_until_a_host_has_caught_up() -> None:
     hosts = machines(4)
-    hosts[4] = hosts[4]._replace(ready=False)
+    hosts[4] = hosts[4]._replace(ready=False, is_awaited=True)
     groups = {group: GroupView((1, 2, 3), leader=1 + group % 3) for group in range(1, 200)}
     assert plan(hosts, groups, Settings()).hosts == {}
     hosts[4] = hosts[4]._replace(ready=True)
