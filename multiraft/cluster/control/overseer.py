@@ -456,7 +456,7 @@ class Overseer:
         copies_max, room = self._may_begin(presence, up, now)
         strained = presence.late or bool(presence.pairs_parted(now))
         sends = self._window.look(now, report_s(settings), moving=bool(moving), strained=strained)
-        hosts = host_views(table.hosts, presence, now, room, 0 if presence.overwhelmed else sends)
+        hosts = host_views(table.hosts, presence, now, room, 0 if presence.overwhelmed(now) else sends)
         rows, places = {row.id: row for row in table.in_order()}, table.places()
         leaders = presence.leaders()
         for group, (host, until) in [*self._handed.items()]:

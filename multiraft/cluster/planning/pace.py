@@ -56,6 +56,7 @@ SOFTER: Final = 1.2
 HARDER: Final = 0.7
 """What the pace is multiplied by, each time that calls were fast enough, or were not."""
 WINDOW_LEAST, WINDOW_MAX = 18, 1000
+"""The bounds of `Window.size`."""
 USUAL_WEIGHT: Final = 0.3
 """Of the last measurement, in what is usual."""
 

@@ -7,8 +7,9 @@ Every plan lowers one score, which is compared part by part:
     different hosts; ranges in no copyset (copysets.py); imbalance of replicas; imbalance of leaders
 
 No later part may cost an earlier one, and what is moved for balance has to be worth more than the move. So
-the score only falls, and no group comes back to where it was. What is on its way counts as arrived: else each
-round would plan the moves of the one before again.
+the score only falls while the copysets stay the same. They are derived in each round, and the sets with most
+ranges are kept first. What is on its way counts as arrived: else each round would plan the moves of the one
+before again.
 
 The planner decides nothing about safety. The leader of a group changes its members, and only where the others
 have a majority; the directory refuses what exceeds its limits.

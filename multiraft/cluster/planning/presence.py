@@ -45,6 +45,8 @@ PARTED_S: Final = 2.0
 """How long a link has to be broken until others are to lead the groups that need it."""
 PARTED_LATE_S: Final = 15.0
 """The same while hosts are short of CPU time. They miss each other then, and moves would make it worse."""
+OVERWHELMED_S: Final = 60.0
+"""Hosts that miss each other for longer have a broken link. Rebalancing does not wait for that to heal."""
 ASKED_MIN: Final = 5.0
 """Operations a second of the whole cluster below which nobody waits, and moves need no pace."""
 WAITS_MAX: Final = 100
@@ -228,10 +230,9 @@ class Presence:
         """Whether a host has no time for more than it does."""
         return any(each.late_ms > LATE_MS for each in self.reports.values() if each.number not in self.silent)
 
-    @property
-    def overwhelmed(self) -> bool:
+    def overwhelmed(self, now: float) -> bool:
         """Whether hosts are so short of CPU time that they have begun to miss each other."""
-        return self.late and bool(self._parted_since)
+        return self.late and any(now - since < OVERWHELMED_S for since in self._parted_since.values())
 
     def _judge(self, number: int, step_ms: float, now: float) -> None:
         """Whether a host holds up all groups that it leads."""

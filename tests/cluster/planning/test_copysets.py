@@ -372,8 +372,18 @@ def test_hosts_that_are_short_of_cpu_must_miss_each_other_for_longer(late_ms, af
     presence.hear(Report(1, None, (3,), {}, late_ms=late_ms, misses=(2,)), 0)
     presence.hear(Report(3, None, (1, 2), {}), 0)
     presence.look(table, Settings(), 0)
-    assert presence.overwhelmed == bool(late_ms)
+    assert presence.overwhelmed(0) == bool(late_ms)
     assert (presence.pairs_parted(after_s - 0.1), presence.pairs_parted(after_s)) == ((), ((1, 2),))
+
+
+def test_a_link_that_stays_broken_beside_a_busy_host_pauses_rebalancing_for_a_minute_only():
+    presence, table, paused = Presence(0), table_of(machines(3)), []
+    for now in range(0, 600, 5):
+        presence.hear(Report(1, None, (3,), {}, late_ms=100, misses=(2,)), now)
+        presence.hear(Report(3, None, (1, 2), {}), now)
+        presence.look(table, Settings(), now)
+        paused += [now] * presence.overwhelmed(now)
+    assert paused == [*range(0, 60, 5)]
 
 
 def test_a_blocked_move_falls_back_on_a_replica_that_is_still_there():
