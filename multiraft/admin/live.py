@@ -101,13 +101,18 @@ class Recorder:
         self.samples: deque[Sample] = deque(maxlen=SAMPLES_MAX)
         self.count = 0
         """Taken so far."""
+        self.views: set[_View] = set()
 
     async def run(self) -> None:
         """Take samples, for as long as the host serves."""
         events = self._host.events(limit=EVENTS_MAX)
         tally, due = self._host.tally(), trio.current_time()
+        misses = False
         while True:
-            sample = Sample(self._values(tally, events.take()), await self._host.health())
+            values = self._values(tally, events.take())
+            # Pings would be much of an idle cluster's work, as the directory group's voters ping all hosts.
+            health = await self._host.health(ping=misses or bool(self.views))
+            sample, misses = Sample(values, health), any(each.silent_s is not None for each in health.hosts)
             if self.samples:
                 self.samples[-1].outdate()
             self.samples.append(sample)
@@ -192,7 +197,7 @@ class Viewers:
 
     def __init__(self, recorder: Recorder) -> None:
         self._recorder = recorder
-        self._open: set[_View] = set()
+        self._open = recorder.views
         self._closing = False
 
     def start(self, host: Host) -> Response:

@@ -263,12 +263,13 @@ class Host(RecoveryCalls):
         """`slow_groups`, and up to 16 recent faults of hooks that stopped no group."""
         return (*self.slow_groups, *self._scheduler.guard.warnings()[-16:])
 
-    async def health(self) -> HostHealth:
+    async def health(self, *, ping: bool = True) -> HostHealth:
         """Report unhealthy groups and unreachable hosts.
 
         The check is rate-limited, so with 10,000 groups the result may be a few seconds old.
+        Without `ping`, a hung host that exchanges no heartbeats with this one goes unnoticed.
         """
-        health = await self._health.look()
+        health = await self._health.look(0.0 if ping else KEPT_S)
         hosts = [
             each if each.silent_s is None else attrs.evolve(each, refused=self._why_unheard(each.address))
             for each in health.hosts

@@ -72,8 +72,10 @@ class Failures:
         self._asked_at = self._host.ticks
         groups: dict[str, list[GroupId]] = defaultdict(list)
         for group in leaderless:
+            config = group.raft.tracker.config
             for member in group.membership.present:
-                if member != group.member_id:
+                # Only voters count. The directory group's learners are all hosts, and each would be dialed.
+                if member != group.member_id and (member in config.incoming or member in config.outgoing):
                     groups[group.membership.members[member].address].append(group.id)
         for asked in self._asked:
             self._questions.forget(asked.number)

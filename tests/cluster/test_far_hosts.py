@@ -1,11 +1,13 @@
 """Learners of the directory group keep no links to each other, and still know how the others are."""
 
 from math import inf, nan
+from pathlib import Path
 
 import cbor2
 import pytest
 import trio
 
+from multiraft.admin.live import Recorder, by_key
 from multiraft.cluster.bootstrap import join
 from multiraft.cluster.bootstrap.registration import put_host
 from multiraft.cluster.control.addresses import awaits_folder
@@ -14,6 +16,7 @@ from multiraft.cluster.planning.notices import Room
 from multiraft.cluster.whole import described_whole
 from multiraft.errors import HostUnreachable
 from multiraft.groups.host_state import as_keeper
+from multiraft.host.health import ALIVE
 from multiraft.messages import PROTOCOL_NEWEST, Hello, Lane
 from multiraft.peers.roll_call import ROLL_CALL
 from multiraft.ranges import function
@@ -325,6 +328,45 @@ async def test_a_roll_call_is_checked_and_never_names_its_hearer(fleet):
     hear(silent | {one.address: 1.0}, [], {}, "of a later release")
     assert [*questions.hearsay] == [other.address]
     assert not one.node.host.is_silent(one.address)
+
+
+@simulated
+async def test_the_recorded_roll_call_of_protocol_10_is_understood(fleet):
+    voters, (one, *_) = await by_role(await start(fleet, HOSTS))
+    group, questions = one.node.host.group(DIRECTORY), one.scheduler.questions
+    _, _, *said = cbor2.loads((Path(__file__).parents[1] / "formats/roll-call-10.cbor").read_bytes())
+    questions.hears["roll-call"](voters[0].hello, cbor2.dumps([group.generation, group.raft.term, *said]))
+    assert one.node.host.silent_s("h7:1") == pytest.approx(2.5)
+    assert one.scheduler.clocks.reported == {"h9:1": -4.0}
+
+
+@simulated
+async def test_hosts_are_pinged_for_the_web_page_only_while_it_is_open(fleet, monkeypatch):
+    monkeypatch.setattr(Recorder, "_values", lambda *_: {})  # a simulated transport has no statistics
+    (_, voter, *_), (learner, *_) = await by_role(await start(fleet, HOSTS))
+    recorder, pings = Recorder(voter.node.host, by_key), []
+    learner.scheduler.questions.responds[ALIVE] = lambda host, _: pings.append(host.address) or b""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(recorder.run)
+        await trio.sleep(20)
+        assert pings.count(voter.address) <= 5, "only for its reports"
+        recorder.views.add(object())
+        await trio.sleep(20)
+        assert pings.count(voter.address) >= 16
+        nursery.cancel_scope.cancel()
+
+
+@simulated
+async def test_a_request_that_waits_for_a_leader_dials_no_learner(fleet):
+    voters, (one, *_) = await by_role(await start(fleet, HOSTS))
+    group = one.node.host.group(DIRECTORY)
+    for host in voters:
+        host.pause(4)
+    await until(lambda: group.leader is None)
+    with trio.move_on_after(2):
+        await group.read_barrier()
+    assert group.leader is None
+    assert links(one) == {each.address for each in voters}
 
 
 @simulated
