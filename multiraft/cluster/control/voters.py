@@ -9,7 +9,7 @@ import trio
 
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import Stand, committed, leads, present, stamp
-from multiraft.cluster.model.moves import Step, directory_step, voters_for
+from multiraft.cluster.model.moves import VOTERS_MAX, Step, directory_step, voters_for
 from multiraft.cluster.model.table import HostState, Table
 from multiraft.cluster.planning.layout import HostView, crowding
 from multiraft.cluster.routing.router import Router
@@ -80,11 +80,18 @@ def next_change(
     """First who has to go, and how many vote; then where they stand. Pure. Arguments: `directory_step`."""
     numbers, voteless = table.numbers(members), table.voteless()
     leaving = {id_ for id_, host in numbers.items() if host in voteless}
-    step = directory_step(members, ready, silent, leaving, leader)
     voters = [each.id for each in members if each.role is Role.VOTER]
+    hosts = {number: HostView(host.zone, host.machine) for number, host in table.hosts.items()}
+    # The best places first: a later correction would have one more host dial all others.
+    chosen = [id_ for id_ in voters if id_ in numbers and id_ not in silent | leaving]
+    others = [id_ for id_ in numbers if id_ in ready and id_ not in {*voters, *leaving}]
+    while others and len(chosen) < VOTERS_MAX:
+        chosen.append(min(others, key=lambda new: crowding(hosts, [numbers[id_] for id_ in (*chosen, new)])))
+        others.remove(chosen[-1])
+    ranked = sorted(members, key=lambda each: chosen.index(each.id) if each.id in chosen else len(chosen))
+    step = directory_step(ranked, ready, silent, leaving, leader)
     if step is not None or not all(id_ in ready and id_ in numbers for id_ in voters):
         return step  # with a voter silent, a better place for another is not worth the risk
-    hosts = {number: HostView(host.zone, host.machine) for number, host in table.hosts.items()}
     learners = [
         id_
         for id_, host in numbers.items()

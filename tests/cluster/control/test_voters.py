@@ -11,12 +11,12 @@ from multiraft.types import Member, Role
 
 def voters(sites: list[tuple[str, str]], unheard: frozenset[int] = frozenset()) -> list[int]:
     """Of hosts in these zones and machines, once nothing changes any more. The first one leads."""
-    table, voting = Table(), {1}
+    table, voting = Table(), {1, 2, 3}
     for number, (zone, machine) in enumerate(sites, 1):
         table.register(number, f"h{number}:1", zone, machine)
-    for turn in range(10):
+    for _ in range(10):
         members = [Member(n, f"h{n}:1", Role.VOTER if n in voting else Role.LEARNER) for n in table.hosts]
-        step = next_change(table, members, table.hosts.keys() - (unheard if turn else set()), set(), 1)
+        step = next_change(table, members, table.hosts.keys() - unheard, set(), 1)
         if step is None:
             return sorted(voting)
         voting = (voting | {*step.promote}) - {*step.demote}
@@ -32,3 +32,11 @@ def test_no_zone_has_the_majority_where_there_are_enough() -> None:
 def test_nor_has_a_machine_with_many_hosts() -> None:
     found = voters([("", machine) for machine in "aaabcd"])
     assert found in ([1, 2, 4, 5, 6], [1, 3, 4, 5, 6])
+
+
+def test_new_voters_are_spread_at_once():
+    table = Table()
+    for number, machine in enumerate("abcbbbaac", 1):
+        table.register(number, f"h{number}:1", "", machine)
+    members = [Member(n, f"h{n}:1", Role.VOTER if n <= 3 else Role.LEARNER) for n in table.hosts]
+    assert next_change(table, members, table.hosts.keys(), set(), 1).promote == (4, 7)
