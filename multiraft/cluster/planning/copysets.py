@@ -198,7 +198,7 @@ class _Division:
     def __init__(
         self, hosts: Mapping[int, HostView], root: _Domain, used: Counter[Copyset], copies: int
     ) -> None:
-        self._hosts, self._root, self._copies = hosts, root, copies
+        self._hosts, self._root, self._used, self._copies = hosts, root, used, copies
         self._domains = [*root.walk()]
         self._whole = 1.0
         """The share of ranges that is in no copyset yet."""
@@ -218,17 +218,21 @@ class _Division:
 
     def run(self) -> Iterator[tuple[Copyset, float]]:
         least = least_crowding({host: self._hosts[host] for host in self._paths}, self._copies)
-        for each in self._known:
+        full, total = {h for h in self._paths if self._hosts[h].burden is Burden.FULL}, self._used.total()
+        # Sets with a full host cannot grow. They come first, or that host would be left over for new sets.
+        for each in sorted(self._known, key=full.isdisjoint):
             has_room = all(self._paths[host][-1].left > NOTHING for host in each)
-            if has_room and crowding(self._hosts, each) <= least and (share := self._take(each)):
+            most = 1.0 if full.isdisjoint(each) else self._used[each] / total
+            if has_room and crowding(self._hosts, each) <= least and (share := self._take(each, most)):
                 yield each, share
         while len(each := self._new()) == self._copies and (share := self._take(each)):
             yield each, share
 
-    def _take(self, chosen: Copyset) -> float:
+    def _take(self, chosen: Copyset, most: float = 1.0) -> float:
         """As many ranges as leave every domain's average between the same two whole numbers."""
         counts, whole = Counter(chain.from_iterable(self._paths[host] for host in chosen)), self._whole
         share = whole - max(abs(counts.get(each, 0) * whole - each.left) for each in self._domains)
+        share = min(share, most)
         if share <= NOTHING:
             return 0.0
         self._whole -= share

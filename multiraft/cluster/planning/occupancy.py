@@ -49,11 +49,13 @@ class Occupancy:
         self._placed.subtract(groups[each].hosts for each in ending)
         self.used = by_copyset(self._placed)
         total = self.used.total()
+        full = {number for number, host in hosts.items() if host.burden is Burden.FULL}
+        preferred = preferred - full  # it leads nothing
         self.due = {
             each: total * part for each, part in copysets(hosts, self.used, copies, preferred).items()
         }
         """How many ranges each copyset should have."""
-        self._spare_full({number for number, host in hosts.items() if host.burden is Burden.FULL})
+        self._spare_full(full)
         self.is_scattered = len(self.used) > len(self.due)
         """Whether ranges should move only to be in a copyset: more sets of hosts are in use than are needed,
         or one lacks the host in the preferred zones that each could have."""

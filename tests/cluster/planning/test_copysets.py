@@ -346,6 +346,28 @@ def test_a_new_host_takes_half_of_what_a_full_one_has():
     assert (paper.carried(1), paper.carried(4)) == pytest.approx((30, 30), abs=2)
 
 
+@pytest.mark.parametrize("zone", ["zone0", "zone1"])
+def test_a_new_host_relieves_a_full_one_that_is_in_several_copysets(zone):
+    paper = settled(machines(2, 2, 1), 120)
+    paper.change(4, ready=False, burden=Burden.FULL)
+    paper.settle()
+    paper.hosts[5] = HostView(zone, "new")
+    paper.settle(quiet=20)
+    assert paper.carried(4) <= 72
+    assert paper.carried(5) >= 55
+    assert max(map(paper.carried, paper.hosts)) <= 90
+
+
+def test_a_full_host_sheds_ranges_although_its_zone_is_preferred():
+    paper = Paper(machines(3, 1, 1), 120, Settings(copies=2, leader_zones=("zone0",)))
+    paper.settle()
+    assert paper.carried(1) == 120
+    paper.change(1, ready=False, burden=Burden.FULL)
+    paper.hosts[4] = HostView("zone3", "new")
+    paper.settle(quiet=20)
+    assert paper.carried(1) <= 65
+
+
 def test_a_single_voter_counts_as_arrived_before_its_new_hosts_have_members():
     assert GroupView((3, 4), leader=1, settled=False, coming=(3, 4)).seat == 3
 
