@@ -8,7 +8,7 @@ import trio
 from multiraft.cluster.machine.standing import hand_over
 from multiraft.ranges import Abort
 from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.client import leaders
+from multiraft.ranges.remote.client import hints, leaders
 from multiraft.ranges.remote.server.connection import Connection
 from tests.clients.network import Network, address_of
 from tests.ranges.hosts import FUNCTIONS, add, until
@@ -120,6 +120,10 @@ async def test_a_stale_read_stays_with_a_listed_host_that_has_a_replica(fleet, m
     await stage.place(b"h", stage.hosts[2])
     await servers()
     assert await servers() == [[2], [2], [2]]
+    await stage.place(b"h", stage.hosts[2], stage.hosts[0], stage.hosts[1])
+    await trio.sleep(hints.RECHECK_S)
+    await servers()
+    assert (await servers())[1:] == [[0], [0]]
 
 
 @simulated

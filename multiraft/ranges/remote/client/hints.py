@@ -17,6 +17,7 @@ PAUSE_S_MIN, PAUSE_S_MAX = 1.0, 30.0
 """An address that has failed is left alone for so long; twice as long each time that it fails again soon."""
 SOON_S: Final = 10.0
 FAILURES_MAX: Final = 1024
+RECHECK_S: Final = 5.0
 
 
 class Hints:
@@ -31,6 +32,7 @@ class Hints:
         self.leaders, self.replicas, self._bytes = SpanMap[str | None](None), SpanMap(False), 0
         self._pauses: dict[str, tuple[float, float]] = {}
         """For each address, its last pause and when that ends."""
+        self._recheck_at: float | None = None
 
     def learn(
         self, start: bytes, end: bytes | None, address: str | None, has_replica: bool | None = None
@@ -44,6 +46,18 @@ class Hints:
         if has_replica is not None and self.replicas.pieces(start, end) != [(start, end, has_replica)]:
             self._bytes += size
             self.replicas.set(start, end, has_replica)
+
+    def stays(self, key: bytes, now: float) -> bool:
+        """Whether a stale read goes to the dialled host, as the leader may be far away, or hung.
+
+        Now and then one does although that host had no replica. Only its own hint can correct that.
+        """
+        if self.replicas.get(key):
+            return True
+        is_due = self._recheck_at is not None and now >= self._recheck_at
+        if is_due or self._recheck_at is None:
+            self._recheck_at = now + RECHECK_S
+        return is_due
 
     def failed(self, address: str, now: float) -> None:
         pause_s, until = self._pauses.pop(address, (0.0, now))
