@@ -42,6 +42,10 @@ def status(of_cluster: bool, api: Api, as_json: bool) -> int:
     """
     health = api.get("health", "verdict", "hosts", "worst")
     whole = api.whole() if of_cluster else whole_if_any(api)
+    if of_cluster and whole is None and health.get("directory"):
+        raise HostRefused(
+            f"{api.place} runs a release that cannot report on the whole cluster: ask another host"
+        )
     verdict = (whole if whole and of_cluster else health)["verdict"]
     if as_json:
         print_json({**api.status(), "health": health, "cluster": whole})
@@ -88,10 +92,10 @@ def status(of_cluster: bool, api: Api, as_json: bool) -> int:
     return VERDICTS[verdict]
 
 
-def whole_if_any(api: Api) -> dict[str, Any] | None:
+def whole_if_any(api: Api, seconds: float = 0.0) -> dict[str, Any] | None:
     """`Api.whole`, for a command that can do with the host's own view."""
     try:
-        return api.whole()
+        return api.whole(seconds)
     except (HostRefused, HostUnreachable) as error:
         click.echo(f"warning: showing only this host's groups: {error}", err=True)
         return None
@@ -170,7 +174,8 @@ def host_table(
             _machine_state(its) if machines else host_state(its[0]),
             _versions(its),
             f"{sum(each['copies'] for each in its):,}",
-            f"{sum(each['leading'] for each in its):,}",
+            # Of an older host's leaders, the asking one knows only those of its own groups.
+            f"{sum(each['leading'] for each in its):,}" + "+" * any(each.get("older") for each in its),
             f"{sum(loads):,.0f}"
             if (loads := [x for each in its if (x := each.get("load")) is not None])
             else "-",

@@ -24,6 +24,7 @@ from multiraft.cli.status import (
     key_range,
     trouble_lines,
     verdict_line,
+    whole_if_any,
     without_directory,
 )
 from multiraft.config import read_token
@@ -78,7 +79,7 @@ def command(
     by = KEYS[sort[0]]
     if as_json:
         with ThreadPoolExecutor(1) as pool:  # both over the same interval
-            whole = pool.submit(api.whole, interval)
+            whole = pool.submit(whole_if_any, api, interval)
             busiest = api.get("busiest", "groups", interval_ms=round(interval * 1000))["groups"]
         print_json({**api.get("health", "verdict"), "busiest": busiest, "cluster": whole.result()})
         return 0
@@ -174,7 +175,7 @@ class _Sample:
     @staticmethod
     def of(api: Api, seconds: float) -> _Sample:
         """Takes `seconds`: for so long the hosts watch their groups."""
-        whole, busiest = api.whole(seconds), []
+        whole, busiest = whole_if_any(api, seconds), []
         if seconds and whole:
             busiest = whole["load"]["busiest"]
         elif seconds:

@@ -38,6 +38,7 @@ from multiraft.cluster.whole import described_whole
 from multiraft.config import dialable
 from multiraft.errors import HostClosed, HostUnreachable, MembershipRejected, MultiraftError
 from multiraft.runtime.threads import run_in_thread
+from multiraft.types import KeyRange
 from multiraft.units import with_sizes
 
 if TYPE_CHECKING:
@@ -320,6 +321,9 @@ class _Routes:
         if type(group) is not int or type(at) is not str:
             raise _bad('give a group and the first key of the new one: {"group": 1, "at": "m"}')
         key = key_of(at, "at")
+        keys = self._unmanaged_keys().get(group)
+        if keys is not None and (key not in keys or key == keys.start):
+            raise MembershipRejected(f"the key {key!r} does not divide the keys of group {group}")
         await self._need_directory([group])
         return {"id": await by_hand.split(self._cluster.router, group, key)}
 
@@ -328,8 +332,16 @@ class _Routes:
         left, right = body.get("left"), body.get("right")
         if type(left) is not int or type(right) is not int:
             raise _bad('give a group and the one whose keys follow: {"left": 1, "right": 2}')
+        keys = self._unmanaged_keys()
+        if keys.keys() >= {left, right} and keys[left].end != keys[right].start:
+            raise MembershipRejected(f"group {right} does not start where group {left} ends")
         await self._need_directory([left, right])
         return {"id": left, "waits": await by_hand.merge(self._cluster.router, left, right)}
+
+    def _unmanaged_keys(self) -> dict[int, KeyRange]:
+        """Of a store without a directory group, which a request that is bound to fail must not create."""
+        ranges = () if self._cluster.router.has_table else self._cluster.range_list.all()
+        return {each.id: each.keys for each in ranges}
 
     async def _change(self, change: Change) -> object:
         body = await _body()

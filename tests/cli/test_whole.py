@@ -4,11 +4,13 @@ import json
 from contextlib import AsyncExitStack
 from unittest.mock import Mock
 
+import httpx
 import pytest
 import trio
 
 from multiraft import __version__
 from multiraft.cli import main
+from multiraft.cli.admin import Api
 from multiraft.cli.ports import free_ports
 from multiraft.cluster import Site, survey, whole
 from multiraft.kv.config import members_of
@@ -72,6 +74,11 @@ async def test_any_host_shows_the_whole_cluster(tmp_path, run, monkeypatch):
         monkeypatch.setattr(survey.Survey, "shared", Mock(side_effect=survey.TooManySurveys("busy")))
         assert "showing only this host's groups" in await run(empty, "status")
         await run(empty, "status", "--cluster", status=1)
+        assert '"cluster": null' in await run(empty, "top", "--interval", 1, "--json")
+        assert "showing only this host's groups" in await run(empty, "top", "--interval", 1)
+        monkeypatch.setattr(Api, "whole", Mock(return_value=None))  # as through an earlier release
+        await run(empty, "status")
+        assert "cannot report on the whole cluster" in await run(empty, "status", "--cluster", status=1)
 
 
 async def test_a_store_of_peers_gets_its_directory_group_when_a_command_needs_it(tmp_path, run):
@@ -98,6 +105,15 @@ async def test_a_store_of_peers_gets_its_directory_group_when_a_command_needs_it
             ("remove --machine db3", 1),
         ):
             await run(a, "cluster", *mistake.split(), status=status)
+        async with httpx.AsyncClient(base_url=f"http://{a.http}/admin/cluster", trust_env=False) as client:
+            for path, body in (
+                ("split", {"group": 1, "at": "%FF"}),
+                ("split", {"group": 1, "at": ""}),
+                ("merge", {"left": 1, "right": 1}),
+                ("merge", {"left": 1, "right": 3}),
+                ("merge", {"left": 2, "right": 1}),
+            ):
+                assert "MembershipRejected" in (await client.post(path, json=body)).text
         assert not any(each.db.cluster.directory_request.made.is_set() for each in hosts)
 
         async with trio.open_nursery() as nursery:
