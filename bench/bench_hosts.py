@@ -57,9 +57,7 @@ class Store:
         first = [f"--peers={','.join(peers)}", f"--groups={RANGES_PER_HOST * self.hosts}"]
         command += [f"--join={peers[machine]}"] if at else first
         with open(f"{self.folder}/{place}.log", "w") as log:
-            process = subprocess.Popen(
-                command, stdout=log, stderr=log, cwd=self.folder, start_new_session=True
-            )
+            process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.folder)
         self.processes.append(process)
 
     def ask(self, place: int, path: str, body: bytes | None = None) -> str:
