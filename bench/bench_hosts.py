@@ -85,6 +85,7 @@ class Store:
             now = [each["hosts"] for each in status["groups"]] + [each["leading"] for each in status["hosts"]]
             if now != seen or status["waiting"] or not all(each["copies"] for each in status["hosts"]):
                 seen, changed_at = now, time.monotonic()
+            time.sleep(self.hosts / 12)  # a status pings all hosts
             return time.monotonic() > changed_at + STEADY_S
 
         self.until(is_steady, "replicas still move")

@@ -84,9 +84,9 @@ class Sample:
         return self._encoded
 
     def outdate(self) -> None:
-        """There is a later one. Only the latest has to name the groups that are not well: after the loss of a
-        host these are hundreds, and as a rule no page is open."""
-        self._health = attrs.evolve(self._health, worst=(), ranges=())
+        """There is a later one. Only the latest has to name the hosts, and the groups that are not well:
+        after the loss of a host these are hundreds, and as a rule no page is open."""
+        self._health = attrs.evolve(self._health, worst=(), ranges=(), hosts=(), directory=None)
         self.encoded()
 
 
@@ -107,12 +107,12 @@ class Recorder:
         """Take samples, for as long as the host serves."""
         events = self._host.events(limit=EVENTS_MAX)
         tally, due = self._host.tally(), trio.current_time()
-        misses = False
+        is_well = False
         while True:
             values = self._values(tally, events.take())
-            # Pings would be much of an idle cluster's work, as the directory group's voters ping all hosts.
-            health = await self._host.health(ping=misses or bool(self.views))
-            sample, misses = Sample(values, health), any(each.silent_s is not None for each in health.hosts)
+            # A check covers all hosts, so in a large cluster it would be much of an idle host's work.
+            health = await self._host.health(cached=is_well and not self.views)
+            sample, is_well = Sample(values, health), health.verdict == "healthy"
             if self.samples:
                 self.samples[-1].outdate()
             self.samples.append(sample)

@@ -42,6 +42,7 @@ from multiraft.types import DIRECTORY, MemberId
 if TYPE_CHECKING:
     from multiraft.peers.peer import Peer
 
+CACHED_S: Final = 10.0
 KEPT_S: Final = 0.25
 """How long an answer holds for clients without credentials, who may ask as often as they like."""
 SHARE: Final = 0.005

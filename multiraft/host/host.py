@@ -24,7 +24,7 @@ from multiraft.host.calls import Calls, Handler, Owner
 from multiraft.host.check.coordinator import Checks
 from multiraft.host.folder import Leftovers
 from multiraft.host.handover import leave
-from multiraft.host.health import KEPT_S, HealthCheck
+from multiraft.host.health import CACHED_S, KEPT_S, HealthCheck
 from multiraft.host.load import busiest
 from multiraft.host.process import Young
 from multiraft.host.readiness import Readiness
@@ -263,13 +263,13 @@ class Host(RecoveryCalls):
         """`slow_groups`, and up to 16 recent faults of hooks that stopped no group."""
         return (*self.slow_groups, *self._scheduler.guard.warnings()[-16:])
 
-    async def health(self, *, ping: bool = True) -> HostHealth:
+    async def health(self, *, cached: bool = False) -> HostHealth:
         """Report unhealthy groups and unreachable hosts.
 
         The check is rate-limited, so with 10,000 groups the result may be a few seconds old.
-        Without `ping`, a hung host that exchanges no heartbeats with this one goes unnoticed.
+        A `cached` one may be 10 s old, and misses hung hosts that exchange no heartbeats with this one.
         """
-        health = await self._health.look(0.0 if ping else KEPT_S)
+        health = await self._health.look(CACHED_S if cached else 0.0)
         hosts = [
             each if each.silent_s is None else attrs.evolve(each, refused=self._why_unheard(each.address))
             for each in health.hosts
