@@ -233,6 +233,28 @@ async def test_links_are_bounded_and_idle_ones_close(fleet, monkeypatch):
 
 
 @simulated
+async def test_failures_beside_slow_transactions_open_few_links(fleet, monkeypatch):
+    async def slow(tx, key):
+        await tx.get(key)
+        await done.wait()
+        tx.put(key, b"1")
+
+    db, done = await Stage().start(fleet, monkeypatch, direct=False), trio.Event()
+    keys = [b"a%d" % number for number in range(10)]
+    async with trio.open_nursery() as nursery:
+        for key in keys:
+            nursery.start_soon(db.transact, slow, key)
+            await trio.sleep(1.2)
+            db.links.link().failed()
+        assert sum(link.closed is None for link in db.links._links) == 5
+        done.set()
+    assert [await db.get(key) for key in keys] == [b"1"] * 10
+    await trio.sleep(2)
+    (link := db.links.link()).failed()
+    assert link.is_retired, "a load balancer may choose again"
+
+
+@simulated
 async def test_direct_writes_do_not_make_a_leader_the_only_writer(fleet, monkeypatch):
     db = await (stage := Stage()).start(fleet, monkeypatch)
     router = stage.hosts[1].node.router

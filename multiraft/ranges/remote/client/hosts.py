@@ -30,6 +30,9 @@ from multiraft.stamps import Stamps
 WRITES_MAX: Final = 1024
 """Each takes a slot, for which ranges keep a record."""
 TRANSACTIONS_MAX: Final = 64
+RETIRED_MAX: Final = 4
+"""Links that stay open only for their slow requests. On an overloaded cluster each request would keep one,
+and the handshakes and pings would add to the load."""
 LASTING: Final = (AccessDenied, ClusterMismatch, ConfigError, StorageFull)
 """Another host may not have these, but waiting does not help."""
 
@@ -89,9 +92,13 @@ class Hosts:
             else:
                 self._current[each.host] = each
         if host not in self._current:
-            self._current[host] = Link(self.remote, self.driver, host, self._leaders.learn)
-            self._links.append(self._current[host])
+            link = self._current[host] = Link(self.remote, self.driver, host, self._leaders.learn)
+            link.may_be_replaced = self._has_room
+            self._links.append(link)
         return self._current[host]
+
+    def _has_room(self) -> bool:
+        return sum(each.is_retired and each.closed is None for each in self._links) < RETIRED_MAX
 
     def send(self, request: Sequence[Any], retry: Retry, *, poll: bool = False) -> Awaitable[Any]:
         """Send a request once. Raises: Failed, or the host's error."""
