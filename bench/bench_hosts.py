@@ -81,11 +81,11 @@ class Store:
 
         def is_steady() -> bool:
             nonlocal seen, changed_at
+            time.sleep(self.hosts / 12)  # a status pings all hosts, so larger clusters are asked less often
             status = json.loads(self.ask(0, "/admin/cluster"))
             now = [each["hosts"] for each in status["groups"]] + [each["leading"] for each in status["hosts"]]
             if now != seen or status["waiting"] or not all(each["copies"] for each in status["hosts"]):
                 seen, changed_at = now, time.monotonic()
-            time.sleep(self.hosts / 12)  # a status pings all hosts
             return time.monotonic() > changed_at + STEADY_S
 
         self.until(is_steady, "replicas still move")

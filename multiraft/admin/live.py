@@ -84,9 +84,9 @@ class Sample:
         return self._encoded
 
     def outdate(self) -> None:
-        """There is a later one. Only the latest has to name the hosts, and the groups that are not well:
-        after the loss of a host these are hundreds, and as a rule no page is open."""
-        self._health = attrs.evolve(self._health, worst=(), ranges=(), hosts=(), directory=None)
+        """There is a later one. Only the latest has to name the groups that are not well: after the loss of a
+        host these are hundreds, and as a rule no page is open."""
+        self._health = attrs.evolve(self._health, worst=(), ranges=())
         self.encoded()
 
 

@@ -9,9 +9,9 @@ from multiraft.cluster.model.table import Table
 from multiraft.types import Member, Role
 
 
-def voters(sites: list[tuple[str, str]], unheard: frozenset[int] = frozenset()) -> list[int]:
+def voters(sites: list[tuple[str, str]], unheard: frozenset[int] = frozenset(), first=(1, 2, 3)) -> list[int]:
     """Of hosts in these zones and machines, once nothing changes any more. The first one leads."""
-    table, voting = Table(), {1, 2, 3}
+    table, voting = Table(), {*first}
     for number, (zone, machine) in enumerate(sites, 1):
         table.register(number, f"h{number}:1", zone, machine)
     for _ in range(10):
@@ -25,13 +25,14 @@ def voters(sites: list[tuple[str, str]], unheard: frozenset[int] = frozenset()) 
 
 def test_no_zone_has_the_majority_where_there_are_enough() -> None:
     sites = [("a", "1"), ("a", "2"), ("b", "3"), ("c", "4")]
-    assert voters(sites) == [1, 3, 4]
+    assert voters(sites) == voters(sites, first=[1]) == [1, 3, 4]
     assert voters(sites, frozenset({3})) == [1, 2, 3], "not while a voter does not answer"
 
 
 def test_nor_has_a_machine_with_many_hosts() -> None:
-    found = voters([("", machine) for machine in "aaabcd"])
-    assert found in ([1, 2, 4, 5, 6], [1, 3, 4, 5, 6])
+    for first in ([1], [1, 2, 3]):
+        found = voters([("", machine) for machine in "aaabcd"], first=first)
+        assert found in ([1, 2, 4, 5, 6], [1, 3, 4, 5, 6])
 
 
 def test_new_voters_are_spread_at_once():
