@@ -50,7 +50,8 @@ class Occupancy:
         self.used = by_copyset(self._placed)
         total = self.used.total()
         full = {number for number, host in hosts.items() if host.burden is Burden.FULL}
-        preferred = preferred - full  # it leads nothing
+        zones = {hosts[each].zone for each in preferred - full}  # full hosts lead nothing
+        preferred = {each for each in preferred if hosts[each].zone in zones}
         self.due = {
             each: total * part for each, part in copysets(hosts, self.used, copies, preferred).items()
         }

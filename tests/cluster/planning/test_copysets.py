@@ -368,6 +368,20 @@ def test_a_full_host_sheds_ranges_although_its_zone_is_preferred():
     assert paper.carried(1) <= 65
 
 
+@pytest.mark.parametrize(
+    ("shape", "zone"), [((2, 2, 1), "zone0"), ((1, 3, 2), "zone0"), ((1, 3, 2), "zone9")]
+)
+def test_a_full_host_of_a_preferred_zone_keeps_no_host_empty(shape, zone):
+    paper = Paper(machines(*shape), 120, Settings(leader_zones=("zone0",)))
+    paper.settle()
+    paper.change(1, ready=False, burden=Burden.FULL)
+    paper.settle()
+    paper.hosts[len(paper.hosts) + 1] = HostView(zone, "new")
+    paper.settle(900, 50)
+    assert min(map(paper.carried, paper.hosts.keys() - {1})) >= 35
+    assert all(any(paper.hosts[host].zone == "zone0" for host in each) for each in paper.members.values())
+
+
 def test_a_single_voter_counts_as_arrived_before_its_new_hosts_have_members():
     assert GroupView((3, 4), leader=1, settled=False, coming=(3, 4)).seat == 3
 
