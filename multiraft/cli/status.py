@@ -92,12 +92,13 @@ def status(of_cluster: bool, api: Api, as_json: bool) -> int:
     return VERDICTS[verdict]
 
 
-def whole_if_any(api: Api, seconds: float = 0.0) -> dict[str, Any] | None:
+def whole_if_any(api: Api, seconds: float = 0.0, *, warns: bool = True) -> dict[str, Any] | None:
     """`Api.whole`, for a command that can do with the host's own view."""
     try:
         return api.whole(seconds)
     except (HostRefused, HostUnreachable) as error:
-        click.echo(f"warning: showing only this host's groups: {error}", err=True)
+        if warns:
+            click.echo(f"warning: showing only this host's groups: {error}", err=True)
         return None
 
 

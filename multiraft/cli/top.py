@@ -77,6 +77,7 @@ def command(
         _show_hot(api, as_json, interval)
         return 0
     by = KEYS[sort[0]]
+    api.get("status", "statistics", limit=0)  # a host that is down is an error, without a warning before it
     if as_json:
         with ThreadPoolExecutor(1) as pool:  # both over the same interval
             whole = pool.submit(whole_if_any, api, interval)
@@ -175,7 +176,7 @@ class _Sample:
     @staticmethod
     def of(api: Api, seconds: float) -> _Sample:
         """Takes `seconds`: for so long the hosts watch their groups."""
-        whole, busiest = whole_if_any(api, seconds), []
+        whole, busiest = whole_if_any(api, seconds, warns=not seconds), []
         if seconds and whole:
             busiest = whole["load"]["busiest"]
         elif seconds:
