@@ -6,6 +6,7 @@ import trio
 from multiraft import OutcomeUnknown
 from multiraft.ranges import Abort, Conflict, TransactionTooLarge, function
 from multiraft.ranges.requests.proposer import Proposer
+from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.transactions import convoy
 from tests.ranges.hosts import FUNCTIONS, add, lease, listed, misbehave, pending, push
 from tests.ranges.simulated_cluster import outcome_of, simulated
@@ -270,6 +271,22 @@ async def test_a_prepare_cannot_overtake_an_older_one_that_waits(fleet):
         return (await db.batch([(add, key, 1) for key in keys], idempotency_key=keys[0]))[-1]
 
     assert await together(hold(), after(0.1, b"a", b"y", b"z"), after(0.2, b"b", b"z")) == [None, 1, 2]
+
+
+@simulated
+async def test_requests_do_not_search_the_queue_while_they_wait(fleet, monkeypatch):
+    db = (await fleet.start(1, functions=FUNCTIONS))[0].server
+    coordinator, new_id = db._local.coordinator, db._local.sender.proposer.new_id
+    searches, real = [], LockQueue._ahead_of
+    monkeypatch.setattr(LockQueue, "_ahead_of", lambda *args: searches.append(1) or real(*args))
+
+    async def hold(seconds):
+        with coordinator._new_attempt(new_id()) as attempt:
+            await attempt.lock([b"a"])
+            await trio.sleep(seconds)
+
+    await together(hold(4), *[later(0.1, hold(0)) for _ in range(30)])
+    assert 30 <= len(searches) < 200  # one for each poll would be 600
 
 
 @simulated

@@ -92,8 +92,12 @@ class LockQueue:
             Rejected: It has waited for too long. Also whatever `blockers` raises.
         """
         place.admitted = has_waited = False
+        ahead: Place | None = None
         while True:
-            locks, ahead = blockers(), self._ahead_of(place)
+            locks = blockers()
+            # If each waiter searched the queue at each poll, a long queue would keep its host busy.
+            if ahead is None or ahead.left.is_set() or ahead.age >= place.age:
+                ahead = self._ahead_of(place)
             if not locks and ahead is None:
                 place.admitted = True
                 return
