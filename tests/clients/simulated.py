@@ -64,7 +64,7 @@ class Link:
         request.is_done = True
         wake(request.signal)
 
-    def failed(self):
+    def failed(self, **_):
         pass
 
     def error_for(self, error):

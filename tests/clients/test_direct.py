@@ -7,6 +7,7 @@ import trio
 
 from multiraft.cluster.machine.standing import hand_over
 from multiraft.ranges import Abort
+from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client import hints, leaders
 from multiraft.ranges.remote.server.connection import Connection
@@ -29,7 +30,9 @@ class Stage:
         self.network, real = Network(fleet, monkeypatch), Connection.reply
 
         def reply(connection, request, *rest):
-            if request.message and request.message[0] not in ("hello", "hints", "ping", "boundaries"):
+            method, *arguments = request.message or ["ping"]
+            is_recheck = method == "read" and arguments[2] and arguments[0][0][0] == VERSION
+            if method not in ("hello", "hints", "ping", "boundaries") and not is_recheck:
                 self.served[connection._service.guide.host.address] += 1
             real(connection, request, *rest)
 
@@ -123,7 +126,52 @@ async def test_a_stale_read_stays_with_a_listed_host_that_has_a_replica(fleet, m
     await stage.place(b"h", stage.hosts[2], stage.hosts[0], stage.hosts[1])
     await trio.sleep(hints.RECHECK_S)
     await servers()
+    await trio.sleep(0.1)
     assert (await servers())[1:] == [[0], [0]]
+
+
+@simulated
+@pytest.mark.parametrize("key", [b"a", b"p"])
+async def test_each_range_of_stale_reads_has_a_turn_to_return(fleet, monkeypatch, key):
+    async def read(rounds):
+        for _ in range(rounds):
+            await db.get(b"h", stale=True)
+            await (db.scan_page(b"", b"b", stale=True) if key == b"a" else db.get(key, stale=True))
+            await trio.sleep(0.2)
+
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    await stage.place(key, stage.hosts[1])
+    await stage.learn()
+    await read(10)
+    await stage.place(key, stage.hosts[1], stage.hosts[0], stage.hosts[2])
+    await read(40)
+    assert await stage.servers(db.get(key, stale=True)) == [0]
+
+
+@simulated
+async def test_stale_reads_at_a_leader_do_not_need_the_listed_host(fleet, monkeypatch):
+    db = await (stage := Stage()).start(fleet, monkeypatch)
+    stage.network.held[stage.hosts[0]] = []
+    for _ in range(20):
+        with trio.fail_after(0.5):
+            assert await db.get(b"h", stale=True) is None
+        await trio.sleep(1)
+
+
+@simulated
+async def test_only_the_holder_of_a_lock_copies_its_slow_requests(fleet, monkeypatch):
+    async def request(calls, seen, hedge_s):
+        hedges.append(hedge_s)
+        return await real(calls, seen, hedge_s)
+
+    db, hedges = await (stage := Stage()).start(fleet, monkeypatch), []
+    real = db._backend.urgent_request
+    monkeypatch.setattr(db._backend, "urgent_request", request)
+    async with trio.open_nursery() as nursery, stage.hosts[1].server.lock(b"h", ttl=9):
+        nursery.start_soon(locked, db, b"h")
+        await trio.sleep(1)
+    # It looks, waits, looks again and takes the lock. Then it reads the fence, and releases.
+    assert hedges == [1, 9, 9, 1, 1]
 
 
 @simulated
@@ -247,6 +295,7 @@ async def test_failures_beside_slow_transactions_open_few_links(fleet, monkeypat
             await trio.sleep(1.2)
             db.links.link().failed()
         assert sum(link.closed is None for link in db.links._links) == 5
+        assert db.links._spare([db.links.link()], []), "a lock's request gets a new connection"
         done.set()
     assert [await db.get(key) for key in keys] == [b"1"] * 10
     await trio.sleep(2)

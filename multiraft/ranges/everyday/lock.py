@@ -50,7 +50,7 @@ class Lock(Lease):
         self._holder = HOLDER + os.fsencode(f"{socket.gethostname()}, process {os.getpid()} ({nonce:024x})")
         self._free: Sequence[Seen] = ()
         self._valid_until_ms = 0
-        self._is_lost = self._is_released = False
+        self._is_lost = self._is_released = self._has_waited = False
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         left_ms = self._backend.now_ms()
@@ -63,7 +63,9 @@ class Lock(Lease):
             raise LockLost(f"lock {self._key!r} could not be renewed in time") from self._error
 
     def _request(self, calls: Sequence[Call], seen: Sequence[Seen]) -> Awaitable[Sequence[Any]]:
-        return self._backend.urgent_request(calls, seen, self._interval_s / RENEWALS)
+        # Many waiters are slow because of each other, and copies of their requests would multiply that.
+        hedge_s = self._ttl_ms / 1000 if self._has_waited else self._interval_s / RENEWALS
+        return self._backend.urgent_request(calls, seen, hedge_s)
 
     async def _read(self) -> tuple[bytes | None, Seen, Seen]:
         calls = [(GET, self._key), (VERSION, self._key), (VERSION, self._lease)]
@@ -79,6 +81,7 @@ class Lock(Lease):
             if holder is None or not lease.version:
                 self._free = [fence, lease]
                 return
+            self._has_waited = True
             await self._backend.wait([fence, lease])
 
     async def _write(self, calls: Sequence[Call], seen: Sequence[Seen]) -> bool:
@@ -95,7 +98,8 @@ class Lock(Lease):
         return is_written
 
     async def _take(self) -> bool:
-        if not await self._extend([(PUT, self._key, self._holder)], self._free):
+        self._has_waited = not await self._extend([(PUT, self._key, self._holder)], self._free)
+        if self._has_waited:
             return False
         try:
             # If a failover took up the lease, a waiter could take over as soon as the block begins.

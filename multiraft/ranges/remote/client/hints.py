@@ -5,6 +5,7 @@ Any host serves any key, so a wrong or missing hint only costs a hop.
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from multiraft.ranges.model.span_map import SpanMap
@@ -17,7 +18,8 @@ PAUSE_S_MIN, PAUSE_S_MAX = 1.0, 30.0
 """An address that has failed is left alone for so long; twice as long each time that it fails again soon."""
 SOON_S: Final = 10.0
 FAILURES_MAX: Final = 1024
-RECHECK_S: Final = 5.0
+RECHECK_S, RECHECK_GAP_S = 5.0, 0.25
+"""Between two rounds of `is_recheck_due`, and between two ranges of a round."""
 
 
 class Hints:
@@ -25,39 +27,39 @@ class Hints:
 
     Attributes:
         leaders: The client address of its leader; None means the host that the client dialled.
-        replicas: Whether the dialled host has said that it has a replica.
+        lacking: None if the dialled host has said that it has a replica, else where the key's range starts.
     """
 
     def __init__(self) -> None:
-        self.leaders, self.replicas, self._bytes = SpanMap[str | None](None), SpanMap(False), 0
+        self.leaders, self.lacking, self._bytes = SpanMap[str | None](None), SpanMap[bytes | None](b""), 0
         self._pauses: dict[str, tuple[float, float]] = {}
         """For each address, its last pause and when that ends."""
-        self._recheck_at: float | None = None
+        self._rechecked, self._rechecked_at = set[bytes | None](), -inf
 
     def learn(
         self, start: bytes, end: bytes | None, address: str | None, has_replica: bool | None = None
     ) -> None:
         if self._bytes > BYTES_MAX:
-            self.leaders, self.replicas, self._bytes = SpanMap(None), SpanMap(False), 0
+            self.leaders, self.lacking, self._bytes = SpanMap(None), SpanMap(b""), 0
+            self._rechecked.clear()
         size = SPAN_BYTES + len(start) + len(end or b"")
         if self.leaders.pieces(start, end) != [(start, end, address)]:
             self._bytes += size + len(address or "")
             self.leaders.set(start, end, address)
-        if has_replica is not None and self.replicas.pieces(start, end) != [(start, end, has_replica)]:
+        lacking = None if has_replica else start
+        if has_replica is not None and self.lacking.pieces(start, end) != [(start, end, lacking)]:
             self._bytes += size
-            self.replicas.set(start, end, has_replica)
+            self.lacking.set(start, end, lacking)
 
-    def stays(self, key: bytes, now: float) -> bool:
-        """Whether a stale read goes to the dialled host, as the leader may be far away, or hung.
-
-        Now and then one does although that host had no replica. Only its own hint can correct that.
-        """
-        if self.replicas.get(key):
-            return True
-        is_due = self._recheck_at is not None and now >= self._recheck_at
-        if is_due or self._recheck_at is None:
-            self._recheck_at = now + RECHECK_S
-        return is_due
+    def is_recheck_due(self, key: bytes, now: float) -> bool:
+        """Whether to ask if the dialled host has got a replica. Each range in use has one turn per round."""
+        if now >= self._rechecked_at + RECHECK_S:
+            self._rechecked.clear()
+        if now < self._rechecked_at + RECHECK_GAP_S or (start := self.lacking.get(key)) in self._rechecked:
+            return False
+        self._rechecked.add(start)
+        self._rechecked_at = now
+        return True
 
     def failed(self, address: str, now: float) -> None:
         pause_s, until = self._pauses.pop(address, (0.0, now))

@@ -19,6 +19,8 @@ from multiraft.errors import (
 from multiraft.failover import name_of
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import AccessDenied
+from multiraft.ranges.model.functions import VERSION
+from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client.driver import Driver, Semaphore, sleep
 from multiraft.ranges.remote.client.failures import Failed, broken, uncertain
@@ -32,7 +34,7 @@ WRITES_MAX: Final = 1024
 TRANSACTIONS_MAX: Final = 64
 RETIRED_MAX: Final = 4
 """Links that stay open only for their slow requests. On an overloaded cluster each request would keep one,
-and the handshakes and pings would add to the load."""
+and the handshakes and pings would add to the load. For the sake of a lock there may be twice as many."""
 LASTING: Final = (AccessDenied, ClusterMismatch, ConfigError, StorageFull)
 """Another host may not have these, but waiting does not help."""
 
@@ -74,6 +76,15 @@ class Hosts:
         """The link to a key's leader, if the call's next attempt is to go there."""
         link = self._leaders.link_for(key, is_stale) if retry.may_be_direct else None
         retry.is_direct = link is not None
+        if (
+            is_stale
+            and link
+            and key is not None
+            and self._leaders.hints.is_recheck_due(key, time.monotonic())
+        ):
+            # Only for the hint that comes with the reply. Nobody waits, as the listed host may be down.
+            probe = ["read", [(VERSION, key or FIRST_KEY)], [], True]
+            self.link().start(Request(probe, CALLS, self.remote.attempt_s))
         return link
 
     def _link_for(self, request: Sequence[Any], retry: Retry) -> Link:
@@ -97,8 +108,9 @@ class Hosts:
             self._links.append(link)
         return self._current[host]
 
-    def _has_room(self) -> bool:
-        return sum(each.is_retired and each.closed is None for each in self._links) < RETIRED_MAX
+    def _has_room(self, is_urgent: bool) -> bool:
+        retired = sum(each.is_retired and each.closed is None for each in self._links)
+        return retired < RETIRED_MAX * (1 + is_urgent)
 
     def send(self, request: Sequence[Any], retry: Retry, *, poll: bool = False) -> Awaitable[Any]:
         """Send a request once. Raises: Failed, or the host's error."""
@@ -145,7 +157,7 @@ class Hosts:
                 return link
         for link in used:
             if not (link.is_retired or link.is_hinted) and link.host not in failed:
-                link.doubt()  # on a new connection, a load balancer may choose another host
+                link.doubt(is_urgent=True)  # on a new connection, a load balancer may choose another host
                 if (new := self._link_to(link.host)) not in used:
                     return new
         return None

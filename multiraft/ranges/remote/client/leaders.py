@@ -41,7 +41,7 @@ class Leaders:
     def link_for(self, key: bytes | None, is_stale: bool) -> Link | None:
         if key is None or (address := self.hints.leaders.get(key)) is None:
             return None
-        if is_stale and self.hints.stays(key, time.monotonic()):
+        if is_stale and self.hints.lacking.get(key) is None:  # the leader may be far away, or hung
             return None
         link = self.links.get(address)
         return None if link is None or link.is_retired or link.hello is None else link

@@ -107,7 +107,7 @@ class Link:
 
     def __init__(self, remote: Remote, driver: Driver, host: str, on_hint: Callable[[Any], None]) -> None:
         self._on_hint = on_hint
-        self.may_be_replaced: Callable[[], bool] = lambda: True
+        self.may_be_replaced: Callable[[bool], bool] = lambda _is_urgent: True
         self._target, self._remote, self._driver = Target(driver, remote.failover, host), remote, driver
         self.hello: dict[str, Any] | None = None
         self.is_retired = self._is_flushing = self._is_ticking = False
@@ -253,12 +253,12 @@ class Link:
             self._remote.failover.failed(self.host)
             self.doubt()
 
-    def doubt(self) -> None:
+    def doubt(self, *, is_urgent: bool = False) -> None:
         """Retire, unless the link is new or too many retired ones are open. The host keeps its place."""
         if (
             not self.is_retired
             and time.monotonic() > self._opened_at + RECONNECT_S
-            and self.may_be_replaced()
+            and self.may_be_replaced(is_urgent)
         ):
             self.is_retired = True
             self._remote.failover.doubt(self.host)
