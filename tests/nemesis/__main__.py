@@ -1,6 +1,7 @@
 """Run real hosts under faults while ranges split, merge and move, and check the history."""
 
 import argparse
+import gc
 import shutil
 import sys
 import tempfile
@@ -53,6 +54,7 @@ async def run(folder, options):
 def main():
     options, folder = parse(), Path(tempfile.mkdtemp(prefix="nemesis-"))
     say(f"Data and logs are in {folder}, and are kept after a failure.")
+    gc.set_threshold(10_000, 10, 10_000)  # a full collection would stop all proxies, which no fault explains
     if not CAN_STALL:
         say("Disks are not stalled: that needs Linux and a C compiler.")
     try:

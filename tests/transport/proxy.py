@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import math
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -103,24 +104,27 @@ class Proxy:
             async with outer, inner, trio.open_nursery() as nursery:
                 for source, sink, inward in ((outer, inner, True), (inner, outer, False)):
                     sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    # What is delayed has to be somewhere; otherwise nothing stays here.
-                    room = math.inf if self.delay_s else 0
-                    to, queue = trio.open_memory_channel[tuple[float, bytes]](room)
-                    nursery.start_soon(self._read, connection, source, to, inward)
-                    nursery.start_soon(self._write, connection, queue, sink)
+                    carry = partial(self._write, sink)
+                    if self.delay_s:  # what is delayed has to be somewhere; otherwise nothing stays here
+                        to, queue = trio.open_memory_channel[tuple[float, bytes]](math.inf)
+                        nursery.start_soon(self._write_all, connection, queue, sink)
+                        carry = to.send
+                    nursery.start_soon(self._read, connection, source, carry, inward)
 
     async def _read(
         self,
         connection: Connection,
         source: trio.SocketStream,
-        to: trio.MemorySendChannel[tuple[float, bytes]],
+        carry: Callable[[tuple[float, bytes]], Awaitable[None]],
         inward: bool,
     ) -> None:
         try:
             while True:
-                await self._moving.wait()
+                if not self._moving.is_set():  # each checkpoint would add a turn of the loop to the latency
+                    await self._moving.wait()
                 chunk = await source.receive_some(CHUNK_BYTES)
-                await self._moving.wait()  # it may have been waiting for a chunk when it was told to pause
+                if not self._moving.is_set():  # it was waiting for a chunk when it was told to pause
+                    await self._moving.wait()
                 if not chunk:
                     break
                 if inward:
@@ -130,7 +134,7 @@ class Proxy:
                         break
                     if self.damage is not None and (damaged := self.damage(chunk)) is not None:
                         self.damage, chunk = None, damaged
-                await to.send((trio.current_time() + self.delay_s, chunk))
+                await carry((trio.current_time() + self.delay_s, chunk))
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         connection.scope.cancel()
@@ -143,17 +147,23 @@ class Proxy:
             if size >= GOODBYE_BYTES:
                 connection.large_until = now
 
-    async def _write(
+    async def _write(self, sink: trio.SocketStream, item: tuple[float, bytes]) -> None:
+        due, chunk = item
+        if due > trio.current_time():
+            await trio.sleep_until(due)
+        await sink.send_all(chunk)
+        if self.bytes_s < math.inf:
+            await trio.sleep(len(chunk) / self.bytes_s)
+
+    async def _write_all(
         self,
         connection: Connection,
         queue: trio.MemoryReceiveChannel[tuple[float, bytes]],
         sink: trio.SocketStream,
     ) -> None:
         try:
-            async for due, chunk in queue:
-                await trio.sleep_until(due)
-                await sink.send_all(chunk)
-                await trio.sleep(len(chunk) / self.bytes_s)
+            async for item in queue:
+                await self._write(sink, item)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             connection.scope.cancel()
 
