@@ -348,7 +348,7 @@ def postgres(lines: Sequence[Line]) -> str:
 
 def scaleout(lines: Sequence[Line]) -> str:
     figures = columns(
-        lines,
+        sorted(lines, key=lambda each: each["row"]["hosts"]),
         "hosts, version",
         "{hosts}, {version}",
         peers="peers per host",
