@@ -36,8 +36,11 @@ class Steps:
         self._bindings = bindings
         self._attachments = attachments
         self._balance = balance
-        self._orders: dict[Group, tuple[Message, int]] = {}
-        """Orders to stand that could not be followed yet, and up to which tick they count."""
+        self._orders: dict[tuple[int, int], tuple[Message, int]] = {}
+        """Orders to stand that could not be followed yet, and up to which tick they count.
+
+        The keys are group and member ids, so that a group that is removed meanwhile can be freed.
+        """
 
     def hear(self, peer: Hello, group: Group, message: Message) -> bool:
         """Another host speaks for a member of the group: tell the core, if that host may speak for it.
@@ -97,14 +100,14 @@ class Steps:
             max(log.applied + 1, log.first_index), log.last_index
         ):
             self._orders = {each: kept for each, kept in self._orders.items() if kept[1] >= ticks}
-            self._orders[group] = order, until
+            self._orders[group.id, group.member_id] = order, until
 
     def configured(self, group: Group) -> None:
         """A change of members is applied: follow an order to stand that came just before.
 
         That is as safe as an order that was long on its way. An old one is dropped, as it may be taken back.
         """
-        order, until = self._orders.pop(group, (None, 0))
+        order, until = self._orders.pop((group.id, group.member_id), (None, 0))
         if order is not None and self._host.ticks <= until:
             self.step(group, order)
             self._ordered(group, order, until)
