@@ -96,6 +96,7 @@ class LockQueue:
         while True:
             locks = blockers()
             # If each waiter searched the queue at each poll, a long queue would keep its host busy.
+            # Only an older request is sure to stay ahead; waiting on for a younger one could form a cycle.
             if ahead is None or ahead.left.is_set() or ahead.age >= place.age:
                 ahead = self._ahead_of(place)
             if not locks and ahead is None:
