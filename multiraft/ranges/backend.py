@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Protocol
 
@@ -28,6 +29,10 @@ class Flag(Protocol):
         """Return whether it is set. `shield` is for cleanup in a task that may be cancelled."""
 
 
+LockWaiters = dict[bytes, OrderedDict[Flag, None]]
+"""For each lock's key, the callers on one event loop that have found it held, oldest first."""
+
+
 class TrioFlag:
     def __init__(self) -> None:
         self._event = trio.Event()
@@ -46,6 +51,9 @@ class Backend(Protocol):
 
     @property
     def catalog(self) -> Catalog: ...
+
+    @property
+    def lock_waiters(self) -> LockWaiters: ...
 
     def checkpoint(self) -> Awaitable[None]: ...
 

@@ -11,7 +11,7 @@ import trio
 from multiraft.cluster import Node
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.errors import ProposalDropped
-from multiraft.ranges.backend import Flag, Job, TrioFlag
+from multiraft.ranges.backend import Flag, Job, LockWaiters, TrioFlag
 from multiraft.ranges.backup.cut import Backups
 from multiraft.ranges.backup.pins import Pins
 from multiraft.ranges.backup.snapshots import SnapshotPins, Snapshots
@@ -66,7 +66,7 @@ class LocalBackend:
         self.pins, self.backups = Pins(sender.replicas), Backups(sender.router, sender.tasks)
         self.snapshot_pins = SnapshotPins(sender.replicas)
         self.snapshots = Snapshots(sender.router, sender.tasks, sender.proposer.new_id)
-        self.listing = Listing(sender)
+        self.listing, self.lock_waiters = Listing(sender), LockWaiters()
         polls = LongPolls(sender.replicas)
         self.waiting, self.feeds = Waiting(sender, polls), Feeds(sender, polls)
 

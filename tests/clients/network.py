@@ -12,7 +12,7 @@ from multiraft import stamps
 from multiraft.admin.memory import MemoryBudget
 from multiraft.admin.upgrade import Upgraded
 from multiraft.ranges import Database
-from multiraft.ranges.remote.client import hosts, keys, leaders, link, transaction
+from multiraft.ranges.remote.client import client, hosts, keys, leaders, link, transaction
 from multiraft.ranges.remote.client.client import RemoteBackend, configure
 from multiraft.ranges.remote.client.driver import TrioDriver
 from multiraft.ranges.remote.client.sockets import Response
@@ -44,7 +44,7 @@ class Network:
         self.sockets, self.requests, self.held, self.refusals, self.dialled = [], Counter(), {}, {}, Counter()
         self._services, self.processes = {}, {}
         clock = SimpleNamespace(monotonic=lambda: self.world.now, time_ns=lambda: int(1e9 * self.world.now))
-        for module in (hosts, keys, leaders, link, stamps, transaction):
+        for module in (client, hosts, keys, leaders, link, stamps, transaction):
             patch.setattr(module, "time", clock)
         for module in (keys, stamps, transaction):
             patch.setattr(module, "os", SimpleNamespace(**vars(os) | {"urandom": self.random.randbytes}))

@@ -41,6 +41,33 @@ def test_the_table_is_bounded(monkeypatch):
     assert [table.may_connect(each, 0) for each in ("a:0", "a:1999")] == [True, False]
 
 
+def without_replicas(count):
+    table, keys = hints.Hints(), [b"%03d" % number for number in range(count)]
+    for key in keys:
+        table.learn(key, key + b"~", "a:1", has_replica=False)
+    return table, keys
+
+
+def test_each_range_in_a_burst_of_stale_reads_is_rechecked():
+    table, keys = without_replicas(3)
+    asked = [table.next_recheck(key, 6.0 * burst) for burst in range(6) for key in keys]
+    assert [*filter(None, asked)] == 2 * keys
+
+
+def test_reads_of_ever_new_ranges_do_not_postpone_a_recheck():
+    table, (hot, *cold) = without_replicas(30)
+    asked = [table.next_recheck(key, now) for now in range(60) for key in (cold[now // 4], hot)]
+    assert 10 <= asked.count(hot) <= 60 / hints.RECHECK_S
+
+
+def test_keys_that_wait_for_a_recheck_are_bounded(monkeypatch):
+    monkeypatch.setattr(hints, "BYTES_MAX", 100_000)
+    table, keys = without_replicas(100)
+    for key in keys:
+        table.next_recheck(key + bytes(4000), 0)
+        assert sum(map(len, table._due.values())) <= 100_000
+
+
 def test_any_request_has_a_key_or_none():
     for request in (
         ["write", [[".put", b"a", b""]], [[b"a", 0]], [b"", 1, b"a"]],

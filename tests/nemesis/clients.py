@@ -24,9 +24,6 @@ TOTAL = 800
 LIST_S = 5
 """Lists are replaced this often, so they stay short and scans meet new keys."""
 SESSIONS_MAX = 3
-LOCKERS_MAX = 8
-"""Each release wakes all waiters. If they kept arriving at a fixed rate, one long fault would leave more than
-a small machine can ever work off."""
 READS = ("get", "get_many", "query", "scan", "reverse")
 
 
@@ -80,7 +77,7 @@ class Clients(Load):
         self.snapshots = []
         """Name, start, end and items of each backup. It counts as a transaction that reads all lists."""
         self._history, self._increments, self._tokens = [], defaultdict(list), []
-        self._sessions, self._numbers, self._lockers = [], count(), 0
+        self._sessions, self._numbers = [], count()
 
     def boundary(self, random):
         """A key to split at."""
@@ -171,13 +168,8 @@ class Clients(Load):
         await self._use_lists(lists.if_missing, *self._lists(1, 1))
 
     async def lock(self):
-        if self._lockers == LOCKERS_MAX:
-            return
         keys = [b"list/locked/%d" % (trio.current_time() // LIST_S)]
-        self._lockers += 1
-        found = await self._use_lists(lists.under_lock, keys, keys)
-        self._lockers -= 1
-        if found:
+        if found := await self._use_lists(lists.under_lock, keys, keys):
             self._tokens.append((keys[0], len(found[0] or b""), found[1]))
             self.outcomes["locks"] += 1
 

@@ -2,6 +2,9 @@
 
 Renewals write only the lease key, so they leave the fence alone. Once the lease has expired, another caller
 may replace both, and that is when the holder loses the lock. So fencing does not depend on any clock.
+
+Of one client's callers that wait for a lock, only the oldest watches it. Otherwise each release would make
+all of them read and write.
 """
 
 from __future__ import annotations
@@ -9,13 +12,14 @@ from __future__ import annotations
 import os
 import random
 import socket
+from collections import OrderedDict
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from multiraft.errors import MultiraftError
 from multiraft.ranges import keys
-from multiraft.ranges.backend import Backend
+from multiraft.ranges.backend import Backend, Flag
 from multiraft.ranges.everyday.lease import RENEWALS, Lease
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import LockLost, WatchConflict
@@ -52,6 +56,25 @@ class Lock(Lease):
         self._valid_until_ms = 0
         self._is_lost = self._is_released = self._has_waited = False
 
+    async def __aenter__(self) -> Self:
+        self._check_unused()
+        self._waiters = self._backend.lock_waiters
+        self._turn: Flag = self._backend.flag()
+        try:
+            return await super().__aenter__()
+        except MultiraftError:
+            if self._turn in self._waiters.get(self._key, ()):
+                for turn in self._waiters.pop(self._key):  # or they would time out one after the other
+                    turn.set()
+            raise
+        finally:
+            if (queue := self._waiters.get(self._key)) is not None:
+                queue.pop(self._turn, None)
+                if queue:
+                    next(iter(queue)).set()
+                else:
+                    del self._waiters[self._key]
+
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         left_ms = self._backend.now_ms()
         await super().__aexit__(kind, error, traceback)
@@ -82,7 +105,13 @@ class Lock(Lease):
                 self._free = [fence, lease]
                 return
             self._has_waited = True
-            await self._backend.wait([fence, lease])
+            queue = self._waiters.setdefault(self._key, OrderedDict())
+            if self._turn not in queue:
+                self._turn = self._backend.flag()
+                queue[self._turn] = None
+            await (
+                self._backend.wait([fence, lease]) if next(iter(queue)) is self._turn else self._turn.wait()
+            )
 
     async def _write(self, calls: Sequence[Call], seen: Sequence[Seen]) -> bool:
         try:
@@ -102,9 +131,10 @@ class Lock(Lease):
         if self._has_waited:
             return False
         try:
-            # If a failover took up the lease, a waiter could take over as soon as the block begins.
+            # If a failover took up most of the lease, a waiter could take over as soon as the block begins.
             return await self._read_fence() and (
-                self._backend.now_ms() < self._valid_until_ms or await self._extend((), [self.seen])
+                self._backend.now_ms() < self._valid_until_ms - self._ttl_ms // 2
+                or await self._extend((), [self.seen])
             )
         except MultiraftError:
             with suppress(MultiraftError):  # if this fails too, the lease expires

@@ -15,7 +15,7 @@ import trio
 from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
 from multiraft.errors import ConfigError
 from multiraft.failover import Failover
-from multiraft.ranges.backend import Flag, Job, TrioFlag
+from multiraft.ranges.backend import Flag, Job, LockWaiters, TrioFlag
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.model.commands import Call
@@ -145,6 +145,10 @@ class RemoteBackend:
 
     def __init__(self, remote: Remote, hosts: Callable[[], Hosts]) -> None:
         self._hosts, self.catalog = hosts, _Catalog(remote)
+
+    @property
+    def lock_waiters(self) -> LockWaiters:
+        return self._hosts().lock_waiters
 
     def checkpoint(self) -> Awaitable[None]:
         return self._hosts().driver.checkpoint()

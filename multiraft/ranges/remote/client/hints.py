@@ -19,7 +19,7 @@ PAUSE_S_MIN, PAUSE_S_MAX = 1.0, 30.0
 SOON_S: Final = 10.0
 FAILURES_MAX: Final = 1024
 RECHECK_S, RECHECK_GAP_S = 5.0, 0.25
-"""Between two rounds of `is_recheck_due`, and between two ranges of a round."""
+"""Between two rechecks of one range, and between any two."""
 
 
 class Hints:
@@ -34,14 +34,19 @@ class Hints:
         self.leaders, self.lacking, self._bytes = SpanMap[str | None](None), SpanMap[bytes | None](b""), 0
         self._pauses: dict[str, tuple[float, float]] = {}
         """For each address, its last pause and when that ends."""
-        self._rechecked, self._rechecked_at = set[bytes | None](), -inf
+        self._rechecked, self._rechecked_at = dict[bytes | None, float](), -inf
+        self._due: dict[bytes | None, bytes] = {}
+        """A key of each range that waits for its recheck, by the range's start, oldest first."""
+
+    def _limit_memory(self) -> None:
+        if self._bytes > BYTES_MAX:
+            self.leaders, self.lacking, self._bytes = SpanMap(None), SpanMap(b""), 0
+            self._rechecked, self._due = {}, {}
 
     def learn(
         self, start: bytes, end: bytes | None, address: str | None, has_replica: bool | None = None
     ) -> None:
-        if self._bytes > BYTES_MAX:
-            self.leaders, self.lacking, self._bytes = SpanMap(None), SpanMap(b""), 0
-            self._rechecked.clear()
+        self._limit_memory()
         size = SPAN_BYTES + len(start) + len(end or b"")
         if self.leaders.pieces(start, end) != [(start, end, address)]:
             self._bytes += size + len(address or "")
@@ -51,15 +56,19 @@ class Hints:
             self._bytes += size
             self.lacking.set(start, end, lacking)
 
-    def is_recheck_due(self, key: bytes, now: float) -> bool:
-        """Whether to ask if the dialled host has got a replica. Each range in use has one turn per round."""
-        if now >= self._rechecked_at + RECHECK_S:
-            self._rechecked.clear()
-        if now < self._rechecked_at + RECHECK_GAP_S or (start := self.lacking.get(key)) in self._rechecked:
-            return False
-        self._rechecked.add(start)
-        self._rechecked_at = now
-        return True
+    def next_recheck(self, key: bytes, now: float) -> bytes | None:
+        """Note a stale read that goes elsewhere. Returns a key to ask the dialled host about, if any."""
+        start = self.lacking.get(key)
+        if start not in self._due and now >= self._rechecked.get(start, -inf) + RECHECK_S:
+            self._due[start] = key
+            self._bytes += len(key)
+            self._limit_memory()
+        if not self._due or now < self._rechecked_at + RECHECK_GAP_S:
+            return None
+        key = self._due.pop(start := next(iter(self._due)))
+        self._bytes -= len(key)
+        self._rechecked[start] = self._rechecked_at = now
+        return key
 
     def failed(self, address: str, now: float) -> None:
         pause_s, until = self._pauses.pop(address, (0.0, now))

@@ -17,6 +17,7 @@ from multiraft.errors import (
     fresh,
 )
 from multiraft.failover import name_of
+from multiraft.ranges.backend import LockWaiters
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.model.functions import VERSION
@@ -45,6 +46,7 @@ class Hosts:
         self.writes, self.transactions = Semaphore(driver, WRITES_MAX), Semaphore(driver, TRANSACTIONS_MAX)
         self.leases = Semaphore(driver, WRITES_MAX)
         """For the writes of locks, which must not wait behind others."""
+        self.lock_waiters = LockWaiters()
         self._contention = Contention()
         self._current: dict[str, Link] = {}
         self._links: list[Link] = []
@@ -80,10 +82,10 @@ class Hosts:
             is_stale
             and link
             and key is not None
-            and self._leaders.hints.is_recheck_due(key, time.monotonic())
+            and (due := self._leaders.hints.next_recheck(key, time.monotonic())) is not None
         ):
             # Only for the hint that comes with the reply. Nobody waits, as the listed host may be down.
-            probe = ["read", [(VERSION, key or FIRST_KEY)], [], True]
+            probe = ["read", [(VERSION, due or FIRST_KEY)], [], True]
             self.link().start(Request(probe, CALLS, self.remote.attempt_s))
         return link
 

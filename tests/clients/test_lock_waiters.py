@@ -1,0 +1,91 @@
+"""Of one client's waiters for a lock, one at a time calls the cluster."""
+
+import pytest
+import trio
+
+from multiraft import MultiraftError
+from multiraft.ranges.everyday.lock import Lock
+from tests.clients.network import Network
+from tests.ranges.hosts import FUNCTIONS
+from tests.ranges.simulated_cluster import simulated
+
+pytestmark = pytest.mark.slow
+
+
+async def start(fleet, monkeypatch, way="connected"):
+    """Returns the waiters' database, the first holder's, and the network."""
+    hosts = await fleet.start(3, functions=FUNCTIONS)
+    network = Network(fleet, monkeypatch)
+    db = hosts[0].server if way == "embedded" else network.connect(hosts[:1], direct=False, timeout_s=5)
+    await db.put(b"a", b"")
+    return db, hosts[1].server, network
+
+
+@simulated
+@pytest.mark.parametrize("way", ["embedded", "connected"])
+async def test_a_backlog_takes_a_few_requests_for_each_waiter(fleet, monkeypatch, way):
+    async def wait(number):
+        async with db.lock(b"lock", ttl=60):
+            order.append(number)
+
+    db, other, _ = await start(fleet, monkeypatch, way)
+    order, requests, real = [], [], Lock._request
+    monkeypatch.setattr(Lock, "_request", lambda *arguments: requests.append(1) or real(*arguments))
+    async with trio.open_nursery() as nursery, other.lock(b"lock", ttl=60):
+        for number in range(40):
+            nursery.start_soon(wait, number)
+            await trio.sleep(0.1)
+    assert len(requests) <= 7 * 40
+    assert order == [*range(40)]
+    assert not db._backend.lock_waiters
+
+
+@simulated
+@pytest.mark.parametrize("leaving", [{0}, {1}, {0, 1}, {0, 2}, {0, 1, 2}], ids=str)
+async def test_waiters_that_give_up_pass_their_turn_on(fleet, monkeypatch, leaving):
+    async def wait(number):
+        with trio.move_on_at(began + (1 if number in leaving else 20)):
+            async with db.lock(b"lock", ttl=60):
+                holders.add(number)
+
+    db, other, _ = await start(fleet, monkeypatch)
+    holders = set()
+    async with trio.open_nursery() as nursery, other.lock(b"lock", ttl=60):
+        began = trio.current_time()
+        for number in range(3):
+            nursery.start_soon(wait, number)
+            await trio.sleep(0.1)
+        await trio.sleep(2)
+    assert holders == {0, 1, 2} - leaving
+    assert not db._backend.lock_waiters
+
+
+@simulated
+async def test_waiters_do_not_time_out_one_after_the_other(fleet, monkeypatch):
+    async def wait():
+        with pytest.raises(MultiraftError):
+            await db.lock(b"lock", ttl=60).__aenter__()
+
+    db, other, network = await start(fleet, monkeypatch)
+    with trio.fail_after(20):
+        async with other.lock(b"lock", ttl=60), trio.open_nursery() as nursery:
+            for _ in range(20):
+                nursery.start_soon(wait)
+            await trio.sleep(1)
+            for socket in [*network.sockets]:
+                network.refusals[socket.process] = 503
+                socket.cut()
+    assert not db._backend.lock_waiters
+
+
+@simulated
+async def test_a_block_begins_with_half_of_its_lease_after_a_late_reply(fleet, monkeypatch):
+    async def late():
+        await trio.sleep(5.5)
+        return await real()
+
+    db, _, _ = await start(fleet, monkeypatch)
+    lock = db.lock(b"lock", ttl=6)
+    real, lock._read_fence = lock._read_fence, late
+    async with lock:
+        assert 3000 < lock._valid_until_ms - db._backend.now_ms() <= 6000
