@@ -88,16 +88,17 @@ class LockQueue:
     async def wait_turn(self, place: Place, blockers: Callable[[], Sequence[Lock]]) -> None:
         """Return when nothing is in the request's way, without a checkpoint after that was found.
 
+        Call it once per place: a request that is ahead of another must stay so until it leaves.
+
         Raises:
             Rejected: It has waited for too long. Also whatever `blockers` raises.
         """
-        place.admitted = has_waited = False
+        has_waited = False
         ahead: Place | None = None
         while True:
             locks = blockers()
             # If each waiter searched the queue at each poll, a long queue would keep its host busy.
-            # Only an older request is sure to stay ahead; waiting on for a younger one could form a cycle.
-            if ahead is None or ahead.left.is_set() or ahead.age >= place.age:
+            if ahead is None or ahead.left.is_set():
                 ahead = self._ahead_of(place)
             if not locks and ahead is None:
                 place.admitted = True
