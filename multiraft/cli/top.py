@@ -90,12 +90,13 @@ def command(
 
     console = Console(highlight=False, width=None if sys.stdout.isatty() else 160)
     if not console.is_terminal:
-        console.print(_screen(api, before, _Sample.of(api, interval), by, ""))
+        now = _Sample.of(api, interval, warns=before.whole is not None)
+        console.print(_screen(api, before, now, by, ""))
         return 0
     with _keys() as pressed, Live(console=console, screen=True, auto_refresh=False) as live:
         live.update(_screen(api, before, before, by, HELP), refresh=True)  # rates come with the second look
         while True:
-            now = _Sample.of(api, interval)
+            now = _Sample.of(api, interval, warns=False)
             live.update(_screen(api, before, now, by, HELP), refresh=True)
             key = pressed()
             if key == "q":
@@ -174,9 +175,9 @@ class _Sample:
     """As `Api.whole`. Then `health` is the same."""
 
     @staticmethod
-    def of(api: Api, seconds: float) -> _Sample:
+    def of(api: Api, seconds: float, *, warns: bool = True) -> _Sample:
         """Takes `seconds`: for so long the hosts watch their groups."""
-        whole, busiest = whole_if_any(api, seconds, warns=not seconds), []
+        whole, busiest = whole_if_any(api, seconds, warns=warns), []
         if seconds and whole:
             busiest = whole["load"]["busiest"]
         elif seconds:
