@@ -287,10 +287,10 @@ def message(kind: str, value: object) -> bytes:
 
 def with_text_ids(value: Any) -> Any:
     """`value` with numbers as text that a browser would round."""
+    if isinstance(value, int):
+        return str(value) if abs(value) > SAFE_MAX else value
     if isinstance(value, dict):
         return {name: with_text_ids(each) for name, each in value.items()}
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return [with_text_ids(each) for each in value]
-    if isinstance(value, int) and not isinstance(value, bool) and abs(value) > SAFE_MAX:
-        return str(value)
     return value

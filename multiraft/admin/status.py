@@ -283,6 +283,8 @@ def _members(members: Mapping[int, Member], version: int) -> dict[str, object]:
 def plain(value: object) -> object:
     """`value` with attrs classes as objects and nothing that JSON does not have."""
     kind = type(value)
+    if value is None or kind is str or kind is int:  # most values; the checks below are slow
+        return value
     if attrs.has(kind):
         return {field.name: plain(getattr(value, field.name)) for field in attrs.fields(kind)}
     if isinstance(value, Mapping):
@@ -291,7 +293,7 @@ def plain(value: object) -> object:
         return value.value if isinstance(value.value, str) else value.name.lower()
     if isinstance(value, float):
         return value if math.isfinite(value) else None
-    if value is None or isinstance(value, (str, int, bool)):
+    if isinstance(value, (str, int)):
         return value
     if isinstance(value, Iterable):
         return [plain(each) for each in islice(value, 10_000)]
