@@ -1,4 +1,4 @@
-"""Of one client's waiters for a lock, one at a time calls the cluster."""
+"""Of one client's waiters for a lock, two at a time call the cluster."""
 
 import pytest
 import trio
@@ -26,22 +26,22 @@ async def start(fleet, monkeypatch, way="connected"):
 async def test_a_backlog_takes_a_few_requests_for_each_waiter(fleet, monkeypatch, way):
     async def wait(number):
         async with db.lock(b"lock", ttl=60):
-            order.append(number)
+            holders.append(number)
 
     db, other, _ = await start(fleet, monkeypatch, way)
-    order, requests, real = [], [], Lock._request
+    holders, requests, real = [], [], Lock._request
     monkeypatch.setattr(Lock, "_request", lambda *arguments: requests.append(1) or real(*arguments))
     async with trio.open_nursery() as nursery, other.lock(b"lock", ttl=60):
         for number in range(40):
             nursery.start_soon(wait, number)
             await trio.sleep(0.1)
-    assert len(requests) <= 7 * 40
-    assert order == [*range(40)]
+    assert len(requests) <= 10 * 40
+    assert sorted(holders) == [*range(40)]
     assert not db._backend.lock_waiters
 
 
 @simulated
-@pytest.mark.parametrize("leaving", [{0}, {1}, {0, 1}, {0, 2}, {0, 1, 2}], ids=str)
+@pytest.mark.parametrize("leaving", [{0}, {2}, {0, 1}, {0, 1, 2}, {0, 1, 2, 3}], ids=str)
 async def test_waiters_that_give_up_pass_their_turn_on(fleet, monkeypatch, leaving):
     async def wait(number):
         with trio.move_on_at(began + (1 if number in leaving else 20)):
@@ -52,12 +52,38 @@ async def test_waiters_that_give_up_pass_their_turn_on(fleet, monkeypatch, leavi
     holders = set()
     async with trio.open_nursery() as nursery, other.lock(b"lock", ttl=60):
         began = trio.current_time()
-        for number in range(3):
+        for number in range(4):
             nursery.start_soon(wait, number)
             await trio.sleep(0.1)
         await trio.sleep(2)
-    assert holders == {0, 1, 2} - leaving
+    assert holders == {0, 1, 2, 3} - leaving
     assert not db._backend.lock_waiters
+
+
+@simulated
+@pytest.mark.parametrize("abandoned", [0, 2])
+async def test_a_stalled_waiter_does_not_hold_up_the_others(fleet, monkeypatch, abandoned):
+    """As when its thread runs a signal handler. After an interrupt, a blocking client abandons the lock."""
+
+    async def wait():
+        async with db.lock(b"lock", ttl=60):
+            taken.set()
+
+    db, other, _ = await start(fleet, monkeypatch)
+    taken, stalled = trio.Event(), [db.lock(b"lock", ttl=60) for _ in range(1 + abandoned)]
+    async with trio.open_nursery() as nursery:
+        async with other.lock(b"lock", ttl=60):
+            for lock in stalled:
+                nursery.start_soon(lock.__aenter__)
+                await trio.sleep(0.1)
+                lock._read = trio.sleep_forever
+            nursery.start_soon(wait)
+            await trio.sleep(0.1)
+            for lock in stalled[:abandoned]:
+                lock._abandon()
+        with trio.fail_after(1):
+            await taken.wait()
+        nursery.cancel_scope.cancel()
 
 
 @simulated

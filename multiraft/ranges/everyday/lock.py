@@ -3,7 +3,7 @@
 Renewals write only the lease key, so they leave the fence alone. Once the lease has expired, another caller
 may replace both, and that is when the holder loses the lock. So fencing does not depend on any clock.
 
-Of one client's callers that wait for a lock, only the oldest watches it. Otherwise each release would make
+Of one client's callers that wait for a lock, only the oldest watch it. Otherwise each release would make
 all of them read and write.
 """
 
@@ -15,11 +15,12 @@ import socket
 from collections import OrderedDict
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Any, Final, Self
 
 from multiraft.errors import MultiraftError
 from multiraft.ranges import keys
-from multiraft.ranges.backend import Backend, Flag
+from multiraft.ranges.backend import Backend, Flag, LockWaiters
 from multiraft.ranges.everyday.lease import RENEWALS, Lease
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.errors import LockLost, WatchConflict
@@ -31,6 +32,8 @@ from multiraft.ranges.requests.request import Seen
 LEASE: Final = keys.pack((None, "lease"))
 """The suffix of the lease key. It sorts next to the lock's key, and keeps a tuple key decodable."""
 HOLDER: Final = b"multiraft lock held by "
+WATCHERS: Final = 2
+"""One is not enough: its thread may be in a signal handler that waits for the others."""
 
 
 class Lock(Lease):
@@ -55,25 +58,39 @@ class Lock(Lease):
         self._free: Sequence[Seen] = ()
         self._valid_until_ms = 0
         self._is_lost = self._is_released = self._has_waited = False
+        self._waiters = LockWaiters()
+        self._turn: Flag | None = None
 
     async def __aenter__(self) -> Self:
-        self._check_unused()
-        self._waiters = self._backend.lock_waiters
-        self._turn: Flag = self._backend.flag()
         try:
             return await super().__aenter__()
         except MultiraftError:
-            if self._turn in self._waiters.get(self._key, ()):
-                for turn in self._waiters.pop(self._key):  # or they would time out one after the other
+            if self._turn is not None:
+                for turn in [*self._waiters.pop(self._key, ())]:  # or they would time out one after the other
                     turn.set()
             raise
         finally:
-            if (queue := self._waiters.get(self._key)) is not None:
-                queue.pop(self._turn, None)
-                if queue:
-                    next(iter(queue)).set()
-                else:
-                    del self._waiters[self._key]
+            self._leave_queue()
+
+    def _abandon(self) -> None:
+        super()._abandon()
+        self._leave_queue()  # an interrupt may have cut `__aenter__` short
+
+    def _leave_queue(self) -> None:
+        if self._turn is not None and (queue := self._waiters.get(self._key)) is not None:
+            queue.pop(self._turn, None)
+            for turn in [self._turn, *islice(queue, WATCHERS)]:
+                turn.set()
+            if not queue:
+                self._waiters.pop(self._key, None)
+
+    def _wait_in_queue(self, seen: Sequence[Seen]) -> Awaitable[object]:
+        self._waiters = self._backend.lock_waiters
+        queue = self._waiters.setdefault(self._key, OrderedDict())
+        if self._turn is None or self._turn not in queue:
+            self._turn = self._backend.flag()
+            queue[self._turn] = None
+        return self._backend.wait(seen) if self._turn in [*islice(queue, WATCHERS)] else self._turn.wait()
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         left_ms = self._backend.now_ms()
@@ -105,13 +122,7 @@ class Lock(Lease):
                 self._free = [fence, lease]
                 return
             self._has_waited = True
-            queue = self._waiters.setdefault(self._key, OrderedDict())
-            if self._turn not in queue:
-                self._turn = self._backend.flag()
-                queue[self._turn] = None
-            await (
-                self._backend.wait([fence, lease]) if next(iter(queue)) is self._turn else self._turn.wait()
-            )
+            await self._wait_in_queue([fence, lease])
 
     async def _write(self, calls: Sequence[Call], seen: Sequence[Seen]) -> bool:
         try:
