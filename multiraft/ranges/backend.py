@@ -30,7 +30,7 @@ class Flag(Protocol):
 
 
 LockWaiters = dict[bytes, OrderedDict[Flag, None]]
-"""For each lock's key, the callers on one event loop that have found it held, oldest first."""
+"""For each lock's key, the callers on one event loop that want it, oldest first."""
 
 
 class TrioFlag:

@@ -1,9 +1,12 @@
 """Of one client's waiters for a lock, two at a time call the cluster."""
 
+from contextlib import suppress
+
 import pytest
 import trio
 
 from multiraft import MultiraftError
+from multiraft.ranges import LockLost
 from multiraft.ranges.everyday.lock import Lock
 from tests.clients.network import Network
 from tests.ranges.hosts import FUNCTIONS
@@ -115,3 +118,29 @@ async def test_a_block_begins_with_half_of_its_lease_after_a_late_reply(fleet, m
     real, lock._read_fence = lock._read_fence, late
     async with lock:
         assert 3000 < lock._valid_until_ms - db._backend.now_ms() <= 6000
+
+
+@simulated
+@pytest.mark.parametrize("clients", [1, 12])
+async def test_slow_attempts_do_not_use_up_every_lease(fleet, monkeypatch, clients):
+    """Requests queue behind writes of 0.2 s each, as they do behind transactions on their keys."""
+
+    async def request(lock, calls, seen):
+        async with queue:
+            await trio.sleep(0.2 if seen else 0)
+            return await real(lock, calls, seen)
+
+    async def wait(db):
+        with suppress(LockLost):
+            async with db.lock(b"lock", ttl=2):
+                pass
+            held.append(db)
+
+    _, _, network = await start(fleet, monkeypatch)
+    held, queue, real = [], trio.StrictFIFOLock(), Lock._request
+    monkeypatch.setattr(Lock, "_request", request)
+    with trio.fail_after(120):
+        async with trio.open_nursery() as nursery:
+            for db in [network.connect(fleet.hosts[:1]) for _ in range(clients)] * (24 // clients):
+                nursery.start_soon(wait, db)
+    assert len(held) >= 18

@@ -24,6 +24,9 @@ TOTAL = 800
 LIST_S = 5
 """Lists are replaced this often, so they stay short and scans meet new keys."""
 SESSIONS_MAX = 3
+LOCKERS_MAX = 32
+"""A lock has one holder at a time. On a small machine callers arrive faster than that, and would take all
+places for requests in flight."""
 READS = ("get", "get_many", "query", "scan", "reverse")
 
 
@@ -77,7 +80,7 @@ class Clients(Load):
         self.snapshots = []
         """Name, start, end and items of each backup. It counts as a transaction that reads all lists."""
         self._history, self._increments, self._tokens = [], defaultdict(list), []
-        self._sessions, self._numbers = [], count()
+        self._sessions, self._numbers, self._lockers = [], count(), 0
 
     def boundary(self, random):
         """A key to split at."""
@@ -168,8 +171,13 @@ class Clients(Load):
         await self._use_lists(lists.if_missing, *self._lists(1, 1))
 
     async def lock(self):
+        if self._lockers == LOCKERS_MAX:
+            return
         keys = [b"list/locked/%d" % (trio.current_time() // LIST_S)]
-        if found := await self._use_lists(lists.under_lock, keys, keys):
+        self._lockers += 1
+        found = await self._use_lists(lists.under_lock, keys, keys)
+        self._lockers -= 1
+        if found:
             self._tokens.append((keys[0], len(found[0] or b""), found[1]))
             self.outcomes["locks"] += 1
 

@@ -3,7 +3,7 @@
 Renewals write only the lease key, so they leave the fence alone. Once the lease has expired, another caller
 may replace both, and that is when the holder loses the lock. So fencing does not depend on any clock.
 
-Of one client's callers that wait for a lock, only the oldest watch it. Otherwise each release would make
+Of one client's callers that wait for a lock, only the oldest compete. Otherwise each release would make
 all of them read and write.
 """
 
@@ -34,6 +34,8 @@ LEASE: Final = keys.pack((None, "lease"))
 HOLDER: Final = b"multiraft lock held by "
 WATCHERS: Final = 2
 """One is not enough: its thread may be in a signal handler that waits for the others."""
+BACKOFF, BACKOFF_S_MAX = 16, 10.0
+"""The longest pause after a slow attempt: as a multiple of its duration, and in seconds."""
 
 
 class Lock(Lease):
@@ -56,7 +58,7 @@ class Lock(Lease):
         nonce = random.SystemRandom().getrandbits(96)
         self._holder = HOLDER + os.fsencode(f"{socket.gethostname()}, process {os.getpid()} ({nonce:024x})")
         self._free: Sequence[Seen] = ()
-        self._valid_until_ms = 0
+        self._valid_until_ms = self._free_at_ms = 0
         self._is_lost = self._is_released = self._has_waited = False
         self._waiters = LockWaiters()
         self._turn: Flag | None = None
@@ -65,7 +67,7 @@ class Lock(Lease):
         try:
             return await super().__aenter__()
         except MultiraftError:
-            if self._turn is not None:
+            if self._turn is not None and self._error is None:  # even reads fail
                 for turn in [*self._waiters.pop(self._key, ())]:  # or they would time out one after the other
                     turn.set()
             raise
@@ -84,13 +86,14 @@ class Lock(Lease):
             if not queue:
                 self._waiters.pop(self._key, None)
 
-    def _wait_in_queue(self, seen: Sequence[Seen]) -> Awaitable[object]:
+    def _join_queue(self) -> Flag | None:
+        """Returns what to wait for, unless it is this caller's turn."""
         self._waiters = self._backend.lock_waiters
         queue = self._waiters.setdefault(self._key, OrderedDict())
         if self._turn is None or self._turn not in queue:
             self._turn = self._backend.flag()
             queue[self._turn] = None
-        return self._backend.wait(seen) if self._turn in [*islice(queue, WATCHERS)] else self._turn.wait()
+        return None if self._turn in [*islice(queue, WATCHERS)] else self._turn
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         left_ms = self._backend.now_ms()
@@ -114,15 +117,25 @@ class Lock(Lease):
 
     async def _wait(self) -> None:
         await self._backend.require_current("lock()")
+        if self._free:
+            await self._back_off()
         while True:
             holder, fence, lease = await self._read()
             if holder is not None and not holder.startswith(HOLDER):
                 raise ValueError(f"key {self._key!r} holds data; give the lock a key of its own")
-            if holder is None or not lease.version:
-                self._free = [fence, lease]
+            turn = self._join_queue()
+            if turn is None and (holder is None or not lease.version):
+                self._free, self._free_at_ms = [fence, lease], self._backend.now_ms()
                 return
             self._has_waited = True
-            await self._wait_in_queue([fence, lease])
+            await (self._backend.wait([fence, lease]) if turn is None else turn.wait())
+
+    async def _back_off(self) -> None:
+        """After a lost attempt. If attempts delay each other for a whole lease, no winner gets to use it."""
+        self._has_waited, took_s = True, (self._backend.now_ms() - self._free_at_ms) / 1000
+        if took_s > self._interval_s:
+            share = random.SystemRandom().random()
+            await self._backend.flag().wait(share * min(BACKOFF * took_s, BACKOFF_S_MAX))
 
     async def _write(self, calls: Sequence[Call], seen: Sequence[Seen]) -> bool:
         try:
