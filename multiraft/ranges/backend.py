@@ -55,6 +55,9 @@ class Backend(Protocol):
     @property
     def lock_waiters(self) -> LockWaiters: ...
 
+    def check_open(self) -> None:
+        """Raises: HostClosed."""
+
     def checkpoint(self) -> Awaitable[None]: ...
 
     def spawn(self, job: Job) -> None:

@@ -98,6 +98,9 @@ class LocalBackend:
         self.tasks.check_open()
         self.tasks.try_soon(job)
 
+    def check_open(self) -> None:
+        self.tasks.check_open()
+
     def flag(self) -> Flag:
         return TrioFlag()
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 import trio
 
-from multiraft import MultiraftError
+from multiraft import HostClosed, MultiraftError
 from multiraft.ranges import LockLost
 from multiraft.ranges.everyday.lock import Lock
 from tests.clients.network import Network
@@ -144,3 +144,24 @@ async def test_slow_attempts_do_not_use_up_every_lease(fleet, monkeypatch, clien
             for db in [network.connect(fleet.hosts[:1]) for _ in range(clients)] * (24 // clients):
                 nursery.start_soon(wait, db)
     assert len(held) >= 18
+
+
+@simulated
+async def test_closing_ends_a_backoff_and_the_waits_behind_it(fleet, monkeypatch):
+    async def lose(_):
+        await trio.sleep(1)
+        return False
+
+    async def wait():
+        with pytest.raises(HostClosed):
+            await db.lock(b"lock", ttl=2).__aenter__()
+
+    db, _, _ = await start(fleet, monkeypatch)
+    monkeypatch.setattr(Lock, "_take", lose)
+    with trio.fail_after(1.5):
+        async with trio.open_nursery() as nursery:
+            for _ in range(5):
+                nursery.start_soon(wait)
+            await trio.sleep(1.1)
+            db.links.close()
+    assert not db._backend.lock_waiters

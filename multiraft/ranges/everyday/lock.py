@@ -16,6 +16,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from itertools import islice
+from math import ceil
 from typing import Any, Final, Self
 
 from multiraft.errors import MultiraftError
@@ -36,6 +37,7 @@ WATCHERS: Final = 2
 """One is not enough: its thread may be in a signal handler that waits for the others."""
 BACKOFF, BACKOFF_S_MAX = 16, 10.0
 """The longest pause after a slow attempt: as a multiple of its duration, and in seconds."""
+BACKOFF_STEP_S: Final = 0.25
 
 
 class Lock(Lease):
@@ -68,8 +70,10 @@ class Lock(Lease):
             return await super().__aenter__()
         except MultiraftError:
             if self._turn is not None and self._error is None:  # even reads fail
-                for turn in [*self._waiters.pop(self._key, ())]:  # or they would time out one after the other
+                queue = self._waiters.get(self._key, OrderedDict())
+                for turn in [*queue]:  # or they would time out one after the other
                     turn.set()
+                    queue.pop(turn, None)
             raise
         finally:
             self._leave_queue()
@@ -134,8 +138,10 @@ class Lock(Lease):
         """After a lost attempt. If attempts delay each other for a whole lease, no winner gets to use it."""
         self._has_waited, took_s = True, (self._backend.now_ms() - self._free_at_ms) / 1000
         if took_s > self._interval_s:
-            share = random.SystemRandom().random()
-            await self._backend.flag().wait(share * min(BACKOFF * took_s, BACKOFF_S_MAX))
+            pause_s = random.SystemRandom().uniform(0, min(BACKOFF * took_s, BACKOFF_S_MAX))
+            for _ in range(steps := ceil(pause_s / BACKOFF_STEP_S)):
+                self._backend.check_open()
+                await self._backend.flag().wait(pause_s / steps)
 
     async def _write(self, calls: Sequence[Call], seen: Sequence[Seen]) -> bool:
         try:

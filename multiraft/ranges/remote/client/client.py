@@ -150,6 +150,9 @@ class RemoteBackend:
     def lock_waiters(self) -> LockWaiters:
         return self._hosts().lock_waiters
 
+    def check_open(self) -> None:
+        self._hosts().check_open()
+
     def checkpoint(self) -> Awaitable[None]:
         return self._hosts().driver.checkpoint()
 
