@@ -234,11 +234,6 @@ def unpack_entries(data: bytes, group: int) -> Run:
     return run_of_record(head, blob)
 
 
-def first_of_record(head: bytes) -> int:
-    """The first index in a record of entries."""
-    return int(ENTRIES_HEAD.unpack(head)[5])
-
-
 def run_of_record(head: bytes, blob: bytes) -> Run:
     """The run in a record that is known to hold entries."""
     _, kind, _, _, _, first, term, origin, sequence, count, size = ENTRIES_HEAD.unpack(head)

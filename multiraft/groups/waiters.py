@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Generator
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
-import outcome
 import trio
 
-from multiraft.errors import MultiraftError, OutcomeUnknown, fresh
+from multiraft.errors import MultiraftError, OutcomeUnknown
+from multiraft.groups.parked import ParkedTask
 from multiraft.groups.proposals import ProposalTable, Waiter
 from multiraft.types import Member
 
@@ -16,58 +15,13 @@ if TYPE_CHECKING:
     from multiraft.groups.group import Group
 
 
-Yielded = TypeVar("Yielded")
+class TaskWaiter(ParkedTask):
+    """A parked trio task."""
 
-
-class TaskWaiter(outcome.Outcome[object]):
-    """A parked trio task. Waking one costs 2 µs, so nothing is woken twice for one result.
-
-    It is also what trio hands to its task, the `Outcome` of waiting: an object less for each write.
-    """
-
-    __slots__ = ("_result", "_task")
-
-    def __init__(self) -> None:
-        self._task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
-
-    # Waiters are kept in sets and looked for by identity; outcomes compare by value.
-    __eq__ = object.__eq__
-    __hash__ = object.__hash__  # type: ignore[assignment]  # which attrs has taken from the base class
-
-    @property
-    def listening(self) -> bool:
-        """Whether its task still waits: it was neither woken nor cancelled."""
-        return self._task is not None
+    __slots__ = ()
 
     async def wait(self) -> object:
         return await trio.lowlevel.wait_task_rescheduled(self.abort)
-
-    def abort(self, _: object) -> trio.lowlevel.Abort:
-        """The task is cancelled: nobody listens to the outcome any more."""
-        self._task = None
-        return trio.lowlevel.Abort.SUCCEEDED
-
-    def resolve(self, value: object) -> None:
-        if (task := self._task) is not None:
-            self._task = None
-            self._result = value
-            trio.lowlevel.reschedule(task, self)
-
-    def fail(self, error: Exception) -> None:
-        if (task := self._task) is not None:
-            self._task = None
-            trio.lowlevel.reschedule(task, outcome.Error(fresh(error)))
-
-    # --- as an outcome -------------------------------------------------------------------------
-
-    def unwrap(self) -> object:
-        return self._result
-
-    def send(self, gen: Generator[Yielded, object, object]) -> Yielded:
-        return gen.send(self._result)
-
-    async def asend(self, agen: AsyncGenerator[Yielded, object]) -> Yielded:
-        return await agen.asend(self._result)
 
 
 class LastWords(TaskWaiter):

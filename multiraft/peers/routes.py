@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Final
 
 from multiraft.events import INFO, PeerDown, PeerUp
+from multiraft.groups.formats import SHARED_MAX
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.members import MEMBER_ID_MAX
@@ -36,6 +37,8 @@ class Routes:
         self._sender = sender
         self._greetings = greetings
         self._host_id = host_id
+        self._shared: dict[tuple[object, ...], dict[MemberId, Peer]] = {}
+        """Groups with equal routes have one dict, which stays in the processor's cache."""
         self.near: set[str] | None = set()
         """Learners of the directory group that a learner has routes to (roll_call.py). None: all."""
         self.far: set[str] = set()
@@ -56,7 +59,7 @@ class Routes:
             listed = self._sender.peer(members[id_].address)
             listed.groups.add(group.id)
             listed.idle, listed.listed = False, True
-            _point(group, id_, self._home(group, id_, listed))
+            self._point(group, id_, self._home(group, id_, listed))
         if group.id == DIRECTORY:
             others = group.raft.progress.keys() & members.keys() - group.routes.keys() - {group.member_id}
             self.far = {members[id_].address for id_ in others}
@@ -100,7 +103,7 @@ class Routes:
             home = self._home(group, id_, self._sender.peer(members[id_].address))
             if home is route:
                 continue
-            _point(group, id_, home)
+            self._point(group, id_, home)
             # While the link to a host that has moved was down, refusals went to its old address.
             for group_id, _, refusal in route.refusals if home.connected else ():
                 if group_id == group.id and type(refusal) is ProposalRefused and refusal.to == id_:
@@ -110,6 +113,18 @@ class Routes:
             elif raft.role is RaftRole.LEADER:
                 raft.report_unreachable(id_)  # what went the other way is lost
                 self._host.mark_dirty(group)
+
+    def _point(self, group: Group, member: MemberId, peer: Peer) -> None:
+        peer.groups.add(group.id)
+        peer.idle = False
+        routes = {**group.routes, member: peer}
+        if len(self._shared) >= SHARED_MAX:
+            self._shared.clear()
+        group.routes = self._shared.setdefault((*routes, *routes.values()), routes)
+
+    def released(self) -> None:
+        """A peer is not needed any more, and must not be kept in memory."""
+        self._shared.clear()
 
     def _home(self, group: Group, member: MemberId, listed: Peer) -> Peer:
         """Where the member is reached: at its listed address, or at another one where its host answers.
@@ -137,7 +152,7 @@ class Routes:
         if sender in (NO_MEMBER, group.member_id) or sender > MEMBER_ID_MAX:
             return None
         peer = self._sender.peer(host.address)
-        _point(group, sender, peer)
+        self._point(group, sender, peer)
         if sender == group.raft.leader:
             self._leader_found(group)
         return peer
@@ -149,7 +164,7 @@ class Routes:
         if route is None or route.address == host.address or sender in group.membership.members:
             return
         if message.type not in PASSED_ON:
-            _point(group, sender, self._sender.peer(host.address))
+            self._point(group, sender, self._sender.peer(host.address))
 
     def tell_if_removed(self, group: Group, sender: MemberId, host: Hello) -> bool:
         """Whether `sender` was removed. If so it is told: it may hear it from nobody else.
@@ -308,9 +323,3 @@ class Routes:
             if group is not None:
                 self.settle(group)
                 self._greetings.greet(group, found)
-
-
-def _point(group: Group, member: MemberId, peer: Peer) -> None:
-    peer.groups.add(group.id)
-    peer.idle = False
-    group.routes[member] = peer

@@ -25,6 +25,6 @@ cdef class Dispatcher:
     cdef public list late_reads
     cdef public object _clock, _bindings, _removals, _elections, _joining, _questions, _ticker
 
-    @cython.locals(inbox=Inbox, groups=dict, items=list, group=Replica)
-    cpdef drain(self, deadline)
+    @cython.locals(groups=dict, items=list, group=Replica)
+    cpdef hear_piece(self)
     cpdef _hear_request(self, Replica group, Message message)

@@ -1,0 +1,2 @@
+cdef class ParkedTask:
+    cdef public object _task, _result

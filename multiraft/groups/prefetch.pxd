@@ -1,0 +1,1 @@
+cpdef prefetch(list groups, Py_ssize_t first, int visit)
