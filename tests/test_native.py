@@ -1,7 +1,9 @@
 """native.pyx gives the same results as native.py."""
 
+import inspect
 import runpy
 from array import array
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -11,6 +13,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from multiraft import native
+from multiraft.groups.prefetch import prefetch
+from multiraft.types import Entry
+from tests.scheduler.bench_host import BenchHost
 
 pytestmark = [pytest.mark.compiled, pytest.mark.slow]
 plain = SimpleNamespace(**runpy.run_path(str(Path(__file__).parents[1] / "multiraft/native.py")))
@@ -47,7 +52,7 @@ def test_maps_with_integer_keys(value):
 
 
 def test_values_around_the_end_of_the_buffer():
-    for size in (*range(8160, 8200), 1 << 20):
+    for size in (*range(32736, 32776), 1 << 20):
         value = [bytes(size), 2**64 - 1, "é", None, {300: []}]
         assert native.try_dumps(value) == plain.dumps(value)
         assert native.try_dumps([*value, 1.5]) is None
@@ -67,15 +72,80 @@ def test_damaged_input_is_accepted_only_where_cbor2_agrees():
 
 
 @thorough
-@given(st.tuples(u8, u8, u32, u64, u64, u64, u64, u64, u32, u32), st.binary(), st.integers(1, 100))
+@given(st.tuples(u8, u8, u64, u64, u64, u64, u64, u32, u32), st.binary(), st.integers(1, 100))
 def test_log_records(fields, blob, times):
-    head = plain.entries_head(*fields)
-    assert native.entries_head(*fields) == head
-    assert native.entries_crc(head, blob * times) == plain.entries_crc(head, blob * times)
-    ours, theirs = array("Q", [1]), array("Q", [1])
-    native.add_row(ours, *fields[3:8])
-    plain.add_row(theirs, *fields[3:8])
+    ours, theirs = bytearray(blob), bytearray(blob)
+    native.put_entries_head(ours, *fields, blob * times)
+    plain.put_entries_head(theirs, *fields, blob * times)
     assert ours == theirs
+
+
+@thorough
+@given(st.lists(st.tuples(*[u64 | st.integers(0, 3)] * 5)))
+def test_index_rows(rows):
+    ours, theirs = array("Q"), array("Q")
+    for row in rows:
+        native.prefetch_ends([ours, None, array("B")])
+        assert native.append_row(ours, *row) == plain.append_row(theirs, *row)
+    assert ours == theirs
+
+
+@thorough
+@given(st.lists(st.tuples(*[u64] * 6, st.binary())), st.booleans(), st.integers(0, 9), st.integers(0, 9))
+def test_tables(rows, blobs, first, end):
+    ours, theirs = native.new_table(6, blobs), plain.new_table(6, blobs)
+    for table in (ours, theirs):
+        for *numbers, blob in rows:
+            table.add(*numbers)
+            if blobs:
+                table.blobs.append(blob)
+        assert table.count() == len(rows)
+        assert [table.at(at) for at in range(table.size)] == [each for row in rows for each in row[:6]]
+    assert ours.part(first, end).flat() == theirs.part(first, end).flat()
+    for beside in (1, 1.5):  # the second goes through cbor2
+        assert native.dumps([ours.encodable(), beside]) == plain.dumps([theirs.encodable(), beside])
+
+
+def test_wrong_types_and_lengths_raise():
+    table = native.new_table(6, True)
+    table.add(*range(6))
+    for call in (table.flat, lambda: native.dumps(table), lambda: table.at(6), lambda: table.at(-1)):
+        with pytest.raises(IndexError):
+            call()
+    with pytest.raises(OverflowError):
+        table.add(*[-1] * 6)
+    assert native.Table().flat() == native.new_table(-1, False).part(0, 5).flat() == []
+    for rows in (None, [], array("B", bytes(5))):
+        with pytest.raises(TypeError):
+            native.append_row(rows, *range(5))
+    for out, blob in ((None, b""), (bytearray(), None), (b"", b"")):
+        with pytest.raises(TypeError):
+            native.put_entries_head(out, *range(9), blob)
+    with memoryview(out := bytearray(1)), pytest.raises(BufferError):
+        native.put_entries_head(out, *range(9), b"")
+
+
+def test_entries():
+    assert native.new_entry(1, 2, b"a") == Entry(1, 2, b"a")
+
+
+def test_prefetching_survives_whatever_fields_hold():
+    host = BenchHost()
+    group = host.create(hosts=3)
+    host.elect(group)
+    raft, endless = group.raft, []
+    endless.append((endless,) * 9)
+    items = [None, 1, *[group] * 20, object()]
+    for owner in (raft.log.unstable, raft.log, raft.tracker, raft, group.proposals, group.reads, group):
+        for name in dir(owner):
+            if inspect.isgetsetdescriptor(getattr(type(owner), name, None)):
+                for value in (endless, (endless, 1, None), "text", None):
+                    with suppress(TypeError, AttributeError):
+                        setattr(owner, name, value)
+                    for first in (-1, 0, 16, 99):
+                        for visit in (1, 2, 4, 8, 16, 32, 47):
+                            prefetch(items, first, visit)
+    assert (group.raft, raft.log) == (None, None)
 
 
 @thorough

@@ -42,7 +42,7 @@ class LogReader:
 
     def initial_state(self) -> tuple[HardState, ConfState]:
         state, conf_state = self._log.initial_state()
-        return attrs.evolve(state, commit=max(state.commit, self._commit)), conf_state
+        return state if state.commit >= self._commit else attrs.evolve(state, commit=self._commit), conf_state
 
     def changed_at(self) -> Index:
         return self._log.changed_at()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping
-from functools import lru_cache
+from functools import cached_property, lru_cache
 
 import attrs
 
@@ -71,6 +71,11 @@ class GroupMeta:
         former = dict([*self.former.items(), (self.generation, last)][-FORMER_MAX:])
         return GroupMeta(member_id, generation, self.limits, former=former)
 
+    @cached_property
+    def encoded(self) -> bytes:
+        """Thousands of groups may share one meta."""
+        return self.encode()
+
     def encode(self) -> bytes:
         former = list(self.former.items())
         rest: tuple[object, ...] = former, dict(self.hosts), self.forgotten
@@ -91,6 +96,12 @@ class GroupMeta:
         Raises: ValueError when `data` is not what `encode` made; LaterVersion.
         """
         return _meta(data)
+
+
+@lru_cache(SHARED_MAX)
+def with_hosts(encoded: bytes, *hosts: tuple[MemberId, int]) -> GroupMeta:
+    """A meta with other `hosts`: one for all groups that know the same."""
+    return _meta(attrs.evolve(_meta(encoded), hosts=dict(hosts)).encode())
 
 
 def encode_members(members: Iterable[Member]) -> list[tuple[int, str, str]]:

@@ -19,3 +19,6 @@ cdef class Attachments:
     cpdef queue(self, Session session)
     @cython.locals(progress=Progress, session=Session)
     cpdef carry(self, Replica group, Message message)
+    @cython.locals(peer=Peer)
+    cpdef heard(self, Replica group, host)
+    cpdef check(self, Replica group)

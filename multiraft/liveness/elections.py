@@ -34,6 +34,7 @@ from multiraft.peers.peer import Peer, pieces_of
 from multiraft.peers.sender import Sender
 from multiraft.queues.inbox import Inbox
 from multiraft.raft.core import RaftRole
+from multiraft.raft.election import Campaign, start_campaign
 from multiraft.types import GroupId, MemberId
 
 PLACES: Final = 200
@@ -193,7 +194,11 @@ class Elections:
             if group.attached_to is not None or (group.raft.leader if new else not timer_is_out(group)):
                 continue  # a leader or another candidate was heard meanwhile
             self._standing[group] = self._host.ticks
-            group.raft.time_out()
+            if new and group.raft.term == 1 and len(self._standing) >= CROWD:
+                # Every leader has a later term than the first, so even without a pre-vote this deposes none.
+                start_campaign(group.raft, Campaign.ELECTION)
+            else:
+                group.raft.time_out()
             self._steps.moved(group)
 
     def _draw(self) -> Group:

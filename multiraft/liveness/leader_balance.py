@@ -73,7 +73,7 @@ class LeaderBalance:
         """Groups found in the log, or split off here."""
         self._ours.update(groups)
 
-    def leader_changed(self, group: Group, *, led: bool) -> None:
+    def leader_changed(self, group: Group, led: bool) -> None:
         """The group's leader is another. `led`: it was this member."""
         raft = group.raft
         leads = raft.role is RaftRole.LEADER
@@ -179,5 +179,5 @@ class LeaderBalance:
 def first_voter(group: Group, without: MemberId = NO_MEMBER) -> MemberId | None:
     """The voter that is to lead if nobody does, or if `without` is gone; None: the group has none."""
     members = group.membership.members.values()
-    voters = sorted(m.id for m in members if m.role is Role.VOTER and m.id != without)
+    voters = sorted([m.id for m in members if m.role is Role.VOTER and m.id != without])
     return voters[group.id % len(voters)] if voters else None

@@ -4,6 +4,7 @@ from multiraft.groups.host_state cimport HostState
 from multiraft.groups.replica cimport Replica
 from multiraft.liveness.attachments cimport Attachments
 from multiraft.messages cimport Message
+from multiraft.peers.bindings cimport Bindings
 from multiraft.peers.peer cimport Peer
 from multiraft.peers.sender cimport Sender
 from multiraft.raft.core cimport Raft
@@ -14,10 +15,14 @@ cdef class Steps:
     cdef public HostState _host
     cdef public Sender _sender
     cdef public dict _orders
-    cdef public object _routes, _bindings, _balance
+    cdef public Bindings _bindings
+    cdef public object _routes, _balance
 
     @cython.locals(host=HostState, route=Peer, raft=Raft)
     cpdef hear(self, peer, Replica group, Message message)
     cpdef step(self, Replica group, Message message)
     @cython.locals(raft=Raft)
     cpdef _step_raft(self, Replica group, Message message)
+    @cython.locals(message=Message)
+    cpdef release(self, Replica group, responses)
+    cpdef moved(self, Replica group)

@@ -21,14 +21,14 @@ before the next `TELL_AGAIN_TICKS`.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import partial
-
-import attrs
 
 from multiraft.errors import MemberForgotten
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
-from multiraft.groups.meta import GroupMeta, forgotten
+from multiraft.groups.meta import forgotten, with_hosts
+from multiraft.groups.replica import has_say_in
 from multiraft.logs import get_logger
 from multiraft.messages import Disowned, Hello, Message, MessageType, OtherGeneration
 from multiraft.peers.peer import PASSED_ON
@@ -48,7 +48,7 @@ TOLD_MAX = 1 << 16
 TELL_AGAIN_TICKS = 50
 
 
-@attrs.define(eq=False)
+@dataclass(eq=False)
 class _Binding:
     """A binding on its way to the disk."""
 
@@ -91,7 +91,7 @@ class Bindings:
         sender = message.sender
         if message.type is MessageType.READ_INDEX:
             message.log_term = 0  # only the member's own host knows its term: another may have forgotten it
-        if sender == group.member_id or not group.has_say(sender):
+        if sender == group.member_id or not has_say_in(group, sender):
             self._routes.follow(group, message, peer)
             return True  # not a member by our configuration: the core decides
         if message.type in PASSED_ON:
@@ -135,9 +135,8 @@ class Bindings:
 
     def _bind(self, peer: Hello, group: Group, sender: MemberId) -> _Binding:
         binding = self._under_way[group, sender] = _Binding(peer.host_id, [])
-        hosts = {id_: host_id for id_, host_id in group.meta.hosts.items() if group.has_say(id_)}
-        meta = attrs.evolve(group.meta, hosts={**hosts, sender: peer.host_id})
-        group.meta = GroupMeta.decode(meta.encode())  # one for all groups that know the same hosts
+        hosts = [each for each in group.meta.hosts.items() if has_say_in(group, each[0])]
+        group.meta = with_hosts(group.meta.encoded, *hosts, (sender, peer.host_id))
         self._log.record_meta(group, partial(self._bound, group, sender))
         return binding
 
@@ -147,8 +146,8 @@ class Bindings:
         if group.failed is not None:
             return
         hosts = group.meta.hosts
-        if any((group, id_) in self._under_way for id_ in hosts):
-            hosts = {id_: each for id_, each in hosts.items() if (group, id_) not in self._under_way}
+        if unbound := [id_ for id_ in hosts if (group, id_) in self._under_way]:
+            hosts = {id_: each for id_, each in hosts.items() if id_ not in unbound}
         group.hosts = hosts
         self._routes.settle(group)
         for peer, message in binding.first_words:

@@ -15,6 +15,7 @@ from multiraft.groups.formats import SHARED_MAX
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.members import MEMBER_ID_MAX
+from multiraft.groups.replica import has_say_in
 from multiraft.messages import NO_MEMBER, Hello, Lane, Message, MessageType, ProposalRefused, Removal
 from multiraft.peers.greetings import Greetings
 from multiraft.peers.peer import PASSED_ON, Peer, pieces_of
@@ -97,8 +98,8 @@ class Routes:
     def settle(self, group: Group) -> None:
         """Point the group's routes at where its members are now. Hosts have moved, or were found."""
         raft, members = group.raft, group.membership.members
-        for id_, route in list(group.routes.items()):
-            if not group.has_say(id_):
+        for id_, route in group.routes.items():
+            if not has_say_in(group, id_):
                 continue
             home = self._home(group, id_, self._sender.peer(members[id_].address))
             if home is route:
@@ -136,7 +137,10 @@ class Routes:
         if host_id is None or listed.host_id == host_id:
             return listed
         listed.misfit = listed.connected
-        return next((peer for peer in self._sender.peers.values() if peer.host_id == host_id), listed)
+        for peer in self._sender.peers.values():
+            if peer.host_id == host_id:
+                return peer
+        return listed
 
     def learn(self, group: Group, sender: MemberId, host: Hello) -> Peer | None:
         """Make a route to a member that has none here: back to where its message came from.

@@ -1,6 +1,7 @@
 import cython
 
 from multiraft.messages cimport Message
+from multiraft.raft.election cimport start_campaign
 from multiraft.raft.log cimport RaftLog
 from multiraft.raft.ready cimport ReadState
 from multiraft.raft.state cimport State
@@ -13,3 +14,5 @@ cpdef on_proposal(State state, Message message)
 cpdef _forward(State state, Message message)
 cpdef on_read(State state, Message message)
 cpdef on_read_answer(State state, Message message)
+cpdef on_append(State state, Message message)
+cpdef handle_append(State state, Message message)

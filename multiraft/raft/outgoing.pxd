@@ -12,3 +12,6 @@ from multiraft.raft.unstable cimport Unstable
 cpdef Ready take_ready(State state)
 @cython.locals(committed=list, run=Run)
 cpdef _take_committed(State state, allow_unstable)
+cpdef _take_hard_state(State state)
+cpdef _take_soft_state(State state)
+cpdef _write_report(State state, snapshot)

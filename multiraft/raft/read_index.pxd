@@ -13,6 +13,7 @@ cdef class ReadQueue:
     cpdef recheck(self, Tracker tracker)
     @cython.locals(waiting=list, confirmed=list)
     cpdef _confirmed(self, Tracker tracker)
+    cpdef clear(self)
 
 cpdef encode_position(position)
 cpdef decode_position(context)

@@ -3,6 +3,10 @@ import cython
 from multiraft.messages cimport Message, Run
 
 @cython.final
+cdef class SoftState:
+    cdef public object leader, role
+
+@cython.final
 cdef class ReadState:
     cdef public object index
     cdef public object context

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-import attrs
-
 from multiraft.messages import HardState, Message, Run, Snapshot
 from multiraft.raft.trace import RaftRole
 from multiraft.types import Index, MemberId
@@ -13,7 +11,7 @@ from multiraft.types import Index, MemberId
 __all__ = ["ReadState", "Ready", "SoftState"]
 
 
-@attrs.frozen
+@dataclass
 class SoftState:
     """Who leads (0: nobody known) and what this member is. Not persisted."""
 

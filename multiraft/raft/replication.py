@@ -43,7 +43,7 @@ def broadcast_append(state: State) -> None:
         send_append(state, member, progress, even_empty=True)
 
 
-def send_append(state: State, member: MemberId, progress: Progress, *, even_empty: bool) -> bool:
+def send_append(state: State, member: MemberId, progress: Progress, even_empty: bool) -> bool:
     """Send one append, or a snapshot where the entries are compacted. False: nothing was sent."""
     if progress.paused:
         return False

@@ -12,3 +12,5 @@ cdef class Unstable:
 
     @cython.locals(runs=list)
     cpdef stable_to(self, int64_t index, int64_t term)
+    cpdef term(self, index)
+    cpdef accept(self)

@@ -1,6 +1,7 @@
 import cython
 
 from multiraft.groups.host_state cimport HostState
+from multiraft.groups.prefetch cimport prefetch
 from multiraft.groups.replica cimport Replica
 from multiraft.liveness.heartbeats cimport Heartbeats
 from multiraft.liveness.pulses cimport Pulses
@@ -10,6 +11,8 @@ from multiraft.peers.sender cimport Sender
 from multiraft.queues.inbox cimport Inbox
 from multiraft.scheduler.fast_path cimport FastPath
 from multiraft.scheduler.requests cimport Requests
+
+cdef int ACKS, TURN, WINDOW
 
 @cython.final
 cdef class Dispatcher:
@@ -25,6 +28,6 @@ cdef class Dispatcher:
     cdef public list late_reads
     cdef public object _clock, _bindings, _removals, _elections, _joining, _questions, _ticker
 
-    @cython.locals(groups=dict, items=list, group=Replica)
+    @cython.locals(groups=dict, items=list, group=Replica, ahead=list, number=Py_ssize_t)
     cpdef hear_piece(self)
     cpdef _hear_request(self, Replica group, Message message)

@@ -4,6 +4,7 @@ import json
 import socket
 import struct
 from contextlib import closing, suppress
+from itertools import product
 from pathlib import Path
 from zlib import crc32
 
@@ -12,6 +13,7 @@ import cbor2
 import h11
 import trio
 
+from multiraft import cbor
 from multiraft.agreement import HostSettings
 from multiraft.errors import CorruptRecord, NoLeader
 from multiraft.kv.http.single import Singles
@@ -39,6 +41,7 @@ from multiraft.storage.repair import plan_repair
 from multiraft.storage.segment import segment_name
 from multiraft.storage.snapshot_format import SnapshotHead, SnapshotReader, SnapshotWriter
 from multiraft.transport import handshake, http2, wire
+from multiraft.transport.row_format import APPEND_ACKS, APPENDS, POSITION_MAX
 from tests.storage.helpers import DATA, WAL, reopen
 
 POINT = Snapshot(1, 1, ConfState((1, 2, 3)), b"meta")
@@ -151,6 +154,34 @@ def wire_rows(data):
     encoded = wire.encode(items)
     assert wire.encode(wire.decode(encoded)) == encoded
     assert [row[0] for row in cbor2.loads(encoded)] == [row[0] for row in cbor2.loads(data)]
+
+
+def decoded(data):
+    try:
+        return [(wire.encode([item]), type(item[2])) for item in wire.decode(data)]
+    except wire.WireError as error:
+        return str(error)
+
+
+def frame_readers(data):
+    """The C readers and the Python ones give the same messages, or the same error."""
+    ours = decoded(data)
+    readers, wire.try_frame, cbor.try_loads = (wire.try_frame, cbor.try_loads), None, None
+    try:
+        assert decoded(data) == ours
+    finally:
+        wire.try_frame, cbor.try_loads = readers
+
+
+def table_seeds():
+    """Rows with each number at an edge in turn, and blobs with each length of head."""
+    edges = [0, 23, 24, 255, 256, 2**32, POSITION_MAX - 2, POSITION_MAX - 1, POSITION_MAX + 1, 2**64 - 1]
+    runs = [Run.of(each, first=2, term=1) for each in ([b""], [bytes(24)], [bytes(256)], [b"a"] * 24)]
+    seeds = [wire.encode([(0, 0, Appends([(1, 1, 2, 3, 1, 1, 1, 1, run)] * 2))] * 2) for run in runs]
+    for kind, row in ((APPENDS, [*[1] * 8, 2, 6, 1, 1, RUN.blob]), (APPEND_ACKS, [1] * 6)):
+        for at, edge in product(range(len(row)), edges):
+            seeds.append(cbor2.dumps([[kind, [*row[:at], edge, *row[at + 1 :]]]]))
+    return seeds + wire_seeds()
 
 
 def wal(data):
@@ -301,6 +332,7 @@ TARGETS = {
     ),
     "client": (client_frames, client_seeds()),
     "wire": (wire_rows, wire_seeds()),
+    "readers": (frame_readers, table_seeds()),
     "wal": (wal, wal_seeds()),
     "snapshot": (snapshot, [SNAPSHOT, b"\x83\x01\x02" + wal_format.encode_snapshot(POINT)]),
 }

@@ -72,12 +72,16 @@ def test_no_row_overtakes_a_message_or_joins_a_frame_that_has_left(form):
             if step == "message":
                 peer.add_bulk((7, 1, Message(MessageType.APP, 2, 1, number)))
             elif step == "row" and form is Appends:
-                (peer.open_appends() if peer.appends is None else peer.appends).append(number)
+                rows = peer.open_appends() if peer.appends is None else peer.appends
+                rows.add(*[number] * 6)
+                rows.add(*[0] * 6)
+                rows.blobs.append(b"")
             elif step == "row":
-                (peer.open_acks() if peer.acks is None else peer.acks).append(number)
+                (peer.open_acks() if peer.acks is None else peer.acks).add(*[number] * 6)
             else:
                 peer.flush(wires)
             while wires.sent:
                 message = wires.sent.pop(0)[2][2]
-                left += message.rows if type(message) is form else [message.term]
+                fields = 13 if form is Appends else 6
+                left += message.table.flat()[::fields] if type(message) is form else [message.term]
         assert left == [number for number, step in enumerate(steps) if step != "flush"]

@@ -1,61 +1,66 @@
-"""The entry cache keeps its budget, and each group's part is the tail of what was added."""
+"""The entry cache keeps its budget, and gives what the disk would."""
 
-from __future__ import annotations
+import sys
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from multiraft.storage.cache import RECORD_BYTES, CachedTail, EntryCache
+from multiraft.messages import HardState
+from multiraft.storage.cache import EntryCache
+from multiraft.storage.memory import MemoryFiles
+from tests.storage.helpers import SEGMENT, created, point, reopen, run_of, write
 
-steps = st.lists(
-    st.tuples(
-        st.sampled_from(["add", "add", "add", "oldest", "newest"]), st.integers(0, 2), st.integers(0, 600)
-    ),
-    max_size=60,
-)
+SIZES = st.sampled_from([1, 30, 4092, 4093, 9000])
+"""A blob above 4,096 bytes is a piece of its own."""
+batches = st.lists(st.lists(st.tuples(st.integers(1, 2), SIZES, st.booleans()), max_size=4), max_size=8)
 
 
 @settings(deadline=None, max_examples=60)
-@given(steps, st.integers(0, 4000))
-def test_the_cache_holds_tails_within_its_budget(script: list[tuple[str, int, int]], budget: int) -> None:
-    cache = EntryCache(budget)
-    tails = [CachedTail() for _ in range(3)]
-    added: list[list[tuple[bytes, bytes]]] = [[], [], []]
-    for step, group, size in script:
-        tail, runs = tails[group], added[group]
-        if step == "add":
-            runs.append((b"head %d" % len(runs), b"x" * size))
-            cache.add(tail, *runs[-1])
-        elif step == "oldest":
-            cache.drop_oldest(tail, min(size, len(tail)))
-        else:
-            keep = min(size % 3, len(tail))
-            dropped = len(tail) - keep
-            cache.drop_newest(tail, keep)
-            del runs[len(runs) - dropped :]
-        weights = [RECORD_BYTES + len(blob) for each in tails for blob in each.blobs[each.gone :]]
-        assert cache.used == sum(weights) <= budget
-        assert cache.count == len(weights)
-        for each, all_runs in zip(tails, added, strict=True):
-            assert 2 * each.gone <= len(each.heads)
-            cached = list(zip(each.heads, each.blobs, strict=True))[each.gone :]
-            assert len(each) == len(cached)
-            assert cached == all_runs[len(all_runs) - len(cached) :]
+@given(batches, st.sampled_from([0, 300, 4400, 10_000, 1 << 20]))
+def test_cached_runs_are_those_that_were_written_last(script, budget):
+    store = reopen(MemoryFiles(), cache_bytes=budget)
+    logs, wanted, written = {each: created(store, each) for each in (1, 2)}, {1: [], 2: []}, 0
+    for term, appends in enumerate(script, 1):
+        batch = store.batch()
+        for group, size, overwrites in appends:
+            written += 1
+            wanted[group][len(wanted[group]) - overwrites :] = [payload := bytes([written]) * size]
+            batch.append(group, [run_of(len(wanted[group]), [payload], term)])
+            batch.hard_state(group, HardState(term))
+        store.submit(batch, lambda: None)
+        for group, payloads in wanted.items():
+            for index, payload in enumerate(payloads, 1):
+                assert logs[group].runs(index, index, 1 << 20)[0].payloads == [payload]
+        counted = store.statistics()
+        assert counted.cache_bytes <= budget
+        if budget == 1 << 20:
+            assert (counted.cache_runs, counted.cache_misses) == (written, 0)
 
 
-def test_runs_leave_in_the_order_they_came_whatever_their_group() -> None:
-    first, second = CachedTail(), CachedTail()
-    cache = EntryCache(3 * (RECORD_BYTES + 1))
-    for tail in (first, second, first, second):
-        cache.add(tail, b"head", b"x")
-    assert (len(first), len(second)) == (1, 2)
+def test_the_budget_covers_the_memory_of_small_pieces():
+    cache = EntryCache(100_000)
+    for number in range(5000):
+        cache.add((1 << 40) + 64 * number, bytes(64), 1)
+        if number % 100 == 0:
+            lists = cache._places, cache._pieces, cache._runs
+            assert sum(map(sys.getsizeof, (*lists, *cache._places, *filter(None, cache._pieces)))) <= 100_000
+    assert cache.count > 400
 
 
-def test_turns_of_runs_that_are_gone_do_not_pile_up() -> None:
-    cache = EntryCache(1 << 20)
-    tail = CachedTail()
-    for _ in range(10_000):
-        cache.add(tail, b"head", b"x")
-        cache.drop_oldest(tail, 0)
-    assert len(cache._queue) <= 1025
-    assert cache.used == 0
+def test_the_entries_of_elections_are_not_cached():
+    store = reopen(MemoryFiles())
+    created(store)
+    write(store, lambda batch: batch.append(1, [run_of(1, [b""])]))
+    assert store.statistics().cache_bytes == 0
+
+
+def test_collected_segments_leave_the_cache():
+    store = reopen(MemoryFiles(), total_bytes=0)
+    created(store)
+    for index in range(1, 41):
+        write(store, lambda batch, index=index: batch.append(1, [run_of(index, [bytes(SEGMENT // 4)])]))
+    assert store.statistics().cache_runs == 40
+    write(store, lambda batch: batch.compact(1, point(40), 40))
+    for _ in range(40):
+        store.collect()
+    assert store.statistics().cache_runs <= 4

@@ -1,0 +1,2 @@
+cpdef majority_vote(voters, votes)
+cpdef joint_vote(incoming, outgoing, votes)
