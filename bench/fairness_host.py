@@ -7,7 +7,8 @@ from typing import Any
 
 import trio
 
-from multiraft.cli.lab.bench_host import Load, Worker, main
+from multiraft.cli.lab.bench_host import Worker, main
+from multiraft.cli.lab.loads import Load
 from multiraft.groups.group import Group
 
 HOT = 1

@@ -13,8 +13,9 @@ from hypothesis import strategies as st
 
 from multiraft.cli.lab.arrivals import Arrivals
 from multiraft.cli.lab.bench import _print_others
-from multiraft.cli.lab.bench_host import Counter, Load
+from multiraft.cli.lab.bench_host import Counter
 from multiraft.cli.lab.hosts import balancing_moves
+from multiraft.cli.lab.loads import Load
 from multiraft.cli.lab.run import Plan, shares, summary
 from multiraft.types import Entry
 

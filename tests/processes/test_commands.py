@@ -77,7 +77,7 @@ def disk(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mode", ["write", "read", "lease-read", "mixed", "idle"])
+@pytest.mark.parametrize("mode", ["write", "callback-write", "read", "lease-read", "mixed", "idle"])
 def test_bench_prints_the_promised_object(disk: Path, mode: str) -> None:
     """Every mode, few groups: the keys of the object, and figures that fit together."""
     result = multiraft(
@@ -100,7 +100,7 @@ def test_bench_prints_the_promised_object(disk: Path, mode: str) -> None:
         latency = found["latency_ms"]
         assert 0 < latency["p50"] <= latency["p99"] <= latency["max"]
         assert found["cpu_us_per_operation"] > 0
-    assert (found["fdatasync_per_second"] > 0) == (mode in {"write", "mixed"})
+    assert (found["fdatasync_per_second"] > 0) == (mode in {"write", "callback-write", "mixed"})
     assert result.error == "", "silent in a pipe"
     assert list(disk.iterdir()) == []
     wait_gone(disk)

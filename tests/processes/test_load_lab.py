@@ -105,6 +105,20 @@ def test_a_host_is_killed_and_paused_while_others_go_on(tmp_path: Path) -> None:
     assert "the longest wait was" in page
 
 
+@pytest.mark.slow
+def test_callback_writes_are_forwarded_at_a_rate_across_a_kill(tmp_path: Path) -> None:
+    report = tmp_path / "callbacks.html"
+    result = multiraft(
+        *("bench", "--mode", "callback-write", "--groups", 3, "--rate", 200, "--forwarded", "--warmup", 0),
+        *("--seconds", 1, "--kill-at", 0.3, "--away", 0.1, "--json", "--report", report),
+    )
+    assert result.status == 0, result
+    found = result.last_object()
+    assert [event["what"] for event in found["faults"]] == ["killed", "back"]
+    assert 0 < found["per_second"] < 300
+    assert "writes with callbacks" in report.read_text(encoding="utf-8")
+
+
 @pytest.mark.parametrize(
     ("options", "named"),
     [

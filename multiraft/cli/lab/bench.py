@@ -28,7 +28,7 @@ from multiraft.compiled import BUILD
 
 RECORD_BYTES = 1000
 """Size of YCSB's records: ten fields of a hundred bytes."""
-MODES = ("write", "read", "lease-read", "mixed", "idle", *TRANSACTION_MODES)
+MODES = ("write", "callback-write", "read", "lease-read", "mixed", "idle", *TRANSACTION_MODES)
 FIT_TAKES = ("fit", "hosts", "groups", "seconds", "settings", "report", "compare", "data_dir", "as_json")
 OTHERS_MATTER = 0.2
 """Processors taken by other programs above which a line says so."""
@@ -135,6 +135,9 @@ def command(
     Each host is a process with real sockets, files and fdatasync. Operations start inside the host that leads
     the group. With --rate they start on schedule even if earlier ones are pending, and latency counts from
     the scheduled time. CPU is given in percent of one core.
+
+    Mode write awaits Group.propose in a task per write in flight. Mode callback-write uses
+    Group.start_proposal, without those tasks.
 
     With --ycsb, clients inside each host use the key-value store. Records have 1,000 bytes unless --payload
     is set.

@@ -2,28 +2,25 @@
 
 Its parent tells it what to do in lines of JSON on standard input, one at a time, and reads one
 line for each on standard output. It ends when its standard input does. The load comes from
-inside this process through the public API: `inflight` tasks, each with one operation under way, or
-operations that start at random moments.
+inside this process through the public API (loads.py).
 """
 
 from __future__ import annotations
 
-import contextlib
-import itertools
 import json
 import os
 import resource
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from time import perf_counter
 from typing import Any
 
 import attrs
 import trio
 
-from multiraft.cli.lab.arrivals import Arrivals
 from multiraft.cli.lab.bench_config import host_config
-from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown, ProposalDropped
+from multiraft.cli.lab.loads import CallbackLoad, Load
+from multiraft.errors import MultiraftError, NoLeader
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
 from multiraft.host.open import open_host
@@ -31,9 +28,6 @@ from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.logs import get_logger, log_to_stderr
 from multiraft.runtime.system import resident_bytes
 from multiraft.types import Entry, Member
-
-SAMPLE_EVERY = 16
-"""Every so many operations of a task the latency is taken, which costs two readings of the clock."""
 
 TRANSFERS_AT_ONCE = 64
 QUERIES_AT_ONCE = 256
@@ -85,72 +79,6 @@ class Marks:
     counters: dict[str, int]
 
 
-class Load:
-    """Operations on groups in turn: in closed loops (`one`), or at random moments (`at_random`)."""
-
-    def __init__(self, groups: Sequence[Group], write_every: int, payload: int) -> None:
-        self.operations = 0
-        self.writes = 0
-        """Acknowledged ones."""
-        self.failures = 0
-        self.samples: list[float] = []
-        self._turn: Iterator[Group] = itertools.cycle(groups)
-        self._write_every = write_every
-        self._data = os.urandom(payload)
-
-    async def one(self, number: int) -> None:
-        """Keep one operation outstanding, for ever. Task `number` takes its first sample that many operations
-        later."""
-        mixed = itertools.cycle([True] + [False] * (self._write_every - 1)) if self._write_every else None
-        for _ in range(number % SAMPLE_EVERY):
-            await self._step(mixed)
-        while True:
-            started = perf_counter()
-            await self._step(mixed)
-            self.samples.append(perf_counter() - started)
-            for _ in range(SAMPLE_EVERY - 1):
-                await self._step(mixed)
-
-    async def at_random(self, rate: float, outstanding: int) -> None:
-        """Start `rate` operations a second, for ever, whatever became of those before.
-
-        Latency counts from the moment at which an operation was due. While `outstanding` are under way, the
-        next one waits, and the wait counts. All that are overdue start in one turn of the loop, as requests
-        do that arrived while a host was busy.
-        """
-        mixed = itertools.cycle([True] + [False] * (self._write_every - 1)) if self._write_every else None
-        limit = trio.Semaphore(outstanding)
-
-        async def one(due: float) -> None:
-            await self._step(mixed)
-            self.samples.append(perf_counter() - due)
-            limit.release()
-
-        with contextlib.closing(Arrivals(rate)) as arrivals:
-            async with trio.open_nursery() as nursery:
-                while True:
-                    due = await arrivals.wait_next()
-                    try:
-                        limit.acquire_nowait()
-                    except trio.WouldBlock:
-                        await limit.acquire()
-                    nursery.start_soon(one, due)
-
-    async def _step(self, mixed: Iterator[bool] | None) -> None:
-        group = next(self._turn)
-        try:
-            if mixed is not None and next(mixed):
-                await group.propose(self._data)
-                self.writes += 1
-            else:
-                await group.query(None)
-        except (NoLeader, OutcomeUnknown, ProposalDropped):
-            self.failures += 1
-            await trio.sleep(0.01)
-        else:
-            self.operations += 1
-
-
 WRITE_EVERY = {"write": 1, "mixed": 2, "read": 0, "lease-read": 0, "idle": 0}
 """One of so many operations of a task is a write; 0: none."""
 
@@ -165,6 +93,8 @@ class Worker:
         self._nursery = nursery
         self._load: Load | None = None
         self._loading = trio.CancelScope()
+        self._acknowledged = 0
+        """Writes until `stop`. Later callbacks may come after another host has counted their group."""
         self._marks: Marks | None = None
         self._ticks: list[tuple[float, int, int]] = []
         """Moments of the window, and the operations and samples there were by then."""
@@ -218,17 +148,15 @@ class Worker:
 
         async def run() -> None:
             with self._loading:
-                if rate:
-                    await load.at_random(rate, inflight)
-                async with trio.open_nursery() as nursery:
-                    for number in range(inflight):
-                        nursery.start_soon(load.one, number)
+                await load.run(inflight, rate)
 
         self._nursery.start_soon(run)
         return {}
 
     def make_load(self, groups: Sequence[Group]) -> Load:
         """What `load` starts."""
+        if self._mode == "callback-write":
+            return CallbackLoad(groups, self._payload)
         return Load(groups, WRITE_EVERY[self._mode], self._payload)
 
     async def count(self, _: dict[str, Any]) -> dict[str, Any]:
@@ -261,6 +189,7 @@ class Worker:
             self._tick(self._load)
         samples = [] if self._load is None else list(self._load.samples)
         self._loading.cancel()
+        self._acknowledged = 0 if self._load is None else self._load.writes
         return {
             "seconds": end.at - start.at,
             "operations": end.operations - start.operations,
@@ -298,7 +227,7 @@ class Worker:
         async with trio.open_nursery() as nursery:
             for group in mine:
                 nursery.start_soon(ask, group)
-        return {"applied": sum(counts), "acknowledged": 0 if self._load is None else self._load.writes}
+        return {"applied": sum(counts), "acknowledged": self._acknowledged}
 
     async def settled(self, _: dict[str, Any]) -> dict[str, Any]:
         """How many groups still have business, and how many need no attention at all."""

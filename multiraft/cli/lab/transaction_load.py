@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from multiraft.cli.lab.bench_host import Load
+from multiraft.cli.lab.loads import Load
 from multiraft.errors import MultiraftError, NoLeader, OutcomeUnknown, ProposalDropped
 from multiraft.kv.types import strings
 from multiraft.ranges import Conflict, Database, Transaction

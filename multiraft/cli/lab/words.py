@@ -10,6 +10,7 @@ from multiraft.counts import count
 
 OPERATIONS = {
     "write": "writes",
+    "callback-write": "writes with callbacks",
     "read": "reads",
     "lease-read": "lease reads",
     "put": "puts",

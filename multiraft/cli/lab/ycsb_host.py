@@ -18,7 +18,8 @@ from typing import Any, Final
 import trio
 
 from multiraft.cli.lab.bench_config import TRANSACTION_MODES
-from multiraft.cli.lab.bench_host import Load, Worker, main
+from multiraft.cli.lab.bench_host import Worker, main
+from multiraft.cli.lab.loads import Load
 from multiraft.cli.lab.transaction_load import TransactionLoad
 from multiraft.cli.lab.ycsb import MODE, SCAN_MAX, WORKLOADS, Chooser, key_of
 from multiraft.cluster import Node, PeersConfig
