@@ -10,8 +10,8 @@
 #   make model    the models of the protocols, if there is Java                (ARGS=--long)
 #   make nemesis  real hosts under faults, with a history check                (ARGS="--seconds 1800")
 #   make bench    the load tester                                              (ARGS="--mode read --json")
-#   make figures  every benchmark, its figures kept in bench/results             (ARGS="--quick")
-#   make plots    the plots and tables of bench/README.md, from those figures
+#   make figures  records bench/README.md's tables in bench/results             (ARGS="--quick")
+#   make plots    the plots and tables of bench/README.md and the figures of README.md, from those results
 #   make docs     the documentation as a site, in build/site: open index.html
 #   make clean    removes what was built, .venv included
 

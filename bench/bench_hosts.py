@@ -1,6 +1,6 @@
 """How long do many hosts take to start, and what does each cost while idle?
 
-    python bench/bench_hosts.py [--hosts 3 12 24 48] [--separate] [--seconds 20] [--runs 1] [--record]
+    python bench/bench_hosts.py [--hosts 3 12 24 48] [--separate] [--seconds 20] [--runs 1]
 
 Three machines of `multiraft serve --hosts N` are started at once, with six ranges per host. With --separate
 each host is a command of its own, and all are started at once. A cluster is *ready* when every host answers

@@ -1,6 +1,6 @@
 """How long does one plan take for a very large cluster?
 
-    python bench/bench_planner.py [--hosts 1000] [--groups 1000000] [--runs 3] [--record]
+    python bench/bench_planner.py [--hosts 1000] [--groups 1000000] [--runs 3]
 
 No host runs: the planner is a pure function. The hosts stand in ten zones. Each group has three copies in
 a copyset or, if *scattered*, in different zones by chance, and every tenth has a load. Counted is the CPU

@@ -1,10 +1,9 @@
-"""Do more hosts do more work, and how long does the repair of a dead one take?
+"""Do more hosts do more work?
 
     python bench/bench_scaleout.py [--hosts 3 6 12 24] [--baseline PYTHON] [--runs 2] [--record]
-    python bench/bench_scaleout.py --repair 2000 [--hosts 12] [--baseline PYTHON] [--record]
 
-Hosts are on three pretended machines, and the planner places the ranges. For throughput they run in slow
-motion (scaleout/slow_motion.py), and rates are converted to one core per host. Repair runs at full speed.
+Hosts are on three pretended machines, and the planner places the ranges. They run in slow
+motion (scaleout/slow_motion.py), and rates are converted to one core per host.
 With --baseline, runs alternate with the multiraft that another interpreter has installed. Needs Linux.
 """
 
@@ -28,25 +27,20 @@ def version(python: str) -> str:
 
 def main() -> None:
     parser = arguments(__doc__, runs=2)
-    parser.add_argument("--hosts", type=int, nargs="+", help="multiples of 3")
+    parser.add_argument("--hosts", type=int, nargs="+", default=[3, 6, 12, 24], help="multiples of 3")
     parser.add_argument("--baseline", metavar="PYTHON", help="an interpreter with another release")
-    parser.add_argument(
-        "--repair", type=int, metavar="MEGABYTES", help="time the repair of a host with so much"
-    )
     options = parser.parse_args()
-    sizes = options.hosts or ([12] if options.repair else [3, 6, 12, 24])
-    if any(size % 3 or size < (6 if options.repair else 3) for size in sizes):
-        parser.error("--hosts takes multiples of 3, and a repair needs at least 6")
-    what, more = ("repair", [str(options.repair)]) if options.repair else ("load", [])
+    if any(size % 3 or size < 3 for size in options.hosts):
+        parser.error("--hosts takes multiples of 3")
     rows = [
         (
             {"hosts": size, "version": version(python)},
-            partial(run_json, [python, RUN, what, str(size), *more]),
+            partial(run_json, [python, RUN, str(size)]),
         )
-        for size in sizes
+        for size in options.hosts
         for python in filter(None, (sys.executable, options.baseline))
     ]
-    Bench("repair" if options.repair else "scaleout", options).measure(rows, warmup=False)
+    Bench("scaleout", options).measure(rows, warmup=False)
 
 
 if __name__ == "__main__":

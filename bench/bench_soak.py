@@ -1,6 +1,6 @@
 """Do memory and disk stay flat? The exit status is 1 if they do not, or if a request fails.
 
-    python bench/bench_soak.py [--seconds 1800] [--rate 1] [--record]
+    python bench/bench_soak.py [--seconds 1800] [--rate 1]
 
 A cluster of three hosts gets a paced mix of large requests, queues, expiry and feeds (soak_load.py). Each of
 its samples is that of the host that uses most.

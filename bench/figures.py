@@ -1,6 +1,6 @@
-"""Run and record every benchmark, for `make plots`.
+"""Run and record every table of README.md, for `make plots`.
 
-    python bench/figures.py [--quick] [--fresh] [--groups-max 1000] [--only throughput]
+    python bench/figures.py [--quick] [--fresh] [--groups-max 1000] [--only scaling]
 
 Everything goes to results/, one line of JSON a row, with the machine and the date. Takes about an
 hour on an idle machine. `--quick` makes one short run of each row. Close everything else before.
@@ -16,66 +16,32 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 
-QUESTIONS = (
-    "throughput",
-    "rate",
-    "idle",
-    "hosts",
-    "startup",
-    "many",
-    "restart",
-    "fairness",
-    "planner",
-    "postgres",
-    "writers",
-    "ycsb",
-    "peers",
-    "scaling",
-    "scaleout",
-    "transactions",
-    "types",
-    "feeds",
-    "bridge",
-    "large",
-)
 QUICK = {
-    "transactions": ("--runs", "1"),
-    "types": ("--runs", "1", "--elements", "10000"),
-    "feeds": ("--runs", "1"),
-    "bridge": ("--runs", "1", "--seconds", "1"),
+    "postgres": (),
+    "scaling": ("--seconds", "3"),
+    "etcd": ("--seconds", "3"),
+    "rate": (),
+    "scaleout": ("--hosts", "3", "12"),
+    "transactions": (),
     "large": ("--megabytes", "100"),
-    "throughput": ("--runs", "1", "--seconds", "3", "--warmup", "1.5"),
-    "rate": ("--runs", "1", "--seconds", "3"),
+    "fairness": ("--windows", "1"),
     "idle": ("--seconds", "5"),
-    "hosts": ("--hosts", "3", "12"),
-    "startup": ("--runs", "1"),
-    "restart": ("--groups", "2000", "--mib", "100"),
-    "fairness": ("--runs", "1", "--windows", "1"),
     "many": ("--seconds", "5"),
-    "scaling": ("--runs", "1", "--seconds", "3"),
-    "peers": ("--runs", "1", "--seconds", "3"),
-    "planner": ("--runs", "1", "--hosts", "100", "--groups", "100000"),
-    "scaleout": ("--runs", "1", "--hosts", "3", "12"),
-    "postgres": ("--runs", "1"),
-    "ycsb": ("--runs", "1", "--seconds", "3"),
 }
+"""Every table, and what shortens its runs."""
+QUESTIONS = tuple(QUICK)
 
 
-GROUPS = {"idle": (10, 100, 1_000, 10_000), "startup": (1_000, 10_000), "many": (1_000, 10_000, 100_000)}
-"""Rows, as far as `--groups-max` lets them."""
-
-
-def command(question: str, quick: bool, groups_max: int) -> list[str]:
-    made = [sys.executable, str(HERE / f"bench_{question}.py"), "--record"]
-    if quick:
-        made += QUICK.get(question, ())
-    if question == "throughput":
-        made += ["--groups-max", str(groups_max)]
-    if question in GROUPS:
-        made += ["--groups", *(str(each) for each in GROUPS[question] if each <= groups_max)]
-    if question == "restart" and not quick:
-        made += ["--groups", str(min(10_000, groups_max))]
-    return made
+def commands(question: str, quick: bool, groups_max: int) -> list[list[str]]:
+    script = [sys.executable, str(HERE / f"bench_{question}.py"), "--record"]
+    made = [*script, "--runs", "1", *QUICK[question]] if quick else [*script]
+    if question == "idle":
+        made += ["--groups", *(str(each) for each in (10, 100, 1_000, 10_000) if each <= groups_max)]
+    if question == "many":
+        made += ["--groups", str(min(100_000, groups_max))]
+    if question == "large":
+        return [made, [*script, "--megabytes", "20", "--groups", "1000", "--steps", "backup"]]
+    return [made]
 
 
 def main() -> None:
@@ -84,7 +50,7 @@ def main() -> None:
     )
     parser.add_argument("--quick", action="store_true", help="one short run of each row")
     parser.add_argument("--fresh", action="store_true", help="forget what was recorded before")
-    parser.add_argument("--groups-max", type=int, default=100_000, help="leave rows with more groups out")
+    parser.add_argument("--groups-max", type=int, default=100_000, help="most groups for idle and many")
     parser.add_argument("--only", choices=QUESTIONS, nargs="+", default=QUESTIONS)
     options = parser.parse_args()
     failed = []
@@ -93,9 +59,9 @@ def main() -> None:
         if options.fresh:
             (HERE / "results" / f"{question}.jsonl").unlink(missing_ok=True)
         began = time.monotonic()
-        done = subprocess.run(command(question, options.quick, options.groups_max), check=False)
+        codes = [subprocess.call(each) for each in commands(question, options.quick, options.groups_max)]
         print(f"({time.monotonic() - began:.0f} s)", flush=True)
-        if done.returncode:
+        if any(codes):
             failed.append(question)
     if failed:
         sys.exit(f"not all could be measured: {', '.join(failed)}")

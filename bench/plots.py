@@ -25,10 +25,10 @@ except ImportError:
 
 mpl.use("Agg")
 from matplotlib import pyplot as plt
-from matplotlib.ticker import FixedLocator, FuncFormatter, LogLocator, NullLocator
+from matplotlib.ticker import FixedLocator, FuncFormatter, NullLocator
 
 PLOTS = ROOT / "bench" / "plots"
-OURS, BARE, THIRD, FOURTH = "#1f5fa8", "#9a9a9a", "#c2571a", "#3b8b4b"
+OURS, BARE, THIRD = "#1f5fa8", "#9a9a9a", "#c2571a"
 
 
 Axes = Any
@@ -74,13 +74,6 @@ def measured_ticks(axis: Any, values: Iterable[float]) -> None:
     axis.set_major_formatter(FuncFormatter(full))
 
 
-def round_ticks(axis: Any, name: Callable[[float, object], str]) -> None:
-    """Ticks of a log axis at 1, 2 and 5 of each power of ten."""
-    axis.set_major_locator(LogLocator(base=10, subs=(1, 2, 5)))
-    axis.set_minor_locator(NullLocator())
-    axis.set_major_formatter(FuncFormatter(name))
-
-
 def line(axes: Axes, points: Sequence[Point], label: str, color: str, **style: Any) -> None:
     """Medians, with the lowest and the highest run as bars."""
     if not points:
@@ -105,11 +98,11 @@ def points(lines: Iterable[Line], x: str, figure: str, **row: object) -> list[Po
 
 
 def scaling() -> Any:
-    lines = [each for each in newest("scaling") if each["row"]["load"] == "engine"]
+    lines = [each for each in newest("scaling") if each["row"]["outstanding"] > 1]
     figure, axes = plt.subplots(figsize=(7.2, 4.2), layout="constrained")
-    systems = dict.fromkeys(each["row"]["system"] for each in lines)
-    for system, color in zip(systems, (OURS, BARE, THIRD), strict=False):
-        line(axes, points(lines, "groups", "per_second", system=system), system, color)
+    modes = dict.fromkeys(each["row"]["mode"] for each in lines)
+    for mode, color in zip(modes, (OURS, THIRD, BARE), strict=False):
+        line(axes, points(lines, "groups", "per_second", mode=mode), mode, color)
     title = "Throughput by groups (three hosts, 16 bytes, fdatasync)"
     label = "groups (1,024 writes in flight; 8,192 with 10,000 groups)"
     axes.set(xscale="log", ylim=(0, None), xlabel=label, ylabel="writes per second", title=title)
@@ -152,86 +145,8 @@ def idle() -> Any:
     return figure
 
 
-def rate() -> Any:
-    """Latency and CPU over the rate of writes that come at random, beside those of closed loops."""
-    lines = newest("rate")
-    loops = next((each["figures"] for each in lines if each["row"]["load"] == "64 closed loops"), None)
-    figure, (left, right) = plt.subplots(1, 2, figsize=(9, 3.8), layout="constrained")
-    for forwarded, color, name in ((False, OURS, "on the leader"), (True, THIRD, "forwarded")):
-        rows = [each for each in lines if each["row"].get("forwarded") is forwarded and "part" in each["row"]]
-        for axes, wanted in ((left, "p50_ms"), (right, "cpu_us")):
-            found = sorted(
-                (each["figures"]["per_second"]["median"], each["figures"][wanted]) for each in rows
-            )
-            line(axes, found, name, color, linewidth=1.8)
-    if loops is not None:
-        right.axhline(loops["cpu_us"]["median"], color=BARE, linewidth=1, label="64 closed loops")
-    left.set(title="Median write latency, open loop", ylabel="milliseconds", yscale="log")
-    right.set(title="CPU time per write", ylabel="µs, all hosts together", yscale="log")
-    for axes in (left, right):
-        axes.set(xlabel="writes per second")
-        round_ticks(axes.yaxis, full)
-        axes.legend(fontsize=8.5)
-    return figure
-
-
-NAMES = {"PySyncObj": "PySyncObj, nothing synced to disk"}
-
-
-def redis_bars(axes: Any, rows: Sequence[Line]) -> None:
-    """What 64 clients of Redis get, by command, with few groups and with many."""
-    loads = list(dict.fromkeys(str(each["row"]["load"]) for each in rows))
-    sizes = sorted({each["row"]["groups"] for each in rows})
-    width = 0.8 / max(1, len(sizes))
-    for number, groups in enumerate(sizes):
-        mine = [each for each in rows if each["row"]["groups"] == groups]
-        places = [
-            loads.index(str(each["row"]["load"])) + (number - (len(sizes) - 1) / 2) * width for each in mine
-        ]
-        found = [each["figures"]["per_second"]["median"] for each in mine]
-        name = f"multiraft, {groups} group{'s' if groups > 1 else ''}"
-        bars = axes.bar(places, found, width, color=OURS, alpha=1 - 0.4 * number, label=name)
-        axes.bar_label(bars, [short(float(f"{each:.2g}")) for each in found], fontsize=8, padding=2)
-    axes.set(title="Load from redis-benchmark, 64 clients", ylabel="commands per second")
-    axes.set_xticks(range(len(loads)), [each.removeprefix("redis ") for each in loads])
-    axes.yaxis.set_major_formatter(FuncFormatter(short))
-    axes.grid(axis="x", visible=False)
-    axes.margins(y=0.3)
-    axes.legend(fontsize=8.5, loc="upper left")
-
-
-def peers() -> Any:
-    """Writes per second, two kinds of load side by side."""
-    lines = newest("peers")
-    kinds = {"inside": "Load from inside the process", "http": "Load over HTTP/1.1"}
-    figure, (*both, last) = plt.subplots(1, 3, figsize=(13, 3.8), layout="constrained")
-    redis_bars(last, [each for each in lines if str(each["row"]["load"]).startswith("redis")])
-    for axes, (kind, title) in zip(both, kinds.items(), strict=True):
-        rows = [each for each in lines if each["row"]["load"] == kind]
-        systems = list(dict.fromkeys((each["row"]["system"], each["row"]["groups"]) for each in rows))
-        loads = sorted({each["row"]["outstanding"] for each in rows})
-        width = 0.8 / max(1, len(systems))
-        for number, ((system, groups), color) in enumerate(zip(systems, (OURS, THIRD, FOURTH), strict=False)):
-            found = points(rows, "outstanding", "per_second", system=system, groups=groups)
-            places = [loads.index(int(x)) + (number - (len(systems) - 1) / 2) * width for x, _ in found]
-            name = NAMES.get(system, f"{system}, {groups} group{'s' if groups > 1 else ''}")
-            bars = axes.bar(places, [f["median"] for _, f in found], width * 0.92, color=color, label=name)
-            axes.bar_label(
-                bars, [short(float(f"{f['median']:.2g}")) for _, f in found], fontsize=8, padding=2
-            )
-        axes.set(title=title, ylabel="writes per second", xlabel="operations in flight")
-        axes.set_xticks(range(len(loads)), [f"{each:,}" for each in loads])
-        axes.yaxis.set_major_formatter(FuncFormatter(short))
-        axes.grid(axis="x", visible=False)
-        axes.margins(y=0.3)
-        axes.legend(fontsize=8.5, loc="upper left")
-    return figure
-
-
 DRAWN: dict[str, tuple[str, Callable[[], Any]]] = {
-    "rate": ("rate", rate),
     "idle": ("idle", idle),
-    "peers": ("peers", peers),
     "scaling": ("scaling", scaling),
     "scaleout": ("scaleout", scaleout),
 }

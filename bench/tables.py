@@ -1,16 +1,17 @@
-"""The tables of README.md, made from what is in results/; plots.py calls this."""
+"""The tables of README.md and the figures of ../README.md, made from results/; plots.py calls this."""
 
 from __future__ import annotations
 
 import json
 import sys
+import textwrap
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from bench.measure import RESULTS, ROOT, digits, recorded
-from multiraft.cli.lab.ycsb import WORKLOADS
 
 QUIET_PERCENT = 10
 """What others may take of the machine before a table says that its figures suffer from it."""
@@ -21,10 +22,8 @@ Line = dict[str, Any]
 
 def newest(question: str) -> list[Line]:
     """What was recorded last for each row, in the order in which the rows came first."""
-    if question == "scaling":
+    if question in ("scaling", "etcd", "scaleout"):
         return last_run(question)
-    if question == "peers":
-        return side_by_side(recorded(question))
     found: dict[str, Line] = {}
     for line in recorded(question):
         found[json.dumps(line["row"], sort_keys=True)] = line
@@ -32,22 +31,9 @@ def newest(question: str) -> list[Line]:
 
 
 def last_run(question: str) -> list[Line]:
-    """What was recorded last, where rows are parts of one run."""
+    """What was recorded last, where rows are compared: the machine's speed varies by the minute."""
     lines = recorded(question)
     return [line for line in lines if line["at"] == lines[-1]["at"]]
-
-
-def side_by_side(lines: Sequence[Line]) -> list[Line]:
-    """Of each kind of load the newest run that had all systems: what a machine gives varies by the minute."""
-    runs: dict[str, dict[str, list[Line]]] = {}
-    for line in lines:
-        kind = line["row"]["load"].partition(" ")[0]
-        runs.setdefault(kind, {}).setdefault(line["at"], []).append(line)
-
-    def worth(run: list[Line]) -> tuple[int, str]:
-        return len({line["row"]["system"] for line in run}), run[0]["at"]
-
-    return [line for by_time in runs.values() for line in max(by_time.values(), key=worth)]
 
 
 def cell(line: Line, figure: str, unit: str = "") -> str:
@@ -93,23 +79,6 @@ def taken(lines: Sequence[Line]) -> str:
     return text
 
 
-def throughput(lines: Sequence[Line]) -> str:
-    rows = []
-    for line in lines:
-        row = line["row"]
-        what = row["mode"] + ("" if row["payload"] == 16 else f", {row['payload']} B")
-        rows.append(
-            [
-                f"{what}, {row['groups']:,} x {row['inflight']:,}",
-                spread(line, "per_second"),
-                cell(line, "p50_ms", " ms"),
-                cell(line, "cpu_us"),
-            ]
-        )
-    head = ["groups x in flight", "operations/s", "p50", "CPU-µs, all hosts"]
-    return table(head, rows)
-
-
 def idle(lines: Sequence[Line]) -> str:
     rows = [
         [
@@ -127,69 +96,8 @@ def idle(lines: Sequence[Line]) -> str:
     )
 
 
-def hosts(lines: Sequence[Line]) -> str:
-    def both(line: Line, figure: str, unit: str = "") -> str:
-        return f"{cell(line, figure, unit)} ({cell(line, f'{figure}_max')})"
-
-    rows = [
-        [
-            f"{line['row']['hosts']}" + ", separately" * line["row"]["separate"],
-            *(cell(line, figure, " s") for figure in ("ready_s", "settled_s")),
-            both(line, "cpu_percent", " %"),
-            *(both(line, figure) for figure in ("wakeups_per_second", "frames_per_second", "sockets")),
-            both(line, "rss_mib", " MiB"),
-        ]
-        for line in lines
-    ]
-    return table(
-        ["hosts", "ready", "settled", "idle CPU", "wake-ups/s", "frames/s", "sockets", "memory"], rows
-    )
-
-
-def soak(lines: Sequence[Line]) -> str:
-    figures = ("connections", "failed", "peak_mib_1", "peak_mib_2", "peak_mib_3", "growth_mib_per_hour")
-    names = {None: "mixed load", False: "cleartext", True: "TLS"}
-    rows = [
-        [
-            f"{names[line['row'].get('tls')]}, {line['row']['seconds'] / 60:g} min",
-            *(cell(line, figure) for figure in (*figures, "disk_mib_2", "disk_mib_3")),
-        ]
-        for line in lines
-    ]
-    memory = ["peak MiB, first third", "second", "last", "growth, MiB/h"]
-    return table(["host", "connections", "failed", *memory, "mean disk MiB, second third", "last"], rows)
-
-
-def startup(lines: Sequence[Line]) -> str:
-    rows = [
-        [
-            f"{line['row']['groups']:,}",
-            spread(line, "create_led_s"),
-            spread(line, "restart_led_s"),
-            spread(line, "restart_open_s"),
-            spread(line, "kill_led_s"),
-        ]
-        for line in lines
-    ]
-    head = ["groups", "create", "restart all", "of which log replay"]
-    return table([*head, "failover"], rows)
-
-
-def planner(lines: Sequence[Line]) -> str:
-    rows = [
-        [
-            "{hosts:,} x {groups:,}: {case}".format_map(line["row"]),
-            spread(line, "plan_ms"),
-            *(cell(line, each) for each in ("views_ms", "first_views_ms", "copies_moved", "leaders_moved")),
-        ]
-        for line in lines
-    ]
-    head = ["hosts x groups", "plan, ms", "table scan, ms", "first scan, ms"]
-    return table([*head, "range moves", "leader moves"], rows)
-
-
 def many(lines: Sequence[Line]) -> str:
-    """The largest run only: `idle` and `startup` cover the smaller sizes."""
+    """The largest run only: `idle` covers the smaller sizes."""
     line = max(lines, key=lambda each: each["row"]["groups"])
     rows = [
         ["create and elect", cell(line, "create_led_s", " s")],
@@ -203,24 +111,6 @@ def many(lines: Sequence[Line]) -> str:
         ["idle CPU with one host down", cell(line, "down_cpu_percent", " %")],
     ]
     return table(["measure", f"{line['row']['groups']:,} groups"], rows)
-
-
-RESTART = ("open_s", "led_s", "applied_s", "pass_ms_max")
-
-
-def restart(lines: Sequence[Line]) -> str:
-    names = {"closed": "clean restart", "killed": "restart after kill", "lost": "one host killed"}
-    rows = [
-        [
-            f"{line['row']['groups']:,} groups, {line['row']['mib']:,} MiB: {text}",
-            *(cell(line, f"{name}_{figure}") for figure in RESTART),
-            f"{cell(line, f'{name}_passes_above_20_ms')} of {cell(line, f'{name}_passes')}",
-        ]
-        for line in lines
-        for name, text in names.items()
-    ]
-    head = ["scenario", "opened, s", "elected, s", "applied, s"]
-    return table([*head, "longest pass, ms", "passes above 20 ms"], rows)
 
 
 def fairness(lines: Sequence[Line]) -> str:
@@ -237,67 +127,10 @@ def fairness(lines: Sequence[Line]) -> str:
     return table([*head, "busy writes/s"], rows)
 
 
-def rate(lines: Sequence[Line]) -> str:
-    rows = []
-    for line in lines:
-        row = line["row"]
-        where = ", forwarded" if row.get("forwarded") else ""
-        rows.append(
-            [
-                row["load"] + where,
-                cell(line, "per_second"),
-                cell(line, "p50_ms", " ms"),
-                cell(line, "cpu_us"),
-                cell(line, "syncs_per_write"),
-            ]
-        )
-    head = ["load", "writes/s", "p50", "CPU-µs, all hosts", "syncs per write"]
-    return table(head, rows)
-
-
-def ycsb(lines: Sequence[Line]) -> str:
-    rows = []
-    for line in lines:
-        workload = line["row"]["workload"]
-        times = [cell(line, f"{kind}_p50_ms", " ms") for kind in ("read", "write")]
-        about = f"{workload}: {WORKLOADS[workload].about}"
-        rows.append([about, spread(line, "per_second"), *times, cell(line, "cpu_us")])
-    head = ["workload", "operations/s", "reads or scans, p50", "writes, p50"]
-    return table([*head, "CPU-µs, all hosts"], rows)
-
-
-def peers(lines: Sequence[Line]) -> str:
-    rows = []
-    kinds = ("inside", "http", "redis")
-
-    def place(line: Line) -> tuple[int, int]:
-        kind = str(line["row"]["load"]).partition(" ")[0]
-        return kinds.index(kind) if kind in kinds else len(kinds), line["row"]["outstanding"]
-
-    for line in sorted(lines, key=place):
-        row = line["row"]
-        groups = (
-            f", {row['groups']} group{'s' if row['groups'] > 1 else ''}"
-            if row["system"] == "multiraft"
-            else ""
-        )
-        rows.append(
-            [
-                f"{row['load']}, {row['outstanding']:,}: {row['system']}{groups}",
-                spread(line, "per_second"),
-                cell(line, "p50_ms", " ms"),
-                cell(line, "server_cpu_us"),
-                cell(line, "generator_cpu_us"),
-            ]
-        )
-    head = ["load, in flight: system", "writes/s", "p50", "CPU-µs of the servers"]
-    return table([*head, "CPU-µs of the load"], rows)
-
-
-def scaling(lines: Sequence[Line]) -> str:
+def etcd(lines: Sequence[Line]) -> str:
     def work(line: Line) -> tuple[object, ...]:
         row = line["row"]
-        return row["load"], row["outstanding"], row["load"] == "engine" and row["groups"]
+        return row["load"], row["outstanding"]
 
     # The system to compare with is measured last.
     references = {work(line): line["figures"]["per_second"]["median"] for line in lines}
@@ -307,17 +140,45 @@ def scaling(lines: Sequence[Line]) -> str:
             f"{line['row']['groups']:,}",
             spread(line, "per_second"),
             digits(line["figures"]["per_second"]["median"] / references[work(line)]),
+            cell(line, "p50_ms"),
             cell(line, "server_cpu_us"),
         ]
         for line in lines
     ]
-    return table(["load: system", "groups", "operations/s", "ratio", "CPU-µs of the servers"], rows)
+    return table(
+        ["load: system", "ranges", "operations/s", "ratio", "p50, ms", "CPU-µs of the servers"], rows
+    )
 
 
 def columns(lines: Sequence[Line], title: str, label: str, **heads: str) -> str:
     """A row for each result, named by the template `label`, and a column for each figure in `heads`."""
     rows = [[label.format_map(line["row"]), *(spread(line, name) for name in heads)] for line in lines]
     return table([title, *heads.values()], rows)
+
+
+def scaling(lines: Sequence[Line]) -> str:
+    figures = columns(
+        lines,
+        "groups x in flight: mode",
+        "{groups:,} x {outstanding:,}: {mode}",
+        per_second="writes/s",
+        p50_ms="p50, ms",
+        server_cpu_us="CPU-µs, all hosts",
+    )
+    return f"![Throughput by groups](plots/scaling.svg)\n\n{figures}"
+
+
+def rate(lines: Sequence[Line]) -> str:
+    return columns(
+        lines,
+        "arrivals",
+        "{rate:,}/s on the {on}",
+        per_second="writes/s",
+        p50_ms="p50, ms",
+        p99_ms="p99, ms",
+        cpu_us="CPU-µs, all hosts",
+        syncs_per_write="syncs per write",
+    )
 
 
 def transactions(lines: Sequence[Line]) -> str:
@@ -361,50 +222,6 @@ def scaleout(lines: Sequence[Line]) -> str:
     return f"![Throughput by hosts](plots/scaleout.svg)\n\n{figures}"
 
 
-def repair(lines: Sequence[Line]) -> str:
-    heads = {"megabytes": "MB", "repair_s": "repair, s", "cpu_s": "CPU-s, all hosts"}
-    return columns(
-        lines, "hosts, version", "{hosts}, {version}", **heads, busiest_cpu_s="CPU-s, busiest host"
-    )
-
-
-def writers(lines: Sequence[Line]) -> str:
-    return columns(
-        lines,
-        "load",
-        "{load}",
-        fixed_per_second="fixed leaders, writes/s",
-        follow_per_second="following",
-        ratio="ratio",
-        fixed_cpu_us="fixed leaders, CPU-µs",
-        follow_cpu_us="following",
-        follow_led="ranges led by the writer",
-    )
-
-
-def data_types(lines: Sequence[Line]) -> str:
-    tables = []
-    if rates := [line for line in lines if "pipeline" in line["row"]]:
-        heads = {"per_s": "commands/s", "percent_of_set": "% of SET"}
-        tables.append(columns(rates, "command, pipeline depth", "{command}, {pipeline}", **heads))
-    if sizes := [line for line in lines if "elements" in line["row"]]:
-        heads = {"small_us": "1,000 elements, µs", "large_us": "N elements", "popped_us": "after N pops"}
-        tables.append(columns(sizes, "command, N", "{command}, {elements:,}", **heads))
-    return "\n\n".join(tables)
-
-
-def feeds(lines: Sequence[Line]) -> str:
-    return columns(
-        lines, "case", "{case}", per_s="puts/s", cpu_us="CPU-µs, all hosts", awake="idle ranges awake"
-    )
-
-
-def bridge(lines: Sequence[Line]) -> str:
-    return columns(
-        lines, "operation, API", "{operation}, {form}", per_s="operations/s", cpu_us="CPU-µs of the caller"
-    )
-
-
 def large(lines: Sequence[Line]) -> str:
     names = {
         "load_s": "load, s",
@@ -429,33 +246,17 @@ def large(lines: Sequence[Line]) -> str:
 
 
 TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
-    "throughput": throughput,
-    "rate": rate,
-    "idle": idle,
-    "hosts": hosts,
-    "soak": soak,
-    "startup": startup,
-    "many": many,
-    "restart": restart,
-    "fairness": fairness,
-    "planner": planner,
     "postgres": postgres,
-    "writers": writers,
+    "scaling": scaling,
+    "etcd": etcd,
+    "rate": rate,
     "scaleout": scaleout,
-    "repair": repair,
-    "ycsb": ycsb,
     "transactions": transactions,
-    "types": data_types,
-    "feeds": feeds,
-    "bridge": bridge,
     "large": large,
-    "peers": peers,
-    "scaling": lambda lines: f"![Throughput by groups](plots/scaling.svg)\n\n{scaling(lines)}",
+    "fairness": fairness,
+    "idle": idle,
+    "many": many,
 }
-
-
-PAGES: dict[Path, dict[str, Callable[[Sequence[Line]], str]]] = {README: TABLES}
-"""Which tables each page has."""
 
 
 def prune_results() -> None:
@@ -466,19 +267,82 @@ def prune_results() -> None:
             (RESULTS / f"{question}.jsonl").write_text(text, encoding="utf-8")
 
 
-def filled_in(page: Path) -> str:
+def with_tables(text: str) -> str:
     """The page with every `<!-- figures of X -->` … `<!-- end -->` filled from what was recorded."""
-    text = page.read_text(encoding="utf-8")
-    for question, make in PAGES[page].items():
+    for question, make in TABLES.items():
         begin, end = f"<!-- figures of {question} -->", "<!-- end -->"
         place = text.find(begin)
         if place < 0:
-            raise ValueError(f"{page} has no {begin}")
+            raise ValueError(f"{README} has no {begin}")
         until = text.index(end, place)
         lines = newest(question)
         body = f"{make(lines)}\n\n{taken(lines)}" if lines else "Nothing was recorded yet."
         text = f"{text[:place]}{begin}\n{body}\n{text[until:]}"
     return text
+
+
+class NotRecorded(Exception):
+    """No result has the row that was asked for."""
+
+
+def about(question: str, figure: str, **row: object) -> str:
+    """A row's median, to two significant digits or whole thousands. Raises: NotRecorded."""
+    for line in newest(question):
+        if row.items() <= line["row"].items():
+            median = line["figures"][figure]["median"]
+            value = round(median, -3) if median >= 10_000 else float(f"{median:.2g}")
+            return f"{value:,.0f}" if value >= 10 else f"{value:#.2g}"
+    raise NotRecorded(question, row)
+
+
+def speed() -> str:
+    """The headline figures. A sentence whose rows are not recorded is left out."""
+
+    def engine(mode: str) -> list[str]:
+        sizes = ((48, 1024), (10_000, 8192))
+        return [
+            about("scaling", "per_second", mode=mode, groups=groups, outstanding=n) for groups, n in sizes
+        ]
+
+    def database(figure: str) -> list[str]:
+        return [
+            about("postgres", figure, workload=each, callers=64) for each in ("get", "put", "call", "batch")
+        ]
+
+    text = ""
+    with suppress(NotRecorded):
+        text += (
+            "With three hosts sharing two cores, the engine commits about {} small writes per second in 48 "
+            "groups with 1,024 in flight, and {} in 10,000 groups with 8,192 in flight. "
+        ).format(*engine("write"))
+        text += "With callbacks instead of a task per write, it commits {} and {}. ".format(
+            *engine("callback-write")
+        )
+    with suppress(NotRecorded):
+        p50, p99 = (about("rate", figure, rate=2000, on="leader") for figure in ("p50_ms", "p99_ms"))
+        text += f"At a fixed 2,000 writes per second, latency is {p50} ms at p50 and {p99} ms at p99. "
+    with suppress(NotRecorded):
+        text += (
+            "Through `connect` to one host, with 64 calls in flight, a client gets about {} reads, {} puts, "
+            "{} function calls or {} two-range transfers per second: {}, {}, {} and {} times the rates of "
+            "replicated PostgreSQL."
+        ).format(*database("one_per_second"), *database("one_ratio"))
+    return text
+
+
+def with_speed(text: str) -> str:
+    """The front page with its headline figures filled from what was recorded."""
+    begin = "- **Speed.** <!-- make plots writes these figures -->\n"
+    place = text.index(begin) + len(begin)
+    body = textwrap.indent(textwrap.fill(speed(), 116, break_on_hyphens=False), "  ")
+    return f"{text[:place]}{body} {text[text.index('<!-- end -->', place) :]}"
+
+
+PAGES: dict[Path, Callable[[str], str]] = {README: with_tables, ROOT / "README.md": with_speed}
+
+
+def filled_in(page: Path) -> str:
+    return PAGES[page](page.read_text(encoding="utf-8"))
 
 
 def write_tables() -> None:

@@ -13,7 +13,6 @@ from multiraft.cli.ports import free_ports
 
 MEMBERS = 3
 PATIENCE_S = 60.0
-HTTP_KEYS = [f"{number:08d}" for number in range(10_000)]
 
 
 def request(key: bytes, payload: int, address: str = "localhost") -> bytes:
@@ -26,7 +25,7 @@ def request(key: bytes, payload: int, address: str = "localhost") -> bytes:
 async def open_store(
     folder: str,
     groups: int,
-    keys: Sequence[str] = HTTP_KEYS,
+    keys: Sequence[str],
     *,
     redis: bool = False,
     flags: Sequence[str] = (),

@@ -1,7 +1,6 @@
 """One run of `bench_scaleout.py`, with the multiraft that this interpreter has. Prints its figures as JSON.
 
-python run.py load HOSTS
-python run.py repair HOSTS MEGABYTES
+python run.py HOSTS
 """
 
 from __future__ import annotations
@@ -33,7 +32,6 @@ MACHINES = 3
 RANGES, CALLERS, KEYS = 6, 32, 300
 """Ranges and callers per host, and keys per range."""
 WARM_S, MEASURED_S, STEADY_S, LIMIT_S = 2.0, 6.0, 8.0, 600.0
-RANGE_MEGABYTES, VALUE_BYTES = 64, 250_000
 FIXED = {"split_bytes": 0, "split_share": 0, "split_operations": 0, "merge_after_s": 0, "ready_after_s": 0}
 
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -173,48 +171,8 @@ async def load(store: Store, clock: Clock) -> dict[str, float]:
     return figures
 
 
-async def fill(store: Store, ranges: list[int]) -> None:
-    async def one(db: Any, range_: int) -> None:
-        for number in range(RANGE_MEGABYTES * 1_000_000 // VALUE_BYTES):
-            await db.put(key(range_, number), random.randbytes(VALUE_BYTES))
-
-    async with aio.connect([store.http(0)], attempt_s=30) as db, asyncio.TaskGroup() as tasks:
-        for each in ranges:
-            tasks.create_task(one(db, each))
-
-
-def repair(store: Store) -> dict[str, float]:
-    """Only the ranges of the host that dies get data: no others are repaired."""
-
-    def cpu_s() -> list[float]:
-        return [time.clock_gettime(~each.pid << 3 | 2) for each in store.processes[:-1]]
-
-    def lost() -> list[int]:
-        return [place for place, each in enumerate(store.status()["groups"]) if victim in each["hosts"]]
-
-    def is_dead() -> bool:
-        return any(each["number"] == victim and each["state"] == "gone" for each in store.status()["hosts"])
-
-    store.ask("/admin/cluster/settings", {"paused": True})
-    hosts = store.status()["hosts"]
-    victim = next(each["number"] for each in hosts if each["address"].endswith(f":{6999 + store.size}"))
-    asyncio.run(fill(store, ranges := lost()))
-    store.processes[-1].kill()
-    until(is_dead)
-    before, began = cpu_s(), time.monotonic()
-    store.ask("/admin/cluster/settings", {"paused": False})
-    until(lambda: not lost())
-    took_s, used = time.monotonic() - began, [b - a for a, b in zip(before, cpu_s(), strict=True)]
-    megabytes = len(ranges) * RANGE_MEGABYTES
-    return {"megabytes": megabytes, "repair_s": took_s, "cpu_s": sum(used), "busiest_cpu_s": max(used)}
-
-
-def main(what: str, size: int, megabytes: int = 0) -> dict[str, float]:
+def main(size: int) -> dict[str, float]:
     with tempfile.TemporaryDirectory(prefix="scaleout-") as folder:
-        if what == "repair":
-            ranges = max(1, megabytes // RANGE_MEGABYTES) * size // MACHINES
-            with started(size, ranges, folder, ["-m", "multiraft"]) as store:
-                return repair(store)
         clock = Clock.create(f"{folder}/clock", max(1, size / 12))
         vars(time).update(time_ns=clock.wall_ns)  # hosts refuse requests that were stamped in their future
         with started(size, RANGES * size, folder, [str(HERE / "slow_motion.py"), f"{folder}/clock"]) as store:
@@ -223,4 +181,4 @@ def main(what: str, size: int, megabytes: int = 0) -> dict[str, float]:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
-    print(json.dumps(main(sys.argv[1], *map(int, sys.argv[2:]))))
+    print(json.dumps(main(int(sys.argv[1]))))

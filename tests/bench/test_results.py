@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from bench import measure
+from bench.figures import QUESTIONS
 from bench.measure import Bench, Figure, Figures, Missing, RunFailed, percentile, recorded, summed_up
-from bench.tables import PAGES, TABLES, filled_in, newest, side_by_side
+from bench.tables import PAGES, TABLES, filled_in, newest, speed
 
 MACHINE = {
     "cpu": "x",
@@ -87,19 +88,18 @@ def test_what_is_not_installed_is_left_out(bench: Bench, capsys: pytest.CaptureF
     assert newest("work") == []
 
 
-def test_systems_are_compared_within_one_run() -> None:
-    """A later run of one of them may have had a slower minute."""
-    runs = {"1": ("ours", "theirs"), "2": ("ours", "theirs"), "3": ("ours",)}
-    lines = [
-        {"at": at, "row": {"load": f"http {depth}", "system": system}}
-        for at, systems in runs.items()
-        for system in systems
-        for depth in (1, 64)
-    ]
-    assert [line["at"] for line in side_by_side(lines)] == ["2"] * 4
+def test_make_figures_records_exactly_the_tables() -> None:
+    assert tuple(TABLES) == QUESTIONS
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_the_headline_has_only_what_was_recorded(bench: Bench) -> None:
+    bench.question = "rate"
+    for on, p50 in (("follower", 5), ("leader", 1.98)):
+        bench.keep({"rate": 2000, "on": on}, {"p50_ms": Figure.of([p50]), "p99_ms": Figure.of([12.3])})
+    assert speed().strip() == "At a fixed 2,000 writes per second, latency is 2.0 ms at p50 and 12 ms at p99."
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(measure.ROOT)))
 def test_a_page_shows_what_was_recorded(page: Path) -> None:
     """`make plots` puts the figures there."""
     assert filled_in(page) == page.read_text(encoding="utf-8")
@@ -113,9 +113,9 @@ def test_every_recorded_line_names_its_machine(question: str) -> None:
         assert line["machine"].keys() >= MACHINE.keys(), json.dumps(line)
 
 
-@pytest.mark.parametrize("question", sorted(TABLES.keys() - {"transactions"}))
+@pytest.mark.parametrize("question", sorted(TABLES.keys() - {"transactions", "rate"}))
 def test_short_runs_publish_no_p99(question: str) -> None:
-    """Only the runs of transactions always last 10 s."""
+    """Only the runs of transactions and fixed rates always last 10 s."""
     assert "p99" not in TABLES[question](newest(question))
 
 
