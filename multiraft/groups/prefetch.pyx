@@ -56,7 +56,7 @@ cdef inline void follow(Queue *queue, void *each, int size, bint has_items=False
 
 
 cdef inline void in_group(Queue *queue, Replica group, int visit) noexcept:
-    follow(queue, <void *>group.raft, 256)
+    follow(queue, <void *>group.raft, 320)
     fetch(<void *>group.id, 32)
     if visit & (TURN | APPLY):
         follow(queue, <void *>group.proposals, 128)
@@ -72,7 +72,7 @@ cdef inline void in_raft(Queue *queue, Raft raft, int visit) noexcept:
         fetch(<void *>raft.log, 112)
     else:
         follow(queue, <void *>raft.log, 112)
-    if visit & (TURN | APPLY):
+    if visit & (TURN | APPLY | TICK):
         fetch(<void *>raft.messages, 24)
         fetch(<void *>raft.responses, 24)
     if visit & TURN:

@@ -2,7 +2,7 @@ import cython
 
 from multiraft.groups.host_state cimport HostState
 from multiraft.groups.replica cimport Replica
-from multiraft.liveness.sessions cimport Session
+from multiraft.liveness.sessions cimport Attachment, Session
 from multiraft.messages cimport Message
 from multiraft.peers.peer cimport Peer
 from multiraft.peers.sender cimport Sender
@@ -22,3 +22,5 @@ cdef class Attachments:
     @cython.locals(peer=Peer)
     cpdef heard(self, Replica group, host)
     cpdef check(self, Replica group)
+    @cython.locals(group=Replica)
+    cpdef tell(self, Attachment attachment, commit)

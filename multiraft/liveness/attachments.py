@@ -20,6 +20,9 @@ from multiraft.messages import Hello, Message, MessageType, Row
 from multiraft.peers.peer import Peer
 from multiraft.peers.sender import Sender
 from multiraft.raft.trace import RaftRole
+from multiraft.types import Index
+
+_COMMITTED: Final = int(Row.COMMITTED)
 
 EPOCH_SHIFT: Final = 32
 """Each start of a host has this many bits for its halves: more than it can use in a lifetime at one per
@@ -79,13 +82,17 @@ class Attachments:
             return False
         session = attachment.session
         if message.commit > attachment.told:
-            attachment.told = message.commit
-            session.say(
-                Row.COMMITTED, group.id, group.generation, message.term, group.member_id, message.commit
-            )
+            self.tell(attachment, message.commit)
         session.ask(attachment, message.context)
         self.queue(session)
         return True
+
+    def tell(self, attachment: Attachment, commit: Index) -> None:
+        """Tell the commit index, in a row that either arrives or ends the session."""
+        group, session = attachment.group, attachment.session
+        attachment.told = commit
+        session.say(_COMMITTED, group.id, group.generation, attachment.term, group.member_id, commit)
+        self.queue(session)
 
     def ask_each(self, questions: list[Question]) -> None:
         """Ask these questions by ordinary heartbeats, as beats will not answer them."""

@@ -7,6 +7,8 @@ Readys are saved, which cost ten times what the rows do.
 
 from __future__ import annotations
 
+from typing import Any
+
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.liveness.attachments import Attachments
@@ -16,7 +18,9 @@ from multiraft.peers.bindings import Bindings
 from multiraft.peers.routes import Routes
 from multiraft.peers.sender import Sender
 from multiraft.queues.committed import Committed
+from multiraft.raft.progress import REPLICATE
 from multiraft.raft.replication import take_beats
+from multiraft.types import Index, MemberId
 
 
 class Heartbeats:
@@ -46,10 +50,22 @@ class Heartbeats:
         routes, own, term = group.routes, group.member_id, group.raft.term
         for member, commit in take_beats(group.raft):
             peer = routes.get(member)
-            if peer is not None:
+            if peer is not None and not self._tells(group, member, commit):
                 peer.beats += (group.id, group.generation, member, own, term, commit)
                 if not peer.queued:
                     self._sender.queue(peer)
+
+    def _tells(self, group: Group, member: MemberId, commit: Index) -> bool:
+        """Tell an attached member that lacks only the commit index, and let it rest."""
+        progress = group.raft.tracker.find(member)
+        if progress is None or progress.state is not REPLICATE or progress.match != group.raft.log.last_index:
+            return False
+        attachment: Any = progress.attachment
+        if attachment is None or attachment.session.over:
+            return False
+        if commit > attachment.told:
+            self._attachments.tell(attachment, commit)
+        return True
 
     def hear(self, host: Hello, rows: list[int]) -> None:
         """Beats of another host's groups."""

@@ -48,10 +48,8 @@ def take_ready(state: State) -> Ready:
     read_states = state.read_states
     if read_states:
         state.read_states = []
-    messages = state.messages
-    state.messages = []
-    responses = state.responses
-    state.responses = []
+    messages, responses = state.messages[:], state.responses[:]
+    del state.messages[:], state.responses[:]
     if not in_async:
         state.advance_messages = [answer for answer in responses if answer.to == state.id]
         messages += [answer for answer in responses if answer.to != state.id]

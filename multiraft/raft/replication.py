@@ -35,6 +35,7 @@ TELLING_BEATS: Final = 3
 
 APP: Final = MessageType.APP
 COMMIT: Final = MessageType.COMMIT
+_LEASE: Final = ReadMode.LEASE
 
 
 def broadcast_append(state: State) -> None:
@@ -132,7 +133,7 @@ def broadcast_heartbeat(state: State) -> None:
 
     The commit index is capped at the member's match: beyond it, its log may still differ.
     """
-    if state.config.read_mode is ReadMode.LEASE:
+    if state.config.read_mode is _LEASE:
         position = state.reads.beat(state.ticks, state.election_ticks)
     else:
         position = state.reads.last_position
