@@ -99,7 +99,7 @@ def results_of(results: object, count: int) -> Sequence[object]:
     if len(results) != count:
         returned, entries = counts.count(len(results), "result"), counts.count(count, "entry", "entries")
         raise PromiseBroken(f"apply returned {returned} for {entries}: {wanted}")
-    return results
+    return list(results)  # not every sequence has slices
 
 
 def applied_of(machine: StateMachine) -> Index:

@@ -2,8 +2,7 @@
 
 import pytest
 
-from multiraft.liveness.sessions import Row
-from multiraft.messages import Hello, Lane, MessageType, Pulse
+from multiraft.messages import Hello, Lane, MessageType, Pulse, Row
 from tests.host.test_recovery import follow
 from tests.peers.test_bindings import open_session
 from tests.scheduler.bench_host import Answer, BenchHost

@@ -106,6 +106,13 @@ def test_a_host_is_killed_and_paused_while_others_go_on(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_a_load_that_fails_says_why() -> None:
+    result = multiraft("bench", "--hosts", 1, "--groups", 1, "--inflight", 1, "--payload", "5MiB")
+    assert result.status == 1
+    assert "max_proposal_bytes" in str(result)
+
+
+@pytest.mark.slow
 def test_callback_writes_are_forwarded_at_a_rate_across_a_kill(tmp_path: Path) -> None:
     report = tmp_path / "callbacks.html"
     result = multiraft(

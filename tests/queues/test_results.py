@@ -13,7 +13,6 @@ from multiraft.groups.group import Group
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.proposals import ProposalTable, QueuedChange, Waiter
 from multiraft.messages import Run
-from multiraft.queues.apply_job import Work
 from multiraft.queues.results import COMPANY_TICKS, PAUSE_PASSES, PIECE_WAITERS, Results
 from multiraft.types import Role, Term
 from tests.host.helpers import config
@@ -192,9 +191,7 @@ def test_small_runs_that_are_applied_together_count_together(beside: Load) -> No
     applied = beside.host.scheduler._applied
 
     def fits(fed: list[Run]) -> bool:
-        return applied._fits_a_piece(
-            Work(beside.busy, [], fed, 401, 0, fed=fed, results=range(200 * len(fed)))
-        )
+        return applied._fits_a_piece(beside.busy, fed, 200 * len(fed))
 
     assert fits(own[:1])
     assert not fits(own)

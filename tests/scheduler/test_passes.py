@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -14,7 +15,7 @@ from multiraft.messages import Envelope, Hello, Lane, Message, MessageType, Run
 from multiraft.peers import peer as peer_room
 from multiraft.queues.inbox import PIECE_MESSAGES
 from multiraft.raft.core import RaftRole
-from multiraft.scheduler.apply import CLOCK_CHECK_ENTRIES, Applier
+from multiraft.scheduler.apply import CLOCK_CHECK_ENTRIES, PIECE_GROUPS, Applier
 from multiraft.scheduler.pass_plan import FEW, MANY, MANY_GROUPS, PassPlan
 from multiraft.scheduler.scheduler import BACKLOG_MESSAGES
 from multiraft.types import Entry
@@ -160,34 +161,33 @@ def test_state_machines_are_fed_in_several_passes() -> None:
     behind: list[bool] = []
     for scheduler, order in zip(hosts.schedulers, applied, strict=True):
         applier = scheduler._applier
-        real_run, real_feed = scheduler._applied.applied_run, applier._apply_inline
+        real_run, real_feed = scheduler._applied.applied_runs, applier._apply_piece
 
-        def applied_run(
+        def applied_runs(
             group: Group,
-            run: Run,
+            runs: list[Run],
             results: Sequence[object],
             order: list[Group] = order,
-            real: Callable[[Group, Run, Sequence[object]], None] = real_run,
+            real: Callable[[Group, list[Run], Sequence[object]], None] = real_run,
         ) -> None:
             order.append(group)
-            real(group, run, results)
+            real(group, runs, results)
 
-        def apply_inline(
-            waiting: list[Group],
+        def apply_piece(
             deadline: float,
             order: list[Group] = order,
             applier: Applier = applier,
-            real: Callable[[list[Group], float], None] = real_feed,
+            real: Callable[[float], None] = real_feed,
         ) -> None:
-            done = len(order)
-            real(waiting, deadline)
+            done, waiting = len(order), [*applier.inline][:PIECE_GROUPS]
+            real(deadline)
             assert order[done:] == waiting[: len(order) - done], "in order"
             assert applier.behind == (len(order) - done < len(waiting))
             assert len(order) > done, "one piece at least"
             behind.append(applier.behind)
 
-        scheduler._applied.applied_run = applied_run  # type: ignore[method-assign]  # to listen
-        applier._apply_inline = apply_inline  # type: ignore[method-assign, assignment]  # to listen
+        scheduler._applied.applied_runs = applied_runs  # type: ignore[method-assign]  # to listen
+        applier._apply_piece = apply_piece  # type: ignore[method-assign, assignment]  # to listen
     for group in groups:
         group.proposals.queue(b"x", Result())
         group.host.mark_dirty(group)
@@ -294,3 +294,25 @@ def test_other_hosts_hear_before_this_one_applies() -> None:
     assert (heard, host.wires.sent) == ([], []), "both are left to one pass"
     host.settle()
     assert heard == [1]
+
+
+def test_results_of_several_runs_may_be_a_sequence_without_slices():
+    host = BenchHost()
+    group = host.create()
+    group.machine.apply = lambda entries: deque(entry.data for entry in entries)
+    answers = []
+    for payload in (b"a", b"b"):
+        answers += host.propose(group, payload)
+        host.passes()
+    host.settle()
+    assert [answer.value for answer in answers] == [b"a", b"b"]
+
+
+def test_settings_beyond_64_bits_work():
+    names = "max_uncommitted_bytes max_host_uncommitted_bytes max_apply_bytes snapshot_interval_entries"
+    host = BenchHost(election_ticks=2**62, **dict.fromkeys(names.split(), 2**70))
+    alone, waiting = host.create(), host.create(8, hosts=3)
+    (answer,) = host.propose(alone, b"a")
+    host.settle()
+    host.tick(3)
+    assert (answer.told, answer.error, waiting.awake) == (True, None, False)

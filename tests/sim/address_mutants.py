@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from multiraft.groups.members import Membership
 from multiraft.groups.replica import Replica
+from multiraft.peers import bindings, routes
 from multiraft.peers.greetings import Greetings
 from multiraft.peers.routes import Routes
 from multiraft.peers.sender import Sender
@@ -79,7 +80,11 @@ def whom_a_joint_change_removes_is_not_looked_for() -> Iterator[None]:
         member = self.membership.members.get(member_id)
         return member is not None and member.role is not Role.REMOVED
 
-    with replaced(Replica, "has_say", has_say):
+    with (
+        replaced(Replica, "has_say", has_say),
+        replaced(bindings, "has_say_in", has_say),
+        replaced(routes, "has_say_in", has_say),
+    ):
         yield
 
 

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 from multiraft.groups.members import Step, Verb, predefined
 from multiraft.groups.meta import GroupMeta
 from multiraft.messages import Lane
-from multiraft.peers.routes import Routes
 from multiraft.types import Member, Role
 from tests.sim.agreement_scenes import SCENES
 from tests.sim.host import SimHost
 from tests.sim.member_scenes import SPARE
 from tests.sim.members import Unheard
-from tests.sim.mutants import replaced
 from tests.sim.scenes import LOOSE, _require
 from tests.sim.stage import Stage
 
@@ -79,9 +79,10 @@ def a_link_to_a_new_address_outlasts_a_dead_one() -> None:
     assert a.scheduler is not None
     member, routes = stage.group(b).member_id, a.scheduler._routes
     old = stage.group(a).routes[member]
-    with replaced(Routes, "peer_down", lambda *_: None):
-        _move(stage, b)
-        stage.run(40 * stage.election_s)
+    a.scheduler._routes = Mock(wraps=routes, peer_down=lambda *_: None)
+    _move(stage, b)
+    stage.run(40 * stage.election_s)
+    a.scheduler._routes = routes
     _require(old.connected and stage.group(a).routes[member] is old, "A has not noticed")
     _require(b.address in a.scheduler._sender.peers, "A still knows the new address")
     routes.peer_down(old.address, Lane.BULK, "timeout")

@@ -16,7 +16,7 @@ from multiraft.groups.reads import ReadTable
 from multiraft.groups.waiters import PendingCalls
 from multiraft.host import replace as small_files
 from multiraft.interfaces import Files
-from multiraft.liveness.quiescence import Quiescence
+from multiraft.liveness.attachments import Attachments
 from multiraft.liveness.session_changes import SessionChanges
 from multiraft.liveness.sessions import Attachment
 from multiraft.messages import Hello, Message, Run
@@ -219,10 +219,10 @@ def received_files_are_deleted_with_the_old_ones() -> Iterator[None]:
 def leaders_rest_and_tell_nobody() -> Iterator[None]:
     """The last commit index is noted as told, and never is."""
 
-    def tell(_: Quiescence, group: Group, attachment: Attachment) -> None:
-        attachment.told = group.raft.committed
+    def tell(_: Attachments, attachment: Attachment, commit: int) -> None:
+        attachment.told = commit
 
-    with replaced(Quiescence, "_tell", tell):
+    with replaced(Attachments, "tell", tell):
         yield
 
 

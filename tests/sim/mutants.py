@@ -392,7 +392,7 @@ def capture_goes_to_the_worker() -> Iterator[None]:
 
     def flush(self: Applier, deadline: float) -> None:
         self.behind = False
-        self._apply_inline([*self.inline], deadline)
+        self._apply_piece(deadline)
         self._submit()
 
     def submit(self: Applier) -> None:

@@ -64,3 +64,11 @@ def test_collected_segments_leave_the_cache():
     for _ in range(40):
         store.collect()
     assert store.statistics().cache_runs <= 4
+
+
+def test_the_end_of_a_batch_above_the_budget_is_cached():
+    store = reopen(MemoryFiles(), cache_bytes=50_000)
+    log = created(store)
+    write(store, lambda batch: batch.append(1, [run_of(at, [b"%1000d" % at]) for at in range(1, 201)]))
+    assert [int(log.runs(at, at, 2000)[0].payloads[0]) for at in range(1, 201)] == [*range(1, 201)]
+    assert 15 < store.statistics().cache_hits == store.statistics().cache_runs < 50

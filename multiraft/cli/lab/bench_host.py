@@ -331,8 +331,12 @@ def main(worker_type: type[Worker] = Worker, machines: MachinesIn = lambda _: co
 
     try:
         trio.run(run)
-    except (MultiraftError, OSError) as error:
+    except* (MultiraftError, OSError) as errors:
+        error: BaseException = errors
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
         reply({"failed": str(error)})
+        print(error, file=sys.stderr)
         sys.exit(1)
 
 

@@ -1,0 +1,64 @@
+"""When many groups commit, fast machines are fed between the pieces of the inbox. Slow ones are not."""
+
+import pytest
+
+from multiraft.messages import AppendAcks, Appends, Hello, Lane, MessageType, Run
+from multiraft.queues.inbox import PIECE_ROWS
+from multiraft.scheduler.apply import EARLY_GROUPS
+from tests.scheduler.bench_host import BenchHost
+from tests.scheduler.many import Nothing
+
+LEADER = Hello("c", 2, 1, "h2:1")
+
+
+class Follower(Nothing):
+    """A host that follows many groups. Each `apply` notes how many rows wait, and whether acks have left."""
+
+    def __init__(self, groups):
+        self.host, self.apply_s, self.seen, self.last = BenchHost(), 0.0, [], 1
+        self.groups = [self.host.create(id_, hosts=3) for id_ in range(1, groups + 1)]
+        for group in self.groups:
+            group.machine = self
+            self.host.hear(group, 2, MessageType.HEARTBEAT, term=2)
+        self.host.settle()
+        self.next_appends()
+
+    def apply(self, entries):
+        self.host.time += self.apply_s
+        has_acked = any(type(item[2]) is AppendAcks for _, _, item in self.host.wires.sent)
+        self.seen.append((self.host.scheduler._inbox.weight, has_acked))
+        return super().apply(entries)
+
+    def next_appends(self):
+        """One pass finds the last appends synced, and the next, which commit those. Return what it fed."""
+        self.host.passes()
+        self.host.writer.sync()
+        self.host.wires.sent.clear()
+        self.seen.clear()
+        last, run = self.last, Run.of([b"a"], first=self.last + 1, term=2, origin=2)
+        rows = [(each.id, each.generation, 1, 2, 2, min(last, 2), last, last, run) for each in self.groups]
+        for part in (rows[:-1], rows[-1:]):
+            self.host.scheduler.receive(LEADER, Lane.BULK, [(0, 0, Appends(part))])
+        self.host.scheduler.run_pass()
+        self.last += 1
+        return self.seen[:]
+
+
+@pytest.mark.parametrize(("groups", "is_early"), [(EARLY_GROUPS, False), (2 * PIECE_ROWS, True)])
+def test_many_groups_are_fed_early_but_never_before_frames_that_are_ready(groups, is_early):
+    seen = Follower(groups).next_appends()
+    assert len(seen) == groups
+    assert any(waiting for waiting, _ in seen) == is_early
+    assert all(has_acked for _, has_acked in seen)
+
+
+def test_slow_machines_wait_for_the_end_of_the_pass_until_they_are_fast_again():
+    follower = Follower(2 * PIECE_ROWS)
+    follower.apply_s = 0.0004
+    assert len(follower.next_appends()) < PIECE_ROWS, "the deadline ends it"
+    follower.apply_s = 0.0
+    assert set(follower.next_appends()) == {(0, True)}
+    for _ in range(6):
+        follower.host.time += 0.5
+        seen = follower.next_appends()
+    assert seen[0][0] > 0
