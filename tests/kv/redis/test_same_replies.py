@@ -228,10 +228,18 @@ def test_a_transaction_over_several_groups_gets_the_same_replies(
     check(ports, False, [["MULTI"], *inside, ["EXEC"]], inside)
 
 
+def untied(number: int, words: list[Word]) -> list[Word]:
+    """GT with the duration that a key already has would depend on whether a millisecond has passed."""
+    if words[0] in ("EXPIRE", "PEXPIRE") and "GT" in words and words[2] in (100, 100_000, FAR):
+        return [*words[:2], words[2] + number * (30 if words[0] == "EXPIRE" else 30_000), *words[3:]]
+    return words
+
+
 def check(
     ports: tuple[int, int], resp3: bool, commands: list[list[Word]], inside: list[list[Word]] | None = None
 ) -> None:
     """`inside`: the commands that the last one, EXEC, answers."""
+    commands = [untied(number, words) for number, words in enumerate(commands)]
     ends: list[list[Word]] = [[name, key] for name in ("GET", "HGETALL") for key in KEYS]
     theirs, ours = (replies_of(port, resp3, [*commands, *ends]) for port in ports)
     for words, their, our in zip([*commands, *ends], theirs, ours, strict=True):
