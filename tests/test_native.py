@@ -96,11 +96,11 @@ def test_tables(rows, blobs, first, end):
     ours, theirs = native.new_table(6, blobs), plain.new_table(6, blobs)
     for table in (ours, theirs):
         for *numbers, blob in rows:
-            table.add(*numbers)
+            table.add(tuple(numbers))
             if blobs:
                 table.blobs.append(blob)
         assert table.count() == len(rows)
-        assert [table.at(at) for at in range(table.size)] == [each for row in rows for each in row[:6]]
+        assert [table.at(at) for at in range(table.length())] == [each for row in rows for each in row[:6]]
     assert ours.part(first, end).flat() == theirs.part(first, end).flat()
     for beside in (1, 1.5):  # the second goes through cbor2
         assert native.dumps([ours.encodable(), beside]) == plain.dumps([theirs.encodable(), beside])
@@ -108,12 +108,15 @@ def test_tables(rows, blobs, first, end):
 
 def test_wrong_types_and_lengths_raise():
     table = native.new_table(6, True)
-    table.add(*range(6))
+    table.add(tuple(range(6)))
     for call in (table.flat, lambda: native.dumps(table), lambda: table.at(6), lambda: table.at(-1)):
         with pytest.raises(IndexError):
             call()
     with pytest.raises(OverflowError):
-        table.add(*[-1] * 6)
+        table.add((-1,) * 6)
+    for short in ((), (1,) * 5, None):
+        with pytest.raises(TypeError):
+            table.add(short)
     assert native.Table().flat() == native.new_table(-1, False).part(0, 5).flat() == []
     for rows in (None, [], array("B", bytes(5))):
         with pytest.raises(TypeError):

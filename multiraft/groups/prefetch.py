@@ -14,4 +14,7 @@ TURN, FOLLOW, STORED, ACKS, APPLY, TICK = 1, 2, 4, 8, 16, 32
 
 
 def prefetch(groups: list[Any], first: int, visit: int) -> None:
-    """For `WINDOW` items from `first` on. Whatever is not a group is skipped."""
+    """For `WINDOW` items from `first` on. Whatever is not a group is skipped.
+
+    Loops on the path of a write begin with their second group, so that a lone one pays nothing.
+    """

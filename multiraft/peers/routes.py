@@ -56,11 +56,13 @@ class Routes:
         before = group.routes.get(leader)
         self.disconnect(group)
         members = group.membership.members
+        routes = {}
         for id_ in self.wanted(group):
             listed = self._sender.peer(members[id_].address)
             listed.groups.add(group.id)
             listed.idle, listed.listed = False, True
-            self._point(group, id_, self._home(group, id_, listed))
+            routes[id_] = self._home(group, id_, listed)
+        self._point(group, routes)
         if group.id == DIRECTORY:
             others = group.raft.progress.keys() & members.keys() - group.routes.keys() - {group.member_id}
             self.far = {members[id_].address for id_ in others}
@@ -104,7 +106,7 @@ class Routes:
             home = self._home(group, id_, self._sender.peer(members[id_].address))
             if home is route:
                 continue
-            self._point(group, id_, home)
+            self._point(group, {id_: home})
             # While the link to a host that has moved was down, refusals went to its old address.
             for group_id, _, refusal in route.refusals if home.connected else ():
                 if group_id == group.id and type(refusal) is ProposalRefused and refusal.to == id_:
@@ -115,10 +117,11 @@ class Routes:
                 raft.report_unreachable(id_)  # what went the other way is lost
                 self._host.mark_dirty(group)
 
-    def _point(self, group: Group, member: MemberId, peer: Peer) -> None:
-        peer.groups.add(group.id)
-        peer.idle = False
-        routes = {**group.routes, member: peer}
+    def _point(self, group: Group, changed: dict[MemberId, Peer]) -> None:
+        for peer in changed.values():
+            peer.groups.add(group.id)
+            peer.idle = False
+        routes = group.routes | changed
         if len(self._shared) >= SHARED_MAX:
             self._shared.clear()
         group.routes = self._shared.setdefault((*routes, *routes.values()), routes)
@@ -156,7 +159,7 @@ class Routes:
         if sender in (NO_MEMBER, group.member_id) or sender > MEMBER_ID_MAX:
             return None
         peer = self._sender.peer(host.address)
-        self._point(group, sender, peer)
+        self._point(group, {sender: peer})
         if sender == group.raft.leader:
             self._leader_found(group)
         return peer
@@ -168,7 +171,7 @@ class Routes:
         if route is None or route.address == host.address or sender in group.membership.members:
             return
         if message.type not in PASSED_ON:
-            self._point(group, sender, self._sender.peer(host.address))
+            self._point(group, {sender: self._sender.peer(host.address)})
 
     def tell_if_removed(self, group: Group, sender: MemberId, host: Hello) -> bool:
         """Whether `sender` was removed. If so it is told: it may hear it from nobody else.

@@ -7,7 +7,7 @@ from multiraft.peers.peer cimport Peer
 @cython.final
 cdef class Sender:
     cdef public dict _groups, peers
-    cdef public list _sending
+    cdef public list sending
     cdef public object _transport, lost_messages
 
     @cython.locals(peer=Peer, run=Run)

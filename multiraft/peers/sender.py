@@ -42,7 +42,7 @@ class Sender:
         self._groups = host.groups
         self.peers: dict[str, Peer] = {}
         """Other hosts by address."""
-        self._sending: list[Peer] = []
+        self.sending: list[Peer] = []
         self.lost_messages = 0
 
     def route(self, group: Group, message: Message) -> None:
@@ -65,13 +65,13 @@ class Sender:
                 peer.flush_bulk(self._transport)
         if not peer.queued:
             peer.queued = True
-            self._sending.append(peer)
+            self.sending.append(peer)
 
     def queue(self, peer: Peer) -> None:
         """Something for `peer` is to leave with this pass."""
         if not peer.queued:
             peer.queued = True
-            self._sending.append(peer)
+            self.sending.append(peer)
 
     def flush_bulk(self, peer: Peer) -> None:
         """A frame for `peer` is full."""
@@ -80,7 +80,7 @@ class Sender:
     def flush(self) -> list[Peer]:
         """Hand over everything that is queued. Returns whose liveness lane refused something."""
         lost: list[Peer] = []
-        sending, self._sending = self._sending, []
+        sending, self.sending = self.sending, []
         for peer in sending:
             peer.flush(self._transport)
             if peer.lost:

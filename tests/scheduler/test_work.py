@@ -2,7 +2,7 @@
 
 Speed is lost a call at a time, and on a shared machine no clock sees it. Here three hosts do known
 work (work_cluster.py), and fdatasyncs, passes, frames, bytes and calls of Python functions are held
-against the tables below. The counts are exact for one version of Python; the bounds lie up to 15 %
+against the tables below. The counts are exact for one version of Python; the bounds lie about 15 %
 above what was counted when they were written. Whoever makes something cheaper lowers its bound:
 `python bench/bench_work.py` prints what is counted now.
 """
@@ -18,9 +18,9 @@ from tests.scheduler.work_cluster import Cost, Counts, WorkCluster, cluster_of, 
 
 # Leader's calls, a follower's calls, leader's bytes, a follower's bytes: at most, per operation.
 WRITES = {
-    (48, 21): Cost(5.7, 3.0, 43, 0.5),
-    (48, 1): Cost(75, 36, 101, 10.1),
-    (1000, 1): Cost(71, 32, 103, 11.3),
+    (48, 21): Cost(5.5, 2.8, 43, 0.5),
+    (48, 1): Cost(68, 31.5, 101, 10.1),
+    (1000, 1): Cost(65, 28, 103, 11.3),
 }
 """Waves of writes on all groups at once; by groups, and writes for each group."""
 
@@ -34,7 +34,7 @@ READS = {
 IDLE = Cost(175, 122, 75, 37)
 """A heartbeat interval in which nothing happens, whatever the number of groups: all of them rest."""
 
-ONE_WRITE = Cost(360, 235, 120, 20)
+ONE_WRITE = Cost(311, 204, 120, 20)
 """A single write in one group, whatever the number of groups."""
 
 pytestmark = pytest.mark.plain  # compiled calls cannot be counted

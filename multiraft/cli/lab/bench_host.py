@@ -19,6 +19,7 @@ import attrs
 import trio
 
 from multiraft.cli.lab.bench_config import host_config
+from multiraft.cli.interrupt import bare
 from multiraft.cli.lab.loads import CallbackLoad, Load
 from multiraft.errors import MultiraftError, NoLeader
 from multiraft.groups.group import Group
@@ -332,9 +333,7 @@ def main(worker_type: type[Worker] = Worker, machines: MachinesIn = lambda _: co
     try:
         trio.run(run)
     except* (MultiraftError, OSError) as errors:
-        error: BaseException = errors
-        while isinstance(error, BaseExceptionGroup):
-            error = error.exceptions[0]
+        error = bare(errors)
         reply({"failed": str(error)})
         print(error, file=sys.stderr)
         sys.exit(1)
