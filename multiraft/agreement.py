@@ -29,13 +29,14 @@ class HostSettings:
 
     @classmethod
     def of(cls, config: HostConfig) -> HostSettings:
+        most = (1 << 63) - 1  # that a hello can carry
         return cls(
-            round(config.tick_interval_s * 1_000_000),
-            config.election_ticks,
-            config.heartbeat_ticks,
+            min(round(config.tick_interval_s * 1_000_000), most),
+            min(config.election_ticks, most),
+            min(config.heartbeat_ticks, most - 1),
             config.check_quorum,
             config.read_mode is ReadMode.LEASE,
-            config.max_proposal_bytes,
+            min(config.max_proposal_bytes, most),
         )
 
     # --- the promise that leases count on (thesis §6.4.1) -----------------------------------------

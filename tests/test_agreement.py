@@ -80,3 +80,8 @@ def test_nobody_is_given_up_who_beats_as_it_is_set(
     me, other = HostSettings(mine, my_ticks), HostSettings(theirs, their_ticks, beat)
     assert me.patience_ticks(other) * mine > beat * theirs
     assert me.patience_ticks(other) >= my_ticks
+
+
+def test_huge_settings_still_fit_a_hello():
+    config = HostConfig(data_dir="unused", listen="127.0.0.1:0", election_ticks=10**30)
+    assert HostSettings.of(config).election_ticks == 2**63 - 1

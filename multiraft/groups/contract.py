@@ -96,10 +96,11 @@ def results_of(results: object, count: int) -> Sequence[object]:
     wanted = f"return a list with one result for each entry, here {count}, such as [None] * len(entries)"
     if not isinstance(results, Sequence) or isinstance(results, (str, bytes, bytearray)):
         raise PromiseBroken(f"apply returned {_named(results)}: {wanted}")
+    results = list(results)  # not every sequence has slices
     if len(results) != count:
         returned, entries = counts.count(len(results), "result"), counts.count(count, "entry", "entries")
         raise PromiseBroken(f"apply returned {returned} for {entries}: {wanted}")
-    return list(results)  # not every sequence has slices
+    return results
 
 
 def applied_of(machine: StateMachine) -> Index:

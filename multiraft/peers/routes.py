@@ -121,7 +121,7 @@ class Routes:
         for peer in changed.values():
             peer.groups.add(group.id)
             peer.idle = False
-        routes = group.routes | changed
+        routes = {**group.routes, **changed}
         if len(self._shared) >= SHARED_MAX:
             self._shared.clear()
         group.routes = self._shared.setdefault((*routes, *routes.values()), routes)

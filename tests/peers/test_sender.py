@@ -73,11 +73,11 @@ def test_no_row_overtakes_a_message_or_joins_a_frame_that_has_left(form):
                 peer.add_bulk((7, 1, Message(MessageType.APP, 2, 1, number)))
             elif step == "row" and form is Appends:
                 rows = peer.open_appends() if peer.appends is None else peer.appends
-                rows.add(*[number] * 6)
-                rows.add(*[0] * 6)
+                rows.add((number,) * 6)
+                rows.add((0,) * 6)
                 rows.blobs.append(b"")
             elif step == "row":
-                (peer.open_acks() if peer.acks is None else peer.acks).add(*[number] * 6)
+                (peer.open_acks() if peer.acks is None else peer.acks).add((number,) * 6)
             else:
                 peer.flush(wires)
             while wires.sent:

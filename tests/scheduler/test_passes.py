@@ -308,6 +308,20 @@ def test_results_of_several_runs_may_be_a_sequence_without_slices():
     assert [answer.value for answer in answers] == [b"a", b"b"]
 
 
+def test_a_sequence_that_is_shorter_than_it_says_stops_only_its_group():
+    class Short(deque):
+        def __len__(self):
+            return 1
+
+    host = BenchHost()
+    broken, other = host.create(), host.create(8)
+    broken.machine.apply = lambda _: Short()
+    _, answer = host.propose(broken, b"a") + host.propose(other, b"b")
+    host.settle()
+    assert "returned 0 results" in str(broken.failed)
+    assert (other.failed, answer.error) == (None, None)
+
+
 def test_settings_beyond_64_bits_work():
     names = "max_uncommitted_bytes max_host_uncommitted_bytes max_apply_bytes snapshot_interval_entries"
     host = BenchHost(election_ticks=2**62, **dict.fromkeys(names.split(), 2**70))

@@ -18,8 +18,8 @@ from typing import Any
 import attrs
 import trio
 
-from multiraft.cli.lab.bench_config import host_config
 from multiraft.cli.interrupt import bare
+from multiraft.cli.lab.bench_config import host_config
 from multiraft.cli.lab.loads import CallbackLoad, Load
 from multiraft.errors import MultiraftError, NoLeader
 from multiraft.groups.group import Group
