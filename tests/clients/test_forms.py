@@ -16,7 +16,7 @@ from multiraft.ranges.model.limits import BYTES_MAX
 from multiraft.ranges.model.values import copied
 from multiraft.ranges.remote import wire
 from multiraft.ranges.transactions import coordinator
-from multiraft.ranges.transactions.contention import HOT_BATCHES
+from multiraft.ranges.transactions.contention import HOT_CONFLICTS
 from tests.clients.simulated import Link
 from tests.ranges import test_reads
 from tests.ranges.hosts import FUNCTIONS, add, lease, push, reshape
@@ -341,9 +341,9 @@ async def test_every_use_of_a_watch_notices_every_kind_of_change(fleet, way):
         await later
 
     db, own, _ = await start(fleet, way)
-    crowded = frozenset([b"c", b"o"])
-    for _ in range(HOT_BATCHES):  # without a watch, a further batch would join a convoy
-        own._local.coordinator.convoys.contention.begin_batch(crowded, trio.current_time)
+    crowded, contention = frozenset([b"c", b"o"]), own._local.coordinator.convoys.contention
+    for _ in range(HOT_CONFLICTS):  # without a watch, a batch on these would join a convoy
+        contention.conflicted(b"", [*crowded], None, now=1e9, waiting=8)
     put, delete, nothing = partial(own.put, b"w", b"5"), partial(own.delete, b"w"), partial(trio.sleep, 0)
     changes = [  # the state before the watch, and what follows it
         (delete, put),

@@ -84,7 +84,8 @@ async def test_batches_on_the_same_keys_share_commits_and_fail_one_by_one(fleet)
         await db.put(b"z", balance)
         assert await transfers(done) == [*done.values()]
         assert await db.get_many([b"a", b"z"]) == [b"40", balance]
-    assert not db._local.coordinator.convoys.contention._batches
+    await trio.sleep(0.1)
+    assert not db._local.coordinator._latches.holders
 
 
 @simulated
@@ -93,7 +94,7 @@ async def test_no_batch_reports_anything_from_a_shared_commit_that_fails(fleet, 
         raise Conflict
 
     db = await hot_database(fleet)
-    monkeypatch.setattr("multiraft.ranges.transactions.contention.HOT_BATCHES", 1)
+    monkeypatch.setattr("multiraft.ranges.transactions.contention.Contention.come_together", lambda *_: True)
     monkeypatch.setattr(convoy.Round, "commit", refuse)
     await db.put(b"z", b"5")
 
@@ -120,6 +121,8 @@ async def test_batches_join_no_convoy_to_read_a_key_or_during_a_pause(fleet):
     async def resume():
         await trio.sleep(1)
         assert await db.get(b"z") is None
+        assert not db._local.coordinator.convoys.shared
+        assert not db._local.coordinator.convoys._waiting
         pause.end((b"m", None))
 
     db = await hot_database(fleet)
@@ -127,7 +130,6 @@ async def test_batches_join_no_convoy_to_read_a_key_or_during_a_pause(fleet):
     (pause := db._local.sender.replicas.pause).begin((b"m", None))
     await together(resume(), *(db.batch([(add, b"a", 1), (add, b"z", 1)]) for _ in range(20)))
     assert await db.get_many([b"a", b"z"]) == [b"40", b"20"]
-    assert not db._local.coordinator.convoys.shared
 
 
 @simulated

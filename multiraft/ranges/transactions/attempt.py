@@ -44,6 +44,7 @@ from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import Read, check_size
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.tasks import Tasks, gather
+from multiraft.ranges.transactions.latches import Holder
 from multiraft.ranges.transactions.work import Work
 
 HEADER_BYTES: Final = 128
@@ -59,6 +60,10 @@ class Restart(Conflict):
 
 class Slow(Restart):
     """The leader cannot run a call while it appends. The next attempt has to be `slow`."""
+
+
+class Stale(Restart):
+    """A read is known to be outdated before anything is sent."""
 
 
 class Crowded(Restart):
@@ -78,6 +83,7 @@ class Attempt:
     """
 
     keeps_results = True
+    holder: Holder | None = None
     may_be_large: Callable[[], bool] | None = None
 
     def __init__(
@@ -113,6 +119,9 @@ class Attempt:
         return self
 
     def __exit__(self, *_: object) -> None:
+        if self._committed and self.holder is not None:
+            self.holder.is_resolving = True
+            self.holder.keep(self._unresolved)
         self._tasks.try_now(self._release)
 
     @property
@@ -132,6 +141,8 @@ class Attempt:
                 await self._proposer.resolve(self.id, False, spans)
         finally:
             self._recovery.running.discard(self.id)
+            if self._committed and self.holder is not None:
+                self.holder.keep(())
 
     async def lock(self, locks: Sequence[bytes | Span]) -> None:
         """Lock keys and spans before they are read."""
@@ -266,7 +277,10 @@ class Attempt:
             return self._retry.queued
         if (used := used_keys(request)) is not None and not pending.locks.covers_any(used):
             return False
-        return bool(pending.blocking_write(logged_footprint(request), self.id))
+        is_blocked = bool(pending.blocking_write(logged_footprint(request), self.id))
+        if is_blocked and self.holder is not None:
+            self.holder.conflicted()
+        return is_blocked
 
     def _timing(self, work: Work) -> Timing | None:
         if not self._proposer.peers.current or not (used := work.used()):
@@ -277,6 +291,8 @@ class Attempt:
 
     def _check_retry(self, key: bytes, outcome: Sequence[Any]) -> None:
         self._proposer.check_retry(self._retry, key, *outcome)
+        if self._retry.queued and self.holder is not None:
+            self.holder.conflicted()
         if self._retry.slow:
             raise Slow
 

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 HOT_S: Final = 1.0
 HOT_CONFLICTS: Final = 3
-"""So many transactions that conflict within `HOT_S` make a key hot."""
-HOT_BATCHES: Final = 8
-"""So many batches in progress with the same keys do too."""
+"""So many conflicts within `HOT_S` make a key hot."""
+HOT_WAITING: Final = 3
+"""So does a queue of this length for its latch."""
+PARTNERS_S: Final = 2.0
+"""How often a key's partners are learned anew."""
+SCORE_MAX, PENALTY = 16, 4
+"""A score rises by 1 or falls by `PENALTY`, so it stays positive if exceptions are rare."""
 EXEMPT_S: Final = 10.0
 EXEMPT_FACTOR: Final = 10
 KEYS_KEPT: Final = 1024
 KEYS_NOTED: Final = 8
 """Of one request."""
+
+
+def _scored(score: int, agrees: bool) -> int:
+    return min(score + 1, SCORE_MAX) if agrees else max(score - PENALTY, -SCORE_MAX)
 
 
 class Contention:
@@ -24,22 +32,9 @@ class Contention:
         self._conflicts: dict[bytes, tuple[set[bytes], float]] = {}
         self._exempt: dict[bytes, float] = {}
         self._uses: dict[bytes, int] = {}
-        self._batches: dict[frozenset[bytes], int] = {}
-        self._crowded: dict[frozenset[bytes], float] = {}
-
-    def begin_batch(self, keys: frozenset[bytes], clock: Callable[[], float]) -> bool:
-        """Whether it should share a commit. With only one key in common, `anchor_among` does better."""
-        count = self._batches[keys] = self._batches.get(keys, 0) + 1
-        if count >= HOT_BATCHES:
-            if len(self._crowded) > KEYS_KEPT:
-                self._crowded.clear()
-            self._crowded[keys] = clock() + HOT_S
-        # Also the first few after a shared commit: by themselves they would abort the next one.
-        return keys in self._crowded and self._crowded[keys] > clock()
-
-    def end_batch(self, keys: frozenset[bytes]) -> None:
-        if count := self._batches.pop(keys) - 1:
-            self._batches[keys] = count
+        self._partners: dict[bytes, tuple[frozenset[bytes], int, float]] = {}
+        self._scores: dict[bytes, int] = {}
+        """Negative for a key whose transactions often meet others that do not use it."""
 
     def anchor_among(self, keys: Sequence[bytes]) -> bytes:
         """The key that recent commits have used most. The anchor's range takes no locks."""
@@ -48,19 +43,62 @@ class Contention:
             uses = self._uses = {key: count // 2 for key, count in uses.items() if count > 1}
         for key in keys:
             uses[key] = uses.get(key, 0) + 1
-        return max(keys, key=uses.__getitem__)
+        busiest = max(keys, key=uses.__getitem__)
+        # Requests with the same keys in another order must agree, or they could not share a commit.
+        if uses[busiest] > HOT_CONFLICTS:
+            return min([key for key in keys if uses[key] == uses[busiest]])
+        return busiest
 
-    def conflicted(self, age: bytes, keys: Iterable[bytes], now: float) -> None:
-        """A transaction that reads and writes these keys did not commit."""
+    def partners(self, key: bytes) -> frozenset[bytes]:
+        """The keys that nearly all its contending transactions write, including itself."""
+        return self._partners[key][0] if key in self._partners else frozenset([key])
+
+    def come_together(self, keys: set[bytes]) -> bool:
+        """Whether several contending transactions have had just these keys."""
+        known = [self._partners[key] for key in keys if key in self._partners]
+        return any(found == keys and score >= HOT_CONFLICTS for found, score, _ in known)
+
+    def note(self, keys: Sequence[bytes], now: float) -> frozenset[bytes]:
+        """Record a contending transaction's keys. Returns those that all its rivals use too.
+
+        Only such a key should have a convoy. Other convoys would wait for each other's locks.
+        """
+        if len(self._partners) > KEYS_KEPT:
+            self._partners = {
+                key: each for key, each in self._partners.items() if self.hot.get(key, now) > now
+            }
+            self._scores.clear()
+        common = own = frozenset(keys)
+        for key in keys:
+            found, score, until = self._partners.get(key, (own, 0, now + PARTNERS_S))
+            if found < own and until < now:
+                found, score, until = own, 0, now + PARTNERS_S
+            elif (score := _scored(score, found <= own)) < 0:
+                found, score = found & own, 0
+            self._partners[key] = found, score, until
+            common &= found
+        for key in common or keys:
+            self._scores[key] = _scored(self._scores.get(key, 0), bool(common))
+            if self._scores[key] < 0:
+                self.hot.pop(key, None)
+        return common
+
+    def conflicted(
+        self, age: bytes, keys: Sequence[bytes], anchor: bytes | None, now: float, waiting: int = 0
+    ) -> None:
+        """A transaction that reads and writes these keys did not commit, or queued among `waiting`."""
+        if not (common := self.note(keys, now)) or 0 < waiting < HOT_WAITING:
+            return
+        key = self.first_hot(sorted(common), now) or (anchor if anchor and anchor in common else min(common))
         if len(self._conflicts) > KEYS_KEPT:
             self._conflicts.clear()
-        for key in keys:
-            if key not in self._conflicts or now > self._conflicts[key][1]:
-                self._conflicts[key] = set(), now + HOT_S
-            self._conflicts[key][0].add(age)
-            if len(self._conflicts[key][0]) >= HOT_CONFLICTS:
-                del self._conflicts[key]
-                self.heat(key, now)
+        if key not in self._conflicts or now > self._conflicts[key][1]:
+            self._conflicts[key] = set(), now + HOT_S
+        self._conflicts[key][0].add(age)
+        # Where commits are slow, even a long queue has few grants per second.
+        if (self._scores[key] if waiting else len(self._conflicts[key][0])) >= HOT_CONFLICTS:
+            del self._conflicts[key]
+            self.heat(key, now)
 
     def exempt(self, key: bytes, now: float, lost_s: float = 0.0) -> None:
         """The transactions on this key cannot share commits. It took `lost_s` to find that out."""
@@ -70,7 +108,7 @@ class Contention:
         self.hot.pop(key, None)
 
     def heat(self, key: bytes, now: float) -> None:
-        if self._exempt.get(key, now) > now:
+        if self._exempt.get(key, now) > now or self._scores.get(key, 0) < 0:
             return
         self.hot.pop(key, None)
         self.hot[key] = now + HOT_S

@@ -29,6 +29,7 @@ from multiraft.ranges.model.values import dumps
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Attempt, Restart
 from multiraft.ranges.transactions.contention import Contention
+from multiraft.ranges.transactions.latches import Holder, Latches
 from multiraft.ranges.transactions.reads import read_ranges
 from multiraft.ranges.transactions.work import Work
 
@@ -157,9 +158,14 @@ class Convoys:
     """`shared` counts the transactions that have committed together with another."""
 
     def __init__(
-        self, sender: Sender, new_attempt: Callable[[bytes], Attempt], contention: Contention
+        self,
+        sender: Sender,
+        new_attempt: Callable[[bytes], Attempt],
+        contention: Contention,
+        latches: Latches,
     ) -> None:
         self._sender, self._new_attempt, self.contention = sender, new_attempt, contention
+        self._latches = latches
         self._waiting: dict[bytes, dict[Seat, None]] = {}
         self._rider_s: dict[bytes, float] = {}
         """What a writer's turn took in the key's last round."""
@@ -236,7 +242,14 @@ class Convoys:
         # Not the same age: if that rider leaves and meets this round's locks, one of them must be the older.
         age = min(seat.age for seat in waiting) + b"\0"
         await self._sender.replicas.pause.wait([key])
-        with self._new_attempt(age) as attempt:
+        # It queues last for the latches, so that those who are waiting there can still join it.
+        with (
+            Holder(self._latches, self._sender.proposer.new_id()) as holder,
+            self._new_attempt(age) as attempt,
+        ):
+            attempt.holder, keys = holder, sorted(self.contention.partners(key))
+            self._latches.note_contended(keys)
+            await holder.acquire(dict.fromkeys(keys, True))
             round_, asked = Round(self._sender, attempt), trio.current_time()
             await round_.lock([key])
             began, turns = trio.current_time(), list[float]()

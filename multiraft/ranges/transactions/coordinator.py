@@ -16,7 +16,7 @@ from multiraft.host.unexpected import failure
 from multiraft.ranges.model.commands import Call, are_built_in
 from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict
 from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY, KEYS_MAX
-from multiraft.ranges.model.spans import Span
+from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.timing import Late, Timing
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
 from multiraft.ranges.model.values import copied, dumps
@@ -24,9 +24,11 @@ from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, check_size
 from multiraft.ranges.requests.sender import Sender, SpansRanges
-from multiraft.ranges.transactions.attempt import Attempt, Crowded, Restart, Slow
+from multiraft.ranges.transactions.attempt import Attempt, Crowded, Restart, Slow, Stale
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.ranges.transactions.convoy import Convoys
+from multiraft.ranges.transactions.latch_table import Modes
+from multiraft.ranges.transactions.latches import Holder, Latches
 from multiraft.ranges.transactions.reads import read_ranges
 from multiraft.ranges.transactions.rider import BATCH_BYTES_MAX, LOCKS_MAX, OtherAnchor, Rider
 from multiraft.ranges.transactions.transaction import HostTransaction, Transaction
@@ -84,7 +86,8 @@ class Coordinator:
         self._sender, self._pause = sender, sender.replicas.pause
         self._new_attempt = partial(Attempt, sender.proposer, recovery, sender.tasks)
         self._contention, self._large = Contention(), trio.Semaphore(1)
-        self.convoys = Convoys(sender, self._new_attempt, self._contention)
+        self._latches = Latches(sender)
+        self.convoys = Convoys(sender, self._new_attempt, self._contention, self._latches)
         self.commits = self.conflicts = 0
 
     async def run(self, request: Request) -> Any:
@@ -100,47 +103,74 @@ class Coordinator:
         slow = request.retry is not None and request.retry.slow
         seen = [each for each in request.reads if isinstance(each, Seen)]
         first: list[bytes | Span] = []
-        is_crowded = False
+        anchor = self._anchor_for(request.calls, token)
+        modes = self._modes(request.calls, seen, anchor)
+        may_ride = not (slow or request.reads or request.size > BATCH_BYTES_MAX or len(modes) > LOCKS_MAX + 1)
 
         async def attempt(number: int) -> list[Any]:
-            if (
-                is_crowded
-                and number < BATCH_RIDES
-                and (results := await self._ride(request, keys, age)) is not None
-            ):
-                return results
+            rides = may_ride and number < BATCH_RIDES
+            if not (rides and self._has_convoy(request, modes, anchor)):
+                await holder.acquire(modes, is_retry=number > 0)
+                if rides and holder.waiting:
+                    self._contention.conflicted(age, [*modes], anchor, trio.current_time(), holder.waiting)
+            if rides and self._has_convoy(request, modes, anchor):
+                self._contention.note([*modes], trio.current_time())
+                if (results := await self._ride(request, anchor, holder)) is not None:
+                    return results
             try:
                 return await self._commit(
-                    request.calls, seen, token, age, slow=slow, first=first, waiter=request.waiter
+                    request.calls, seen, token, anchor, holder, slow=slow, first=first, waiter=request.waiter
                 )
             except Late:
                 first[:] = Work(dict(enumerate(request.calls)), [*seen]).used()
                 raise
+            except Restart:
+                holder.conflicted()
+                raise
 
-        keys = frozenset([call[1] for call in request.calls])
-        if slow or request.reads or request.size > BATCH_BYTES_MAX or len(keys) > LOCKS_MAX + 1:
+        with Holder(self._latches, age) as holder:
             return await self._repeat(attempt, token)
-        is_crowded = self._contention.begin_batch(keys, trio.current_time)
-        try:
-            return await self._repeat(attempt, token)
-        finally:
-            self._contention.end_batch(keys)
 
-    async def _ride(self, request: Request, keys: frozenset[bytes], age: bytes) -> list[Any] | None:
-        """Run a batch in a convoy. Returns None if it cannot join one."""
-        anchor = min(keys, default=b"") if request.token is None else request.token.anchor
-        if self._pause.held is not None or anchor not in keys or not listens(request.waiter):
-            return None
-        if any(self._sender.proposer.local_machine(key) is None for key in keys):
-            return None
-        functions = self._sender.peers.functions
-        if keys != {
+    def _anchor_for(self, calls: Sequence[Call], token: Token | None) -> bytes:
+        if token is not None:
+            return token.anchor
+        if 0 < len(calls) <= KEYS_NOTED:
+            return self._contention.anchor_among([call[1] for call in calls])
+        return b""
+
+    def _modes(self, calls: Sequence[Call], seen: Iterable[Seen], anchor: bytes) -> Modes:
+        """The latches for a commit. Calls in the anchor's range take no locks, so they can pipeline."""
+        read, functions = {each.key: False for each in seen}, self._sender.peers.functions
+        modes = {**read}
+        if calls:
+            _, start, end = self._sender.router.ranges.find(anchor or calls[0][1])
+        for name, key, *_ in calls:
+            if not modes.get(key):
+                writes = name not in functions or not functions[name].read_only
+                modes[key] = writes and (key in read or not within(key, start, end))
+        return modes
+
+    def _has_convoy(self, request: Request, keys: Modes, anchor: bytes) -> bool:
+        """Whether a batch can join one. With only one key in common, batches do better by themselves."""
+        if anchor not in self._contention.hot or self._pause.held is not None or not listens(request.waiter):
+            return False
+        functions, now = self._sender.peers.functions, trio.current_time()
+        # By themselves they share the lock on a key that they only read.
+        written = {
             key for name, key, *_ in request.calls if name in functions and not functions[name].read_only
-        }:
-            return None  # by themselves they share the lock on a key that they only read
+        }
+        return (
+            self._contention.hot[anchor] > now
+            and keys.keys() == written
+            and anchor in keys
+            and self._contention.come_together(written)
+            and all(self._sender.proposer.local_machine(key) is not None for key in keys)
+        )
+
+    async def _ride(self, request: Request, anchor: bytes, holder: Holder) -> list[Any] | None:
+        """Run a batch in a convoy. Returns None if it cannot join one."""
         await in_task()
-        self._contention.heat(anchor, trio.current_time())
-        tx = Rider(self._sender, age, self.convoys, anchor, ())
+        tx = Rider(self._sender, holder, self.convoys, anchor, ())
         try:
             return await tx._batch(request) if tx._rides([anchor]) else None
         finally:
@@ -151,7 +181,8 @@ class Coordinator:
         calls: Sequence[Call],
         reads: Sequence[Read],
         token: Token | None,
-        age: bytes,
+        anchor: bytes,
+        holder: Holder,
         *,
         slow: bool = False,
         time: int = 0,
@@ -161,15 +192,12 @@ class Coordinator:
     ) -> list[Any]:
         if self._pause.held is not None:
             await self._unpaused(token, Work(dict(enumerate(calls)), [*reads]).used())
-        anchor = b"" if token is None else token.anchor
-        if not anchor and 0 < len(calls) <= KEYS_NOTED:
-            anchor = self._contention.anchor_among([call[1] for call in calls])
         turn: _Turn | None = None
         try:
             while getattr(waiter, "listening", True):
                 try:
-                    with self._new_attempt(age, anchor, time) as attempt:
-                        attempt.keeps_results = keeps_results
+                    with self._new_attempt(holder.age, anchor, time) as attempt:
+                        attempt.keeps_results, attempt.holder = keeps_results, holder
                         if slow:
                             turn = turn or _Turn(self._large)
                             attempt.slow, attempt.may_be_large = True, turn.try_take
@@ -195,16 +223,20 @@ class Coordinator:
         last_keys: Iterable[bytes] = ()
         last_spans: Iterable[Span] = ()
         contended: list[bytes] = []
+        modes: Modes = {}
+        anchor = None if token is None else token.anchor
 
         async def run(tx: HostTransaction) -> list[Any]:
-            nonlocal has_written, slow, late, first, last_keys, last_spans
+            nonlocal has_written, slow, late, first, last_keys, last_spans, modes
             last_keys, last_spans = tx._keys, tx._scanned
             # A lock of the last attempt can still keep an item from expiring, so even one read is validated.
             tx._read_requests += has_written
             try:
                 return await self._run_body(body, tx, token)
-            except Slow:
-                slow = True
+            except Restart as error:
+                slow |= type(error) is Slow
+                found = self._modes(tx._calls, tx._versions, anchor or b"")
+                modes = (holder.keys if type(error) is Stale else None) or found or modes
                 raise
             except Late:
                 late += 1
@@ -215,34 +247,38 @@ class Coordinator:
 
         async def attempt(number: int) -> list[Any]:
             nonlocal contended, has_ridden
+            if number:
+                await holder.acquire(modes, is_retry=True)
+                await holder.catch_up()
             if (
                 number < OPTIMISTIC_ATTEMPTS and late < LATE_TO_LOCK and not (has_ridden and has_written)
             ) or not self._sender.peers.upgraded:
-                tx = Rider(
-                    self._sender, age, self.convoys, None if token is None else token.anchor, contended
-                )
+                tx = Rider(self._sender, holder, self.convoys, anchor, contended)
                 tx._may_join = not has_ridden
-                tx._may_lag = not number and self._sender.peers.current
+                tx._may_lag = number <= holder.is_held and self._sender.peers.current
                 try:
                     return await run(tx)
                 except (Restart, trio.Cancelled) as error:
                     has_ridden |= tx._seat is not None and type(error) is not OtherAnchor
-                    contended = [
-                        *islice((each.key for each in tx._versions if each.key in tx._written), KEYS_NOTED)
-                    ]
-                    self._contention.conflicted(age, contended, trio.current_time())
+                    contended, now = tx._rewritten(), trio.current_time()
+                    if type(error) is Restart:
+                        self._latches.note_contended(holder.keys or islice(modes, KEYS_NOTED))
+                    waiting = max(holder.waiting, 1) if type(error) is Stale else 0
+                    self._contention.conflicted(age, contended, anchor, now, waiting)
                     raise
                 finally:
                     tx._leave()
             await in_task()
             await self._unpaused(token, [*last_keys, *last_spans])
-            with self._new_attempt(age, b"" if token is None else token.anchor) as locking:
+            with self._new_attempt(age, anchor or b"") as locking:
+                locking.holder = holder
                 # Readers with exclusive locks would run one at a time, and writers queue behind them all.
                 locking.shared, locking.slow, locking.keeps_results = not has_written, slow, False
                 await locking.lock_first(first)
-                return await run(HostTransaction(self._sender, age, locking))
+                return await run(HostTransaction(self._sender, holder, locking))
 
-        return (await self._repeat(attempt, token))[0]
+        with Holder(self._latches, age) as holder:
+            return (await self._repeat(attempt, token))[0]
 
     async def _unpaused(self, token: Token | None, used: list[bytes | Span]) -> None:
         if self._pause.held is not None:
@@ -279,11 +315,12 @@ class Coordinator:
 
     async def _run_body(self, body: Body, tx: HostTransaction, token: Token | None) -> list[Any]:
         """One attempt. Returns a list with the body's result."""
+        tx._holder.is_in_body = True
         try:
             try:
                 result = await body(tx)
             finally:
-                tx._is_open = False
+                tx._is_open = tx._holder.is_in_body = False
         except Exception:
             await self._check_consistent(tx)
             raise
@@ -318,6 +355,7 @@ class Coordinator:
         if isinstance(tx, Rider) and tx._seat is not None:
             sender.writes.note([*tx._written])
             sender.replicas._queue.waits.note([tx._seat.key])
+            self._contention.note(tx._rewritten(), trio.current_time())
             await tx._board(token)
             await tx._arrive()
             return ()
@@ -330,7 +368,9 @@ class Coordinator:
             await self._check_consistent(tx)
             return ()
         tx._window.check()
-        time = tx._window.time
+        time, anchor = tx._window.time, self._anchor_for(calls, token)
+        if not tx._holder.is_held:
+            await self._take_latches(tx, calls, anchor)
         timings = [Timing(time)] if time and not are_built_in(calls) else []
         if (
             not tx._keys
@@ -341,7 +381,17 @@ class Coordinator:
                 return await sender.request(
                     calls, True, [*reads, *timings], token, age=tx._age, is_piece=True
                 )
-        return await self._commit(calls, reads, token, tx._age, time=time, keeps_results=False)
+        return await self._commit(calls, reads, token, anchor, tx._holder, time=time, keeps_results=False)
+
+    async def _take_latches(self, tx: HostTransaction, calls: Sequence[Call], anchor: bytes) -> None:
+        """The body has shown its keys. Raises: Stale, and the next attempt keeps the latches."""
+        holder = tx._holder
+        await holder.acquire(self._modes(calls, tx._versions, anchor))
+        if (key := tx._outdated()) is not None:
+            self._sender.proposer.conflicts.note([key])
+            raise Stale(f"key {key!r} has changed")
+        if holder.follows_other_host and tx._rewritten():
+            raise Stale("a transaction of another host went first")
 
     async def _check_consistent(self, tx: HostTransaction) -> None:
         """Raise `Restart` or `Late` unless the attempt's reads were all true at one moment."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import Any, Final, TypeVar
 
 import trio
@@ -22,6 +23,7 @@ from multiraft.ranges.requests.request import Request
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.convoy import Convoys, Round, Seat
+from multiraft.ranges.transactions.latches import Holder
 from multiraft.ranges.transactions.transaction import HostTransaction
 
 T = TypeVar("T")
@@ -45,9 +47,14 @@ class Rider(HostTransaction):
     """
 
     def __init__(
-        self, sender: Sender, age: bytes, convoys: Convoys, anchor: bytes | None, contended: Sequence[bytes]
+        self,
+        sender: Sender,
+        holder: Holder,
+        convoys: Convoys,
+        anchor: bytes | None,
+        contended: Sequence[bytes],
     ) -> None:
-        super().__init__(sender, age, None)
+        super().__init__(sender, holder, None)
         self._convoys, self._anchor, self._contended = convoys, anchor, contended
         self._seat: Seat | None = None
         self._may_join = True
@@ -66,6 +73,7 @@ class Rider(HostTransaction):
             if contention.hot and len(keys) <= LOCKS_MAX + 1 and self._sender.peers.current:
                 allowed = [key for key in (*keys, *self._contended) if self._anchor in (None, key)]
                 if (key := contention.first_hot(allowed, trio.current_time())) is not None:
+                    self._holder.release()  # the convoy needs these latches
                     self._seat = self._convoys.join(key, self._age)
                     self._round: Round | None = None
                     self._error: MultiraftError | None = None
@@ -171,6 +179,9 @@ class Rider(HostTransaction):
         if any(item._time_used for item in items.values()):
             self._time = time
         return previewed
+
+    def _rewritten(self) -> list[bytes]:
+        return super()._rewritten() if self._seat is None else [*islice(self._written, LOCKS_MAX + 1)]
 
     async def _board(self, token: Token | None) -> None:
         """Add its writes to the round. Raises: Restart, or what one of its buffered calls raises."""

@@ -39,6 +39,8 @@ from multiraft.ranges.requests.request import (
 )
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Attempt
+from multiraft.ranges.transactions.contention import KEYS_NOTED
+from multiraft.ranges.transactions.latches import Holder
 from multiraft.ranges.transactions.reads import read_ranges
 from multiraft.ranges.transactions.work import Work
 from multiraft.ranges.transactions.writes import Writes
@@ -362,9 +364,9 @@ class Copy:
 class HostTransaction(Transaction):
     """An attempt on the coordinating host."""
 
-    def __init__(self, sender: Sender, age: bytes, locking: Attempt | None) -> None:
+    def __init__(self, sender: Sender, holder: Holder, locking: Attempt | None) -> None:
         super().__init__(sender.peers)
-        self._sender, self._age, self._locking = sender, age, locking
+        self._sender, self._holder, self._age, self._locking = sender, holder, holder.age, locking
         self._versions: dict[Seen, None] = {}
         self._spans: list[SeenSpan] = []
         self._window = Window(sender.host.now_ms) if locking is None else locking.window
@@ -480,6 +482,18 @@ class HostTransaction(Transaction):
             if call[0] == VERSION and len(call) > 2 and results[at] < 0:  # the watch lasts until the commit
                 self._versions[Seen.of(call[1], results[at])] = None
         return [results[at] for at in range(len(keys), len(results))]
+
+    def _rewritten(self) -> list[bytes]:
+        return [*islice((each.key for each in self._versions if each.key in self._written), KEYS_NOTED)]
+
+    def _outdated(self) -> bytes | None:
+        """A key that a local replica knows to have changed since it was read."""
+        for each in islice(self._versions, KEYS_NOTED):
+            machine = self._sender.proposer.local_machine(each.key)
+            head = None if machine is None else machine.keys.head(each.key)
+            if head is not None and head.version > each.version and (each.version or not head.expires):
+                return each.key
+        return None
 
     def _used(self) -> list[bytes | Span]:
         return Work(dict(enumerate(self._calls)), [*self._versions], [*self._scanned]).used()
