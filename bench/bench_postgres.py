@@ -16,6 +16,7 @@ import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,8 @@ from multiraft.cli.scratch import scratch_folder
 
 ACCOUNTS, RANGES = 10_000, 16
 WORKLOADS = ("get", "put", "call", "batch", "transact", "hot")
+CONNECTIONS_MAX = 64
+"""To PostgreSQL. Further callers share them, as they share the open transactions of a multiraft client."""
 NOTE = bytes(16)
 SCHEMA = f"""
 create table accounts (id int primary key, balance bigint default 0, note bytea);
@@ -72,7 +75,13 @@ async def on_multiraft(db: Any, workload: str, a: int, b: int) -> None:
         await db.transact(read_and_write, changes(workload, a, b))
 
 
-async def on_postgres(link: Any, workload: str, a: int, b: int) -> None:
+async def on_postgres(shared: tuple[Any, asyncio.Lock], workload: str, a: int, b: int) -> None:
+    async with shared[1]:
+        # In order, or transfers would deadlock.
+        await on_connection(shared[0], workload, min(a, b), max(a, b))
+
+
+async def on_connection(link: Any, workload: str, a: int, b: int) -> None:
     if workload == "get":
         int(await link.fetchval("select balance from accounts where id = $1", a))
     elif workload == "put":
@@ -97,11 +106,14 @@ class System:
     def _cpu_s(self) -> float:
         return sum(sum(each.cpu_times()[:4]) for top in self._servers for each in [top, *top.children()])
 
-    async def measure(self, links: Sequence[Any], workload: str, callers: int, seconds: float) -> Figures:
+    async def measure(
+        self, links: Sequence[Any], workload: str, callers: int, seconds: float, accounts: int
+    ) -> Figures:
+        used = range(0, ACCOUNTS, ACCOUNTS // accounts)[:accounts]
+
         async def call_in_turn(link: Any) -> None:
             while (sent := time.perf_counter()) < began + seconds:
-                # In order, or PostgreSQL's transfers would deadlock.
-                await self._operation(link, workload, *sorted(random.sample(range(ACCOUNTS), 2)))
+                await self._operation(link, workload, *random.sample(used, 2))
                 latencies.append(time.perf_counter() - sent)
 
         latencies: list[float] = []
@@ -114,6 +126,7 @@ class System:
             "client_cpu_us": (time.process_time() - client_s) / count * 1e6,
             "server_cpu_us": (self._cpu_s() - servers_s) / count * 1e6,
             "p50_ms": 1e3 * percentile(sorted(latencies), 0.5),
+            "slowest": max(latencies) * count / sum(latencies),
         }
 
 
@@ -125,7 +138,7 @@ async def compare(
     rows: list[tuple[Row, list[Figures]]] = []
     async with AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(aio.connect([each])) for each in addresses]
-        links = [await asyncpg.connect(url) for _ in range(options.callers)]
+        links = [await asyncpg.connect(url) for _ in range(min(max(options.callers), CONNECTIONS_MAX))]
         for link in links:
             stack.callback(link.terminate)
         await links[0].execute(SCHEMA)
@@ -133,20 +146,20 @@ async def compare(
             for client in clients[:2]:
                 await client.batch([(add, key(each), 0) for each in range(first, first + 500)])
         turns = {
-            "postgres": partial(theirs.measure, links),
+            "postgres": partial(theirs.measure, [(link, asyncio.Lock()) for link in links]),
             "one": partial(one.measure, clients[:1]),
             "spread": partial(spread.measure, clients[1:]),
         }
-        for workload in options.only:
+        for workload, accounts, callers in product(options.only, options.accounts, options.callers):
             runs: list[Figures] = []
             for _ in range(options.runs):
                 run: dict[str, float] = {}
                 for name, turn in turns.items():
-                    found = await turn(workload, options.callers, options.seconds)
+                    found = await turn(workload, callers, options.seconds, accounts)
                     run |= {f"{name}_{figure}": value for figure, value in found.items()}
                     run[f"{name}_ratio"] = found["per_second"] / run["postgres_per_second"]
                 runs.append(run)
-            rows.append(({"workload": workload, "callers": options.callers}, runs))
+            rows.append(({"workload": workload, "callers": callers, "accounts": accounts}, runs))
         total = sum(
             [int(value) for client in clients[:2] async for name, value in client.scan() if name.isdigit()]
         )
@@ -156,8 +169,8 @@ async def compare(
     return rows
 
 
-async def main(options: Any) -> None:
-    bench, keys = Bench("postgres", options), [key(each).decode() for each in range(ACCOUNTS)]
+async def main(question: str, options: Any) -> None:
+    bench, keys = Bench(question, options), [key(each).decode() for each in range(ACCOUNTS)]
     with scratch_folder("bench") as first, scratch_folder("bench") as second, open_postgres() as postgres:
         store = partial(open_store, groups=RANGES, keys=keys, flags=("--functions", "bench.peers.bank"))
         async with store(first) as one, store(second) as spread:  # their leaders end up on different hosts
@@ -166,12 +179,22 @@ async def main(options: Any) -> None:
         bench.keep(row, summed_up(runs))
 
 
-if __name__ == "__main__":
-    parser = arguments(__doc__, seconds=3)
-    parser.add_argument("--only", choices=WORKLOADS, nargs="+", default=WORKLOADS)
-    parser.add_argument("--callers", type=int, choices=range(1, 91), metavar="1..90", default=64)
+def run(
+    question: str, doc: str, only: Sequence[str], callers: Sequence[int], accounts: Sequence[int]
+) -> None:
+    parser = arguments(doc, seconds=3)
+    parser.add_argument("--only", choices=WORKLOADS, nargs="+", default=only)
+    for name, least, default in (("callers", 1, callers), ("accounts", 2, accounts)):
+        choices, metavar = range(least, ACCOUNTS + 1), f"{least}..{ACCOUNTS}"
+        parser.add_argument(
+            f"--{name}", type=int, choices=choices, metavar=metavar, nargs="+", default=default
+        )
     os.chdir(ROOT)  # the hosts import their function from there
     try:
-        trio.run(main, parser.parse_args())
+        trio.run(main, question, parser.parse_args())
     except (Missing, RunFailed) as error:
         sys.exit(str(error))
+
+
+if __name__ == "__main__":
+    run("postgres", __doc__, WORKLOADS, [64], [ACCOUNTS])

@@ -18,6 +18,7 @@ HERE = Path(__file__).resolve().parent
 
 QUICK = {
     "postgres": (),
+    "contention": ("--seconds", "2"),
     "scaling": ("--seconds", "3"),
     "etcd": ("--seconds", "3"),
     "rate": (),

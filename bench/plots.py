@@ -130,6 +130,22 @@ def scaleout() -> Any:
     return figure
 
 
+def contention() -> Any:
+    lines = newest("contention")
+    cases = dict.fromkeys((each["row"]["workload"], each["row"]["accounts"]) for each in lines)
+    figure, (parts,) = plt.subplots(1, len(cases), figsize=(12, 3.6), layout="constrained", squeeze=False)
+    systems = (("one", "one client", OURS), ("spread", "spread", THIRD), ("postgres", "PostgreSQL", BARE))
+    for axes, (workload, accounts) in zip(parts, cases, strict=True):
+        for name, label, color in systems:
+            found = points(lines, "callers", f"{name}_per_second", workload=workload, accounts=accounts)
+            line(axes, found, label, color)
+        axes.set(title=f"{workload}, {accounts:,} accounts", xlabel="callers", xscale="log", ylim=(0, None))
+        measured_ticks(axes.xaxis, (each["row"]["callers"] for each in lines))
+    parts[0].set(ylabel="commits per second")
+    parts[-1].legend()
+    return figure
+
+
 def idle() -> Any:
     lines = [each for each in newest("idle") if "hosts" not in each["row"]]
     figure, (left, right) = plt.subplots(1, 2, figsize=(8.4, 3.6), layout="constrained")
@@ -146,6 +162,7 @@ def idle() -> Any:
 
 
 DRAWN: dict[str, tuple[str, Callable[[], Any]]] = {
+    "contention": ("contention", contention),
     "idle": ("idle", idle),
     "scaling": ("scaling", scaling),
     "scaleout": ("scaleout", scaleout),

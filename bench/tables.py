@@ -22,7 +22,7 @@ Line = dict[str, Any]
 
 def newest(question: str) -> list[Line]:
     """What was recorded last for each row, in the order in which the rows came first."""
-    if question in ("scaling", "etcd", "scaleout"):
+    if question in ("postgres", "contention", "scaling", "etcd", "scaleout"):
         return last_run(question)
     found: dict[str, Line] = {}
     for line in recorded(question):
@@ -93,6 +93,17 @@ def idle(lines: Sequence[Line]) -> str:
     ]
     return table(
         ["idle groups", "CPU per host", "CPU-µs per group and second", "memory", "fdatasync/s"], rows
+    )
+
+
+def contention(lines: Sequence[Line]) -> str:
+    def slowest(name: str) -> str:
+        return digits(max(line["figures"][f"{name}_slowest"]["high"] for line in lines))
+
+    return (
+        "![Commits by callers](plots/contention.svg)\n\n"
+        f"The slowest call of a run took at most {slowest('one')} times its mean with one client, "
+        f"{slowest('spread')} times when spread, and {slowest('postgres')} times on PostgreSQL."
     )
 
 
@@ -247,6 +258,7 @@ def large(lines: Sequence[Line]) -> str:
 
 TABLES: dict[str, Callable[[Sequence[Line]], str]] = {
     "postgres": postgres,
+    "contention": contention,
     "scaling": scaling,
     "etcd": etcd,
     "rate": rate,
