@@ -243,12 +243,12 @@ async def test_a_full_convoy_refuses_at_once(fleet, monkeypatch):
 
 
 @simulated
-async def test_a_batch_over_several_ranges_starts_no_task_and_leaves_its_hot_key_unlocked(fleet, monkeypatch):
+async def test_a_batch_over_several_ranges_leaves_its_hot_key_unlocked(fleet, monkeypatch):
     db = (await fleet.start(1, [b"g", b"p"], functions=FUNCTIONS))[0].server
     await db.batch([(add, key, 1) for key in (b"a", b"h", b"z")])
     await trio.sleep(3)
-    nursery = db._local.sender.tasks.nursery
-    monkeypatch.setattr(nursery, "start_soon", None)
+    monkeypatch.setattr(LockQueue, "enter", None)  # nothing waits for a lock, or for a latch
+    monkeypatch.setattr(db._local.coordinator._latches, "watch_leases", None)
     results = await together(
         *(db.batch([(add, b"a%d" % n, 1), (add, b"h%d" % n, 1), (add, b"z", 1)]) for n in range(20))
     )

@@ -27,7 +27,6 @@ from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import Prepare, Retain, Sweep, Write
 from multiraft.ranges.model.outcomes import BLOCKED
-from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.transactions import coordinator
@@ -422,7 +421,7 @@ def test_a_write_that_has_to_rewind_its_range_is_applied_once(name):
 
 def test_an_abandoned_commit_record_is_closed_only_when_all_its_locks_are_resolved():
     async def scene(stage):
-        stage.patch.setattr(Attempt, "_release", lambda _: eager.wait(Later()))
+        stage.patch.setattr(Attempt, "_release", lambda _: Later())
         await WRITES["three ranges"].run(stage.db)
         await stage.hold(commands.CLOSE).reached.wait()
         assert [await stage.db.get(key, stale=True) for key in KEYS] == [b"1"] * len(KEYS)

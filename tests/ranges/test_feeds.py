@@ -13,7 +13,6 @@ from multiraft.ranges import Abort, Change, Compacted, function, open_database
 from multiraft.ranges.feeds import pages, reader
 from multiraft.ranges.model.span_map import SpanMap
 from multiraft.ranges.reads import long_polls
-from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.state.rows import CHANGES
 from multiraft.ranges.upkeep import housekeeping
 from tests.ranges.hosts import FUNCTIONS, add, config, lease, one_host, push, reshape, two_hosts, until
@@ -87,7 +86,6 @@ async def test_a_feed_that_ends_waits_for_the_intents_of_acknowledged_transactio
         cursor, resolve = await start(db), db._local.sender.proposer.resolve
 
         async def late(*arguments):
-            await in_task()
             await trio.sleep(0.2)
             await resolve(*arguments)
 

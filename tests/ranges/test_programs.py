@@ -22,7 +22,6 @@ from multiraft.kv.redis import sandbox
 from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session
 from multiraft.ranges import Abort, FunctionFailed, Seen, WatchConflict, function
-from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.transactions import coordinator
 from tests.ranges.sequential import TTLS_MS, Request, State, possible_states
@@ -121,13 +120,11 @@ def delay_requests(fleet, monkeypatch, delay_s):
     """Hold back the reads and entries of transactions by `delay_s(key)`."""
 
     async def slow_propose(proposer, entry, age=None):
-        await in_task()
         await trio.sleep(delay_s(entry.key))
         entry.now = entry.now and proposer.router.host.now_ms()  # as other clients' writes would advance it
         return await propose(proposer, entry, age)
 
     async def slow_request(request, *arguments, **options):
-        await in_task()
         await trio.sleep(delay_s(b""))
         return await request(*arguments, **options)
 

@@ -16,7 +16,6 @@ from multiraft.ranges import Seen, UnknownFunction, WatchConflict, function
 from multiraft.ranges.feeds import pages
 from multiraft.ranges.reads.long_polls import CHECK_S
 from multiraft.ranges.requests import replica
-from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.upkeep import expiry, housekeeping
 from tests.ranges.hosts import FUNCTIONS, add, lease, listed, push, until
@@ -108,7 +107,6 @@ async def start(fleet, count):
 
 def resolve_late(monkeypatch):
     async def slowly(*arguments):
-        await in_task()
         await trio.sleep(0.5)
         await resolve(*arguments)
 
@@ -345,7 +343,6 @@ async def test_a_feed_that_ends_waits_for_intents_behind_a_boundary_that_it_does
     fleet, monkeypatch, change
 ):
     async def late(*arguments):
-        await in_task()
         await trio.sleep(1.5)
         await resolve(*arguments)
 

@@ -11,7 +11,6 @@ from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import (
     Expire,
 )
-from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.proposer import PROPOSE, QUEUE, Proposer
 from multiraft.testing.simulator.world import Violation
 from tests.sim.fleet import run_fleet
@@ -38,7 +37,6 @@ class Held:
             if not self.reached.is_set() and matches(*arguments):
                 self.arguments, self._options = arguments, options
                 self.reached.set()
-                await in_task()
                 await self._resume
             return await self._real(*arguments, **options)
 

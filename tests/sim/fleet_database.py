@@ -16,7 +16,6 @@ from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.model import commands
 from multiraft.ranges.reads import listing
 from multiraft.ranges.requests import entry_waves, proposer
-from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.state.rows import KEY_AT
 from multiraft.ranges.transactions import coordinator, transaction
 from multiraft.ranges.upkeep import housekeeping
@@ -162,7 +161,6 @@ class DatabaseFleet(StoreFleet):
                 or random.random() > self._disturbed_share(arguments[1])
             ):
                 return await real(sender, key, verb, arguments, **options)
-            await in_task()
             delay_s = random.choice(self.delays_s) * random.random() ** 2
             fault = random.choice(("slow", "late", "reply lost"))
             self.world.log(host.name, f"proposal for {key}: {fault}")

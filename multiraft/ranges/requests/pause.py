@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable
 
 from multiraft.groups.later import Later
 from multiraft.ranges.model.spans import EVERYTHING, Span, overlap, within
-from multiraft.ranges.requests import eager
 
 
 class Pause:
@@ -38,4 +37,4 @@ class Pause:
         if self.held is not None and any(map(self.covers, used)):
             ended = Later()
             self.held.append(lambda: ended.resolve(None))
-            await eager.wait(ended)
+            await ended

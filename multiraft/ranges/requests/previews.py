@@ -35,7 +35,6 @@ from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import AGAIN, SLOW, TOO_LARGE, Rejected
 from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.model.values import dumps, loads
-from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.pacing import paced
 from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE, Reply, encoded_bytes, value_bytes
 from multiraft.ranges.requests.proposer import Proposer
@@ -296,7 +295,6 @@ async def preview_ranges(
         keeps_results: If not, each is replaced by None.
         reply_bytes_max: What the client can receive, if the results are for one.
     """
-    await in_task()
     router, retry, reads, versions = proposer.router, Retry(), 0, dict[bytes, int]()
     bases, left = {base[0]: base for base in preview.bases}, [*range(len(preview.calls))]
     gathered = _Gathered(proposer, len(left), limits_results, reply_bytes_max)

@@ -39,7 +39,6 @@ from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
 from multiraft.ranges.model.outcomes import AHEAD, BARRED, CHANGED, FORGOTTEN, MOVED, code_of
 from multiraft.ranges.model.spans import Span, outside
 from multiraft.ranges.model.values import Refused
-from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.entry_waves import EntryWaves
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.retry import Retry
@@ -146,7 +145,7 @@ class Proposer:
         return machine if isinstance(machine, RangeMachine) and key in machine.span else None
 
     async def send(self, key: bytes, verb: str, arguments: list[Any], *, again: bool) -> Any:
-        """`Router.at_key`. It needs no task while the range is where the range map says, and has a leader."""
+        """`Router.at_key`, with a shortcut while the range is where the range map says, and has a leader."""
         router, later = self.router, Later()
         range_ = router.ranges.find(key)
         group = router.local(range_, True)
@@ -156,7 +155,7 @@ class Proposer:
                     router.start_at(range_.group, verb, arguments, later)
                 else:
                     self.waves.propose(group, arguments[1], later)
-                outcome = await eager.wait(later)
+                outcome = await later
             except (Elsewhere, MultiraftError) as error:
                 if not (
                     isinstance(error, Elsewhere)
@@ -171,7 +170,6 @@ class Proposer:
                     return outcome
             finally:
                 self.waves.ended(later)
-        await eager.in_task()
         return await router.at_key(key, verb, arguments, again=again)
 
     async def propose(self, entry: Write | Prepare | Retain, age: bytes | None = None) -> list[Any]:
@@ -202,7 +200,6 @@ class Proposer:
 
     async def find_out(self, entry: Write | Retain, unknown: OutcomeUnknown) -> list[Any]:
         """The outcomes of an entry that ended with `unknown`, which is raised if Settle cannot tell."""
-        await eager.in_task()
         for _ in range(2):
             was_stranded = self.router.is_stranded(entry.key)
             with trio.move_on_after(self._host.config.leader_wait_s):
@@ -252,5 +249,4 @@ class Proposer:
             except OutcomeUnknown:
                 if trio.current_time() >= deadline:
                     raise
-            await eager.in_task()
             await trio.sleep(RETRY_S)

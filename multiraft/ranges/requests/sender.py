@@ -136,7 +136,6 @@ class Sender:
                     await self._flusher.wait()
         finally:
             self.tasks.closed = True
-            self.tasks.jobs.close()
             self.schedule_flush()
             while self.flush():
                 pass
@@ -183,7 +182,7 @@ class Sender:
             first.span is not None
             and not (batch.range.covers(*first.span) and (first.size <= self.small_bytes or not batch.write))
         ):
-            self.in_task(batch, partial(self._coordinate, first), is_eager=batch.write)
+            self.in_task(batch, partial(self._coordinate, first))
         elif batch.write:
             try:
                 writes = _Writes(self, batch)
@@ -218,12 +217,10 @@ class Sender:
             raise SpansRanges
         self.batcher.finish(request, await self._coordinator(request))
 
-    def in_task(self, batch: Batch, job: Callable[[], Awaitable[None]], *, is_eager: bool = False) -> None:
+    def in_task(self, batch: Batch, job: Callable[[], Awaitable[None]]) -> None:
         """Run a job that ends the requests of the batch. If it raises, the remaining ones fail."""
         if self.tasks.closed:
             self._closed(batch)
-        elif is_eager:
-            self.tasks.jobs.start(self._run_job(batch, job))
         else:
             self.tasks.start(self._run_job, batch, job)
 
@@ -232,7 +229,7 @@ class Sender:
             await job()
         except Exception as error:
             self.fail(batch, error)
-        except (trio.Cancelled, GeneratorExit):
+        except trio.Cancelled:
             self._closed(batch)
             raise
 

@@ -9,9 +9,7 @@ from typing import Any, Final, TypeVar, TypeVarTuple
 import trio
 
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown
-from multiraft.groups.later import Later
 from multiraft.host.unexpected import contained, log_unexpected
-from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.partial_reads import PartialReads
 from multiraft.runtime.shares import Lines, Places
 from multiraft.types import GroupId
@@ -39,7 +37,6 @@ async def gather(run: Callable[[A], Awaitable[R]], arguments: Sequence[A]) -> li
     results: dict[int, R] = {}
     errors: list[Exception] = []
     todo = enumerate(arguments)
-    workers, jobs, finished = min(len(arguments), PARALLEL_MAX), eager.current.jobs, Later()
 
     async def work() -> None:
         while not errors and (each := next(todo, None)) is not None:
@@ -48,20 +45,9 @@ async def gather(run: Callable[[A], Awaitable[R]], arguments: Sequence[A]) -> li
             except Exception as error:
                 errors.append(error)
 
-    async def work_and_count() -> None:
-        nonlocal workers
-        await work()
-        if not (workers := workers - 1):
-            finished.resolve(None)
-
-    if jobs is None:
-        async with trio.open_nursery() as nursery:
-            for _ in range(workers):
-                nursery.start_soon(work)
-    elif workers:
-        for _ in range(workers):
-            jobs.start(work_and_count())
-        await eager.wait(finished)
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(len(arguments), PARALLEL_MAX)):
+            nursery.start_soon(work)
     if errors:
         raise next((each for each in errors if isinstance(each, OutcomeUnknown)), errors[0])
     return [results[at] for at in range(len(arguments))]
@@ -103,7 +89,7 @@ class Tasks:
     """The background tasks and reader threads of one database."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
-        self.nursery, self.jobs = nursery, eager.Jobs(nursery)
+        self.nursery = nursery
         self.closed = False
         self.running = 0
         self.partial_reads = PartialReads()
@@ -125,12 +111,6 @@ class Tasks:
         if not self.closed:
             self.running += 1
             self.nursery.start_soon(self._try, job, arguments)
-
-    def try_now(self, job: Callable[[], Awaitable[object]]) -> None:
-        """The same without a task, for a job that keeps the rules of eager.py."""
-        if not self.closed:
-            self.running += 1
-            self.jobs.start(self._try(job, ()))
 
     async def _try(self, job: Callable[..., Awaitable[object]], arguments: Sequence[object]) -> None:
         try:

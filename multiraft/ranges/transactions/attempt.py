@@ -122,7 +122,7 @@ class Attempt:
         if self._committed and self.holder is not None:
             self.holder.is_resolving = True
             self.holder.keep(self._unresolved)
-        self._tasks.try_now(self._release)
+        self._tasks.try_soon(self._release)
 
     @property
     def may_have_committed(self) -> bool:

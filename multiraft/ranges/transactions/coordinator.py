@@ -20,7 +20,6 @@ from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.timing import Late, Timing
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
 from multiraft.ranges.model.values import copied, dumps
-from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, check_size
 from multiraft.ranges.requests.sender import Sender, SpansRanges
@@ -169,7 +168,6 @@ class Coordinator:
 
     async def _ride(self, request: Request, anchor: bytes, holder: Holder) -> list[Any] | None:
         """Run a batch in a convoy. Returns None if it cannot join one."""
-        await in_task()
         tx = Rider(self._sender, holder, self.convoys, anchor, ())
         try:
             return await tx._batch(request) if tx._rides([anchor]) else None
@@ -268,7 +266,6 @@ class Coordinator:
                     raise
                 finally:
                     tx._leave()
-            await in_task()
             await self._unpaused(token, [*last_keys, *last_spans])
             with self._new_attempt(age, anchor or b"") as locking:
                 locking.holder = holder
@@ -309,7 +306,6 @@ class Coordinator:
 
     async def _earlier_result(self, token: Token | None) -> Replayed | None:
         """A repeat can fail just because the first request has succeeded, so look that up before failing."""
-        await in_task()
         found = None if token is None else await self._sender.request((), False, token=token)
         return found if isinstance(found, Replayed) else None
 

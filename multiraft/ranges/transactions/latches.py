@@ -22,7 +22,6 @@ from multiraft.groups.group import Group
 from multiraft.ranges.model.errors import Conflict
 from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.values import dumps
-from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.retry import LIMIT_S_MIN
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import gather
@@ -169,7 +168,6 @@ class Holder:
             return
         claim = self._claim or self._enter()
         if not claim.is_granted or latches.lapsed or self._needs_leaders():
-            await in_task()
             limit_s = WAIT_FACTOR * max(latches.sender.host.config.leader_wait_s, LIMIT_S_MIN)
             with trio.move_on_after(limit_s) as scope:
                 claim = await self._wait_here(claim)

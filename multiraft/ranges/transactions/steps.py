@@ -9,7 +9,6 @@ import trio
 
 from multiraft.errors import HostClosed, outcome_unknown
 from multiraft.groups.later import Later
-from multiraft.ranges.requests import eager
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.transaction import Transaction
 
@@ -50,7 +49,6 @@ class Steps:
     async def _body(self, tx: Transaction, *_: object) -> Any:
         self.tx, self._reported = tx, trio.Event()
         self._wake()
-        await eager.in_task()
         await self._reported.wait()
         error, self._error = self._error, None
         if error is not None:
@@ -61,7 +59,7 @@ class Steps:
         """Return the open attempt, or None if the transaction has committed. Raises: Why it failed."""
         if not self._is_ready:
             self._waiting.append(ready := Later())
-            await eager.wait(ready)
+            await ready
         if self._error is not None:
             raise self._error
         return self.tx

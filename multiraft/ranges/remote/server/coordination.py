@@ -27,7 +27,6 @@ from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.server.arguments import Arguments
 from multiraft.ranges.remote.server.once import Once, barred
 from multiraft.ranges.remote.server.sessions import Session, Sessions
-from multiraft.ranges.requests.eager import in_task
 from multiraft.ranges.requests.previews import Preview
 from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import ReadOnly
@@ -66,10 +65,7 @@ class Coordination:
     async def step(
         self, name: bytes, attempt: object, step: Sequence[Any], owned: set[Session] | None
     ) -> Any:
-        """`attempt` is an id, or a token until the client knows one. `owned` is as in `Session`.
-
-        An "end" needs no task (eager.py).
-        """
+        """`attempt` is an id, or a token until the client knows one. `owned` is as in `Session`."""
         match step:
             case ["cancel"]:
                 return self._sessions.cancel(name)
@@ -89,7 +85,6 @@ class Coordination:
                     raise
                 self._keep(which, dumps([None, reply]))
                 return reply
-        await in_task()
         session, tx = await self._attempt(name, attempt, owned)
         id_ = session.attempt
         try:

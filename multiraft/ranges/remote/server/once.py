@@ -26,7 +26,6 @@ from multiraft.ranges.model.limits import TIME_MAX, check_key
 from multiraft.ranges.model.tokens import Replayed, Token
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
-from multiraft.ranges.requests.eager import in_task
 from multiraft.stamps import SLOT_BYTES
 
 DEPENDS_ON_DATA: Final = (Abort, Conflict, FunctionFailed, TransactionTooLarge)
@@ -54,7 +53,6 @@ class Once:
 
     async def store(self, token: Token, results: list[Any]) -> Sequence[Any]:
         """Store results unless the token has some, which are then returned as `Replayed`."""
-        await in_task()
         return await self._backend.sender.request((), True, token=token.with_results(results))
 
     async def settle(self, token: Token, error: Exception | None = None) -> list[Any]:

@@ -13,7 +13,6 @@ import trio
 from multiraft.admin.memory import BUSY, MemoryBudget
 from multiraft.errors import OutcomeUnknown, ProposalDropped
 from multiraft.ranges.model.errors import TransactionTooLarge
-from multiraft.ranges.requests import eager
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.steps import Steps
@@ -55,7 +54,6 @@ class Session:
     async def wait_for_reads(self) -> None:
         if self.reads:
             self._no_reads = trio.Event()
-            await eager.in_task()
             await self._no_reads.wait()
 
 
@@ -89,16 +87,13 @@ class Sessions:
         self._tasks.check_open()
         if len(self.open) >= SESSIONS_MAX:
             raise ProposalDropped(f"the host already has {SESSIONS_MAX} open transactions")
-        session = self.open[name] = Session(anchor, set() if owned is None else owned)
-        # Its first attempt opens here, so that the first step does not have to wait for the task.
-        rest = eager.begun(session.steps.run(transact), self._tasks.jobs)
-        self._tasks.start(self._run, name, self.use(name), rest)
+        self.open[name] = Session(anchor, set() if owned is None else owned)
+        self._tasks.start(self._run, name, self.use(name), transact)
 
-    async def _run(self, name: bytes, session: Session, rest: Awaitable[None] | None) -> None:
+    async def _run(self, name: bytes, session: Session, transact: Callable[[Body], Awaitable[Any]]) -> None:
         try:
             with session.scope:
-                if rest is not None:
-                    await rest
+                await session.steps.run(transact)
         finally:
             del self.open[name]
             session.is_open = False
