@@ -163,11 +163,13 @@ class Holder:
         ):
             self.release()
         self.keys = keys
-        if not keys or latches.leaders_of(keys) is None:
-            self.release()
+        if not keys:
             return
         claim = self._claim or self._enter()
         if not claim.is_granted or latches.lapsed or self._needs_leaders():
+            if latches.leaders_of(keys) is None:
+                self.release()
+                return
             limit_s = WAIT_FACTOR * max(latches.sender.host.config.leader_wait_s, LIMIT_S_MIN)
             with trio.move_on_after(limit_s) as scope:
                 claim = await self._wait_here(claim)
