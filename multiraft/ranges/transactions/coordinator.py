@@ -214,8 +214,18 @@ class Coordinator:
             if turn is not None:
                 turn.end()
 
-    async def transact(self, body: Body, token: Token | None) -> Any:
-        age, has_written, slow = self._sender.proposer.new_id(), False, False
+    def begin(self, token: Token) -> Rider | None:
+        """The first attempt for `transact`. It can read before that has a task."""
+        if not (OPTIMISTIC_ATTEMPTS and self._sender.peers.current):
+            return None
+        holder = Holder(self._latches, self._sender.proposer.new_id())
+        tx = Rider(self._sender, holder, self.convoys, token.anchor, ())
+        tx._may_lag = True
+        return tx
+
+    async def transact(self, body: Body, token: Token | None, begun: Rider | None = None) -> Any:
+        holder = Holder(self._latches, self._sender.proposer.new_id()) if begun is None else begun._holder
+        age, has_written, slow = holder.age, False, False
         late, has_ridden = 0, False
         first: list[bytes | Span] = []
         last_keys: Iterable[bytes] = ()
@@ -244,15 +254,15 @@ class Coordinator:
                 has_written |= bool(tx._written)
 
         async def attempt(number: int) -> list[Any]:
-            nonlocal contended, has_ridden
+            nonlocal begun, contended, has_ridden
             if number:
                 await holder.acquire(modes, is_retry=True)
                 await holder.catch_up()
             if (
                 number < OPTIMISTIC_ATTEMPTS and late < LATE_TO_LOCK and not (has_ridden and has_written)
             ) or not self._sender.peers.upgraded:
-                tx = Rider(self._sender, holder, self.convoys, anchor, contended)
-                tx._may_join = not has_ridden
+                tx, begun = begun or Rider(self._sender, holder, self.convoys, anchor, contended), None
+                tx._may_join &= not has_ridden
                 tx._may_lag = number <= holder.is_held and self._sender.peers.current
                 try:
                     return await run(tx)
@@ -274,7 +284,7 @@ class Coordinator:
                 await locking.lock_first(first)
                 return await run(HostTransaction(self._sender, holder, locking))
 
-        with Holder(self._latches, age) as holder:
+        with holder:
             return (await self._repeat(attempt, token))[0]
 
     async def _unpaused(self, token: Token | None, used: list[bytes | Span]) -> None:

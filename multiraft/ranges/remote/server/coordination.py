@@ -11,8 +11,7 @@ from __future__ import annotations
 import os
 from collections import OrderedDict
 from collections.abc import Sequence
-from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import trio
 
@@ -119,8 +118,16 @@ class Coordination:
                 case [None, *rest]:  # only the anchor counts: the commit brings a stamp
                     attempt = [b"transaction " + name, *rest]
             token = self._arguments.token(attempt)
-            transact = partial(self._backend.coordinator.transact, token=token)
-            self._sessions.begin(name, token.anchor, transact, owned)
+            coordinator = self._backend.coordinator
+            # Through `steps`, so that nothing keeps the first attempt in memory after a conflict.
+            self._sessions.begin(
+                name,
+                token.anchor,
+                lambda body: coordinator.transact(body, token, cast("Rider | None", steps.tx)),
+                owned,
+            )
+            steps = self._sessions.open[name].steps
+            steps.tx = coordinator.begin(token)
         session = self._sessions.use(name)
         return session, attempt if isinstance(attempt, bytes) else session.first_attempt
 
