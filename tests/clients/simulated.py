@@ -22,6 +22,7 @@ class Link:
         db, named = process.server, {each.name: each for each in process.functions}
         self._process, self._service = process, Service(db, named, lambda: None, MemoryBudget(), 1 << 24)
         self.host, self.transactions, self.frames = process.address, 0, websocket or None
+        self._owned = set()
         self.hello = {"current": True, "host": self.host}
         self._remote = configure([self.host], timeout_s=3600)
         self._remote.is_current = True
@@ -45,7 +46,7 @@ class Link:
     async def _serve(self, body):
         service, message, later = self._service, wire.decode_request(body)[0], Later()
         try:
-            is_started = self.frames and service.submit_step(message, later, set())
+            is_started = self.frames and service.submit_step(message, later, self._owned)
             return dumps([None, await (later if is_started else service.run(message))])
         except wire.REPORTED as error:
             return wire.encode_error(error)

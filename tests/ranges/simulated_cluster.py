@@ -105,7 +105,7 @@ def intercept(process, name, hook):
         (later.fail if isinstance(result, Exception) else later.resolve)(result)
 
     def start_call(*request):
-        if request[1] != name:
+        if request[1] != name or process.tasks is None:  # a stopped host still ends its tasks
             return real_start(*request)
         process.tasks.start_soon(finish, later := Later(), request)
         return later

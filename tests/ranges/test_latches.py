@@ -12,6 +12,7 @@ from multiraft.ranges.transactions.contention import Contention
 from multiraft.ranges.transactions.latch_server import ACQUIRE, RELEASE
 from multiraft.ranges.transactions.latch_table import Claim, LatchTable
 from multiraft.ranges.transactions.latches import LEASE_S, Holder
+from tests.clients.simulated import Link
 from tests.ranges.hosts import FUNCTIONS, add
 from tests.ranges.simulated_cluster import simulated
 from tests.ranges.test_contention import bump, together
@@ -206,3 +207,25 @@ async def test_a_nested_transaction_waits_for_its_parent_for_only_one_lease(flee
     await db.put(b"a", b"0")
     with trio.fail_after(2 * LEASE_S):
         assert await together(db.transact(outer), db.transact(outer)) == [None, None]
+
+
+@simulated
+async def test_a_client_that_freezes_costs_one_lease_however_many_it_has_queued(fleet):
+    async def body(tx):
+        if is_frozen:
+            await trio.sleep_forever()
+        await bump(tx, ACCOUNTS[:2])
+
+    (host,) = await fleet.start(1, [b"m"], functions=FUNCTIONS)
+    db, client, is_frozen = host.server, Link(host, websocket=True).db, False
+    await client.put(b"a", b"0")
+    async with trio.open_nursery() as nursery:
+        with await hold(db, b"a"):
+            for _ in range(20):
+                nursery.start_soon(client.transact, body)
+            await trio.sleep(0.1)
+            assert len(latches(db).table.queues[b"a"]) == 20
+            is_frozen = True
+        with trio.fail_after(2 * LEASE_S):
+            await FORMS["batch"](db, ACCOUNTS[:3])
+        nursery.cancel_scope.cancel()

@@ -135,14 +135,10 @@ async def _eval(session: Session, words: Words, tx: Workspace | None) -> Reply:
     if words[0].endswith(b"_RO") and source.startswith(b"#!") and b"no-writes" not in _flags(source):
         raise Wrong("ERR Can not execute a script with write flag using *_ro command.")
 
-    ended_at: float | None = None  # a retry has waited for its latches since then
-
     async def run(workspace: Workspace) -> Reply:
-        nonlocal ended_at
         answer = partial(_answer, session, workspace, Selection(), read_only)
-        check = partial(session.check_wanted, ended_at or trio.current_time())
-        reply, ended_at = await server.sandboxes.run(request, answer, check), trio.current_time()
-        return Raw(reply)
+        check = partial(session.check_wanted, trio.current_time())
+        return Raw(await server.sandboxes.run(request, answer, check))
 
     names = [key for key in declared if 0 < len(key) <= KEY_BYTES_MAX]
     if tx is not None:

@@ -30,7 +30,7 @@ class Server:
         tick: A count of seconds, for timeouts.
         waiting_max: Clients that may be blocked or subscribed. Producers need connections too.
         sessions: Connected clients by their ids.
-        key_locks: Multi-step commands with the same first key take turns, so that each runs only once.
+        key_locks: Transactions with the same first key take turns, because most would conflict otherwise.
     """
 
     def __init__(

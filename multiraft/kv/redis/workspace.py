@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+SHARED_KEYS_MAX: Final = 5
 COPY_FIELDS: Final = 16
 FIELD_BYTES: Final = 256
 """An item is copied if it has up to `COPY_FIELDS` fields of this size for each time that it was used."""
@@ -132,7 +133,9 @@ async def transact(
         workspace.now_ms = server.db.now_ms()  # the read may have been the first contact with a peer
         return await body(workspace), workspace.messages
 
-    result, messages = await transact_within(server.db, attempt)
+    # Those with many keys cannot share a commit, nor can any during an upgrade. They would keep conflicting.
+    async with turn_for(session, [] if server.db.upgraded and len(set(names)) <= SHARED_KEYS_MAX else names):
+        result, messages = await transact_within(server.db, attempt)
     for words in messages:
         await server.broker.publish(words)
     return result

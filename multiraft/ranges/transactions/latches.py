@@ -147,6 +147,10 @@ class Holder:
     def is_held(self) -> bool:
         return self._claim is not None
 
+    def lapsed_bodies(self) -> list[Holder]:
+        """The holders on this host whose bodies have outlasted their leases."""
+        return [each for each in self._latches.lapsed.values() if each.is_in_body]
+
     def conflicted(self) -> None:
         """Somebody who does not queue on this host was in its way."""
         self._latches.note_contended(self.keys)

@@ -61,6 +61,11 @@ class Coordination:
             return [id_, wire.describe(error), None]
         return [id_, None, found]
 
+    def expect_end(self, name: bytes, attempt: object, owned: set[Session]) -> None:
+        """Open a transaction that has no reads before its task starts, or a "cancel" could overtake it."""
+        if not isinstance(attempt, bytes) and name not in self._ends:
+            self._session(name, attempt, owned)
+
     async def step(
         self, name: bytes, attempt: object, step: Sequence[Any], owned: set[Session] | None
     ) -> Any:
@@ -214,4 +219,5 @@ class Coordination:
             return ["done", None if verdict == "validate" else session.steps.result]
         session.steps.result, session.attempt, session.is_ending = None, os.urandom(8), False
         self._sessions.release(session)
+        session.release_if_frozen()
         return ["again", session.attempt]

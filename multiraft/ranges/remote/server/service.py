@@ -105,6 +105,7 @@ class Service:
             return False
         self._backend.tasks.check_open()
         if step[0] == "end":
+            self._transactions.expect_end(name, attempt, owned)
             self._backend.tasks.start(_tell, self._transactions.step(name, attempt, step, owned), waiter)
             return True
         if step[0] != "read" or len(step) != 2 or type(step[1]) is not list or len(step[1]) != 1:

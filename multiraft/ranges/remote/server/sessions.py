@@ -15,7 +15,9 @@ from multiraft.errors import OutcomeUnknown, ProposalDropped
 from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.transactions.coordinator import Body
+from multiraft.ranges.transactions.latches import LEASE_S
 from multiraft.ranges.transactions.steps import Steps
+from multiraft.ranges.transactions.transaction import HostTransaction
 
 SESSION_BYTES: Final = 64 << 20
 SESSIONS_MAX: Final = 4096
@@ -30,7 +32,7 @@ class Session:
         self.steps, self.scope = Steps(), trio.CancelScope()
         self.anchor, self.owned = anchor, owned
         self.attempt = self.first_attempt = os.urandom(8)
-        self.size = 0
+        self.size, self.used_at = 0, 0.0
         self.reads: set[trio.CancelScope] = set()
         self.is_open = True
         self.is_ending = self.has_read = False
@@ -50,6 +52,15 @@ class Session:
                 self._no_reads.set()
         if scope.cancelled_caught:
             raise OutcomeUnknown("the transaction has ended")
+
+    def release_if_frozen(self) -> None:
+        """Each queued transaction of a client that has stopped would hold its latches for a whole lease."""
+        if isinstance(tx := self.steps.tx, HostTransaction) and (lapsed := tx._holder.lapsed_bodies()):
+            theirs = [each.steps.tx for each in self.owned]
+            if any(isinstance(each, HostTransaction) and each._holder in lapsed for each in theirs) and (
+                max(each.used_at for each in self.owned) < trio.current_time() - LEASE_S
+            ):
+                tx._holder.release()
 
     async def wait_for_reads(self) -> None:
         if self.reads:
@@ -114,7 +125,8 @@ class Sessions:
                 "balancer has moved an older client to another host"
             )
         session = self.open[name]
-        deadline = trio.current_time() + IDLE_S
+        session.used_at = trio.current_time()
+        deadline = session.used_at + IDLE_S
         if not deadline <= session.scope.deadline < inf:  # moving it is costly, so it has some slack
             session.scope.deadline = deadline + IDLE_S / 100
         return session
