@@ -453,6 +453,7 @@ async def test_a_group_that_stopped_on_most_hosts_says_so_on_the_others(tmp_path
         with pytest.raises(StateMachineFailed, match="no room for this machine"):
             await groups[0].propose(change(ann=1))
         last = groups[2]
+        await until(lambda: groups[1].failed is not None)  # until then a majority can serve reads
         with trio.fail_after(PATIENCE_S):
             for call in (last.read_barrier, partial(last.propose, change(ann=1)), last.leave):
                 with pytest.raises(StateMachineFailed, match=r"too few .*no room .*at 127\.0\.0\.1"):
