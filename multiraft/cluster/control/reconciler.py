@@ -542,7 +542,22 @@ class Reconciler:
             for each in self._host.groups.values()
             if (each.removed is None or each is group) and (keys := self._key_ranges(each)) is not None
         }
-        return group.id in here and self._router.table.is_left_over(group.id, here)
+        table = self._router.table
+        if group.id not in here or not table.is_left_over(group.id, here):
+            return False
+        taker = table.group(group.id)
+        return taker is None or not any(
+            keys.start < here[group.id].start and self._may_split_off(self._host.groups[id_], keys, taker)
+            for id_, keys in here.items()
+        )
+
+    def _may_split_off(self, parent: Group, keys: KeyRange, new: GroupRow) -> bool:
+        """Whether a replica of `new` may yet come from a split here. It would then replay its merges."""
+        if parent.failed is not None or all(each.id != parent.member_id for each in new.members):
+            return False
+        row = self._router.table.groups.get(parent.id)
+        lags = new.key_range.start in keys or row is None or row.stamp[1] > parent.membership.version
+        return lags or bool(parent.membership.halves)
 
     async def _clear_away(self, group: Group) -> str | None:
         """All that it had is in the group that took it in, and none of its other members is left."""

@@ -272,3 +272,17 @@ async def test_no_replica_is_made_until_the_dropped_one_is_discarded(hosts, auto
     with pytest.raises(HostUnreachable):
         await paper.reconciler.provisioning.job(GROUP, paper.table.hosts[1])()
     assert "still being deleted" in await next_job()()
+
+
+@pytest.mark.parametrize("listed", [1, 4])
+@pytest.mark.parametrize("split", ["not applied", "under way", "over"])
+async def test_a_merged_replica_stays_for_a_group_that_has_yet_to_split_off_here(split, listed):
+    """Elsewhere the group has split at "g", and its new half has taken in the group from "m" on."""
+    paper, right, half = Paper(), GROUP + 1, GROUP + 2
+    paper.table.report(GroupRow(GROUP, KeyRange(b"", b"g"), (0, VERSION), members(1, 2, 3)))
+    paper.table.unite(right, GroupRow(half, KeyRange(b"g"), (0, VERSION), members(listed, 2, 3)))
+    paper.group.membership = SimpleNamespace(version=VERSION, halves=[half] * (split == "under way"))
+    merged = paper.host.groups[right] = SimpleNamespace(id=right, removed=None, frozen=True)
+    keys = {GROUP: KeyRange(b"", b"m" if split == "not applied" else b"g"), right: KeyRange(b"m")}
+    paper.reconciler._key_ranges = lambda group: keys.get(group.id)
+    assert paper.reconciler._is_left_over(merged) == (split == "over" or listed != 1)
