@@ -142,7 +142,7 @@ def contention() -> Any:
         axes.set(title=f"{workload}, {accounts:,} accounts", xlabel="callers", xscale="log", ylim=(0, None))
         measured_ticks(axes.xaxis, (each["row"]["callers"] for each in lines))
     parts[0].set(ylabel="commits per second")
-    parts[-1].legend()
+    parts[0].legend()
     return figure
 
 
