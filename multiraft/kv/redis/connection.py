@@ -16,6 +16,9 @@ from multiraft.kv.redis.parser import ProtocolError, RequestParser
 from multiraft.kv.redis.session import Session
 
 RECEIVE_BYTES: Final = 64 * 1024
+MORE_BYTES, FEW_CLIENTS = 192 << 10, 64
+"""Read after a full buffer: a pipeline that is cut in two costs each of its ranges a second entry. Many
+clients share entries anyway, and their unparsed input would take too much memory."""
 PART_BYTES: Final = 1 << 30
 """Taken from a client that is told why its connection ends."""
 PART_S: Final = 30.0
@@ -102,6 +105,8 @@ class Connection:
             self.session.close()
             self.ended = max(self.session.server.tick, 1)
             return
+        if len(data) == RECEIVE_BYTES and self.session.allowed:
+            data += self._receive_more()
         if self._tls is not None:
             data = self._tls.decrypt(data)
             self.send(b"")  # its own words, if any
@@ -109,6 +114,12 @@ class Connection:
                 return
         self._parser.feed(data)
         self.more = self._parser.more
+
+    def _receive_more(self) -> bytes:
+        try:
+            return self.sock.recv(MORE_BYTES) if len(self.session.server.sessions) <= FEW_CLIENTS else b""
+        except OSError:  # if the connection has ended, the next read shows that
+            return b""
 
     def next(self) -> list[bytes] | None:
         """Return the next command, which may be empty, or None if it is incomplete. Raises: Broken."""

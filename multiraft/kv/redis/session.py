@@ -271,7 +271,7 @@ class Session:
     def check_wanted(self, since: float) -> None:
         """For a command that has waited for its turn since then. Raises: ProposalDropped."""
         if trio.current_time() > since + ABANDONED_S and self.is_gone():
-            raise ProposalDropped("the client ended its connection while the command waited")
+            raise ProposalDropped("the client left or the host began to stop while the command waited")
 
     def check_may_wait(self) -> None:
         """Before it blocks or subscribes. Raises: Wrong, and ends the connection."""

@@ -188,3 +188,13 @@ async def test_thousands_of_empty_commands_leave_others_their_turns(data: bytes)
                 store.waiting[0].resolve([1])
                 assert await client.receive_some() == b":1\r\n"
     assert store.flushes >= 10_000 // COMMANDS_AT_ONCE
+
+
+@pytest.mark.parametrize(("others", "commands"), [(0, 100), (100, 63)])
+async def test_a_long_pipeline_is_read_at_once_unless_there_are_many_clients(ends, others, commands):
+    theirs, ours = ends
+    ours.session.server.sessions.update(dict.fromkeys(range(10, 10 + others)))
+    theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 18)
+    theirs.sendall(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1000\r\n%s\r\n" % bytes(1000) * 100)
+    ours.receive()
+    assert [*iter(ours.next, None)] == [[b"SET", b"a", bytes(1000)]] * commands
