@@ -8,6 +8,9 @@ from statistics import mean
 import pytest
 import trio
 
+from multiraft.errors import OutcomeUnknown
+from multiraft.groups.later import Later
+from multiraft.ranges.model.functions import PUT
 from multiraft.ranges.transactions.contention import Contention
 from multiraft.ranges.transactions.latch_server import ACQUIRE, RELEASE
 from multiraft.ranges.transactions.latch_table import Claim, LatchTable
@@ -209,15 +212,16 @@ async def test_a_nested_transaction_waits_for_its_parent_for_only_one_lease(flee
         assert await together(db.transact(outer), db.transact(outer)) == [None, None]
 
 
+@pytest.mark.parametrize("websocket", [True, False])
 @simulated
-async def test_a_client_that_freezes_costs_one_lease_however_many_it_has_queued(fleet):
+async def test_a_client_that_freezes_costs_one_lease_however_many_it_has_queued(fleet, websocket):
     async def body(tx):
         if is_frozen:
             await trio.sleep_forever()
         await bump(tx, ACCOUNTS[:2])
 
     (host,) = await fleet.start(1, [b"m"], functions=FUNCTIONS)
-    db, client, is_frozen = host.server, Link(host, websocket=True).db, False
+    db, client, is_frozen = host.server, Link(host, websocket=websocket).db, False
     await client.put(b"a", b"0")
     async with trio.open_nursery() as nursery:
         with await hold(db, b"a"):
@@ -229,3 +233,55 @@ async def test_a_client_that_freezes_costs_one_lease_however_many_it_has_queued(
         with trio.fail_after(2 * LEASE_S):
             await FORMS["batch"](db, ACCOUNTS[:3])
         nursery.cancel_scope.cancel()
+
+
+@simulated
+async def test_a_queue_that_moves_may_take_longer_than_any_timeout(fleet):
+    async def take_turn():
+        with await hold(db, b"a") as holder:
+            await trio.sleep(0.8 * LEASE_S)
+            held.append(holder.is_held)
+
+    db, held = (await fleet.start(1, [b"m"], functions=FUNCTIONS))[0].server, []
+    count = int(5 * db.cluster.host.config.leader_wait_s / LEASE_S)
+    assert not any(await together(*(take_turn() for _ in range(count))))
+    assert held == [True] * count
+
+
+@simulated
+async def test_behind_holders_that_hang_a_request_goes_on_without_latches(fleet):
+    db = (await fleet.start(1, [b"m"], functions=FUNCTIONS))[0].server
+    limit_s = 3 * db.cluster.host.config.leader_wait_s
+    async with trio.open_nursery() as nursery:
+        for _ in range(int(2 * limit_s / LEASE_S)):
+            nursery.start_soon(hold, db, b"a")
+        await trio.sleep(0.1)
+        with trio.fail_after(limit_s + 1):
+            assert await db.transact(bump) == 1
+
+
+@simulated
+async def test_keys_in_opposite_orders_do_not_wait_for_each_other_at_their_leaders(fleet):
+    async def take_turn(db, *keys):
+        with Holder(latches(db), db._local.sender.proposer.new_id()) as holder:
+            await holder.acquire(dict.fromkeys(keys, True))
+
+    first, _, last = await three_hosts(fleet)
+    for db in (first, last):
+        (await hold(db, b"a", b"z")).release()
+    await trio.sleep(0.1)
+    with trio.fail_after(LEASE_S / 2):
+        assert not any(await together(take_turn(first, b"a", b"z"), take_turn(last, b"z", b"a")))
+
+
+@simulated
+async def test_a_cancel_does_not_overtake_a_commit_without_reads(fleet):
+    (host,) = await fleet.start(1, [b"m"], functions=FUNCTIONS)
+    await host.server.put(b"a", b"0")
+    service, ended = Link(host, websocket=True)._service, Later()
+    step = ["tx", host.address, b"name", [b"key", b"a", b""]]
+    assert service.submit_step([*step, "end", "commit", [[PUT, b"a", b"1"]], None, None], ended, set())
+    await service.run([*step, "cancel"])
+    with pytest.raises(OutcomeUnknown):
+        await ended
+    assert await host.server.get(b"a") == b"0"

@@ -19,7 +19,6 @@ import trio
 
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
-from multiraft.ranges.model.errors import Conflict
 from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.requests.retry import LIMIT_S_MIN
@@ -36,7 +35,7 @@ STUCK_S: Final = 4.0
 """For so long after a lease has ended, requests that need all the ranges of its holder still wait for it."""
 CONTENDED_S: Final = 2.0
 WAIT_FACTOR: Final = 3
-"""A request waits for at most this multiple of `leader_wait_s`."""
+"""A request waits for this multiple of `leader_wait_s` behind holders that outlast their leases."""
 CLAIM_BYTES, KEY_BYTES = 32 << 10, 128
 """Further keys of a request get no latch. Each counts with `KEY_BYTES` more than its length."""
 
@@ -156,7 +155,7 @@ class Holder:
         self._latches.note_contended(self.keys)
 
     async def acquire(self, keys: Modes, *, is_retry: bool = False) -> None:
-        """Wait for these latches, in place of any others. Raises: Conflict after too long, HostClosed."""
+        """Wait for these latches, in place of any others. It may end without them. Raises: HostClosed."""
         latches, self.waiting, self.follows_other_host = self._latches, 0, False
         if len(keys) > KEYS_NOTED:
             if not (is_retry or latches.is_contended(keys) or latches.table.queues.keys() & keys):
@@ -171,19 +170,27 @@ class Holder:
             return
         claim = self._claim or self._enter()
         if not claim.is_granted or latches.lapsed or self._needs_leaders():
-            if latches.leaders_of(keys) is None:
-                self.release()
-                return
-            limit_s = WAIT_FACTOR * max(latches.sender.host.config.leader_wait_s, LIMIT_S_MIN)
-            with trio.move_on_after(limit_s) as scope:
+            await self._wait()
+        if self._claim is not None:
+            self._since = trio.current_time()
+            self._claim.until = self._since + latches.lease_s
+
+    async def _wait(self) -> None:
+        """Gives the latches up if they do not come, but keeps its place in a long queue that moves."""
+        latches = self._latches
+        limit_s = WAIT_FACTOR * max(latches.sender.host.config.leader_wait_s, LIMIT_S_MIN)
+        while (claim := self._claim) is not None and latches.leaders_of(self.keys) is not None:
+            with trio.move_on_after(limit_s):
                 claim = await self._wait_here(claim)
                 claim.until = trio.current_time() + latches.lease_s  # a leader may hang
                 await self._wait_at_leaders(latches.lease_s)
-            if scope.cancelled_caught:
-                self.release()
-                raise Conflict(f"waited {limit_s:g} s for other transactions on key {min(keys)!r}")
-        self._since = trio.current_time()
-        claim.until = self._since + latches.lease_s
+                return
+            if claim.is_granted or any(map(self.shares_key, latches.lapsed.values())):
+                break
+        self.release()
+
+    def shares_key(self, other: Holder) -> bool:
+        return not self.keys.keys().isdisjoint(other.keys)
 
     def _needs_leaders(self) -> bool:
         return not self._asked and self._latches.is_contended(self.keys)

@@ -26,11 +26,11 @@ IDLE_S: Final = 60.0
 
 
 class Session:
-    """A transaction whose body runs in a client. `owned` are the sessions of its connection."""
+    """A transaction whose body runs in a client. `owned` are those of its WebSocket, or all over POST."""
 
-    def __init__(self, anchor: bytes, owned: set[Session]) -> None:
+    def __init__(self, anchor: bytes, owned: set[Session], *, is_posted: bool) -> None:
         self.steps, self.scope = Steps(), trio.CancelScope()
-        self.anchor, self.owned = anchor, owned
+        self.anchor, self.owned, self._is_posted = anchor, owned, is_posted
         self.attempt = self.first_attempt = os.urandom(8)
         self.size, self.used_at = 0, 0.0
         self.reads: set[trio.CancelScope] = set()
@@ -55,12 +55,14 @@ class Session:
 
     def release_if_frozen(self) -> None:
         """Each queued transaction of a client that has stopped would hold its latches for a whole lease."""
-        if isinstance(tx := self.steps.tx, HostTransaction) and (lapsed := tx._holder.lapsed_bodies()):
-            theirs = [each.steps.tx for each in self.owned]
-            if any(isinstance(each, HostTransaction) and each._holder in lapsed for each in theirs) and (
-                max(each.used_at for each in self.owned) < trio.current_time() - LEASE_S
-            ):
-                tx._holder.release()
+        if not isinstance(tx := self.steps.tx, HostTransaction) or not (lapsed := tx._holder.lapsed_bodies()):
+            return
+        if self._is_posted:  # which client has sent it is not known
+            lapsed = [*filter(tx._holder.shares_key, lapsed)]
+        late = [each for each in self.owned if getattr(each.steps.tx, "_holder", None) in lapsed]
+        alike = late if self._is_posted else self.owned
+        if late and max(each.used_at for each in alike) < trio.current_time() - LEASE_S:
+            tx._holder.release()
 
     async def wait_for_reads(self) -> None:
         if self.reads:
@@ -72,7 +74,7 @@ class Sessions:
     def __init__(self, tasks: Tasks, memory: MemoryBudget) -> None:
         self.memory = memory
         self.open: dict[bytes, Session] = {}
-        self._tasks = tasks
+        self._tasks, self._posted = tasks, set[Session]()
 
     def _take(self, size: int, own: int = 0) -> None:
         if not self.memory.try_hold(size, own):
@@ -98,7 +100,7 @@ class Sessions:
         self._tasks.check_open()
         if len(self.open) >= SESSIONS_MAX:
             raise ProposalDropped(f"the host already has {SESSIONS_MAX} open transactions")
-        self.open[name] = Session(anchor, set() if owned is None else owned)
+        self.open[name] = Session(anchor, self._posted if owned is None else owned, is_posted=owned is None)
         self._tasks.start(self._run, name, self.use(name), transact)
 
     async def _run(self, name: bytes, session: Session, transact: Callable[[Body], Awaitable[Any]]) -> None:
