@@ -285,3 +285,23 @@ async def test_a_cancel_does_not_overtake_a_commit_without_reads(fleet):
     with pytest.raises(OutcomeUnknown):
         await ended
     assert await host.server.get(b"a") == b"0"
+
+
+@simulated
+async def test_one_stalled_post_client_leaves_later_ones_their_latches(fleet):
+    async def body(tx):
+        await trio.sleep(next(pauses))
+        await bump(tx, ACCOUNTS[:4])
+
+    (host,) = await fleet.start(1, [b"m"], functions=FUNCTIONS)
+    db, client, pauses = host.server, Link(host, websocket=False).db, iter([0, 50])
+    async with trio.open_nursery() as nursery:
+        with await hold(db, b"a"):
+            nursery.start_soon(client.transact, body)
+            await trio.sleep(0.1)
+            await db.put(b"a", b"0")
+        await trio.sleep(1)
+        await load([client], "transact", ACCOUNTS[:4], 24, 4)
+        assert latches(db).lapsed
+        assert db._local.coordinator.conflicts < 1.3 * 24 * 4
+        nursery.cancel_scope.cancel()

@@ -109,6 +109,9 @@ class Connection:
             data += self._receive_more()
         if self._tls is not None:
             data = self._tls.decrypt(data)
+            if self._tls.has_ended:  # so that the next read is an end of file, after these commands
+                with suppress(OSError):
+                    self.sock.shutdown(socket.SHUT_RD)
             self.send(b"")  # its own words, if any
             if not data:
                 return
@@ -223,7 +226,7 @@ class _Tls:
     def __init__(self, context: ssl.SSLContext) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
-        self._open = False
+        self._open = self.has_ended = False
 
     def decrypt(self, data: bytes) -> bytes:
         """Raises: Broken."""
@@ -239,7 +242,8 @@ class _Tls:
             return b"".join(parts)
         except ssl.SSLError:
             raise Broken("") from None
-        raise Broken("")  # it said goodbye
+        self.has_ended = True
+        return b"".join(parts)
 
     def encrypt(self, data: bytes) -> bytes:
         """`data` for the wire, behind what TLS has to say by itself."""

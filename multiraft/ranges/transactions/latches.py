@@ -146,6 +146,11 @@ class Holder:
     def is_held(self) -> bool:
         return self._claim is not None
 
+    @property
+    def until(self) -> float:
+        """When its lease ends, or has ended."""
+        return 0.0 if self._claim is None else self._claim.until
+
     def lapsed_bodies(self) -> list[Holder]:
         """The holders on this host whose bodies have outlasted their leases."""
         return [each for each in self._latches.lapsed.values() if each.is_in_body]

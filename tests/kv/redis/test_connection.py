@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import resource
 import socket
+import ssl
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
 
 import pytest
 import trio
 import trio.testing
+import trustme
 from structlog.testing import capture_logs
 
 from multiraft.kv.redis import port
@@ -198,3 +200,23 @@ async def test_a_long_pipeline_is_read_at_once_unless_there_are_many_clients(end
     theirs.sendall(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1000\r\n%s\r\n" % bytes(1000) * 100)
     ours.receive()
     assert [*iter(ours.next, None)] == [[b"SET", b"a", bytes(1000)]] * commands
+
+
+async def test_commands_that_arrive_with_the_end_of_tls_are_kept(ends):
+    ca, server, client = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context()
+    ca.issue_cert("localhost").configure_cert(server)
+    ca.configure_trust(client)
+    ours = Connection(ends[1].sock, ends[1].session, server)
+    ends[0].setblocking(False)
+    with client.wrap_socket(ends[0], server_hostname="localhost", do_handshake_on_connect=False) as theirs:
+        for _ in range(3):
+            with suppress(ssl.SSLWantReadError):
+                theirs.do_handshake()
+            ours.receive()
+        theirs.send(b"SET a 1\r\n")
+        with suppress(ssl.SSLWantReadError):
+            theirs.unwrap()
+        ours.receive()
+        assert ours.next() == [b"SET", b"a", b"1"]
+        with pytest.raises(port.Broken):
+            ours.receive()

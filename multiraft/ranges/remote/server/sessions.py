@@ -57,8 +57,8 @@ class Session:
         """Each queued transaction of a client that has stopped would hold its latches for a whole lease."""
         if not isinstance(tx := self.steps.tx, HostTransaction) or not (lapsed := tx._holder.lapsed_bodies()):
             return
-        if self._is_posted:  # which client has sent it is not known
-            lapsed = [*filter(tx._holder.shares_key, lapsed)]
+        if self._is_posted:  # which client has sent it is not known, but a frozen one has sent nothing since
+            lapsed = [each for each in lapsed if each.shares_key(tx._holder) and self.used_at < each.until]
         late = [each for each in self.owned if getattr(each.steps.tx, "_holder", None) in lapsed]
         alike = late if self._is_posted else self.owned
         if late and max(each.used_at for each in alike) < trio.current_time() - LEASE_S:
