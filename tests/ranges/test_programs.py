@@ -310,3 +310,20 @@ async def test_programs_get_the_answers_of_the_sequential_model(fleet, monkeypat
             story = "\n".join(map(str, [*program.history, *before])).replace(r"\x00", "")
             assert states, f"no order of these requests is possible after any of these states:\n{story}"
             program.history.clear()
+
+
+@pytest.mark.parametrize("boundaries", [[], [b"b"]])
+@simulated
+async def test_a_key_that_came_and_expired_is_not_missing_at_an_earlier_time(fleet, boundaries):
+    async def body(tx):
+        assert await tx.get(b"a") is None
+        now_ms = await tx.preview(clock, b"c")
+        tx.put(b"c", b"1")
+        if not expiries:
+            expiries.append(await db.call(lease, b"a", b"1", 40))
+            await trio.sleep(0.1)
+        return now_ms
+
+    db, expiries = (await fleet.start(1, boundaries, functions=[*FUNCTIONS.values()]))[0].server, []
+    db._local.sender.proposer.local_machine = lambda _: None  # as on a host without replicas
+    assert await db.transact(body) >= expiries[0]

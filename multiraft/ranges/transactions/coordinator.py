@@ -375,6 +375,11 @@ class Coordinator:
             return ()
         tx._window.check()
         time, anchor = tx._window.time, self._anchor_for(calls, token)
+        if time:  # a missing key that has come and expired since may still have existed at that time
+            reads = [
+                Seen.of(each.key, each.version) if type(each) is Seen and each.version < 0 else each
+                for each in reads
+            ]
         if not tx._holder.is_held:
             await self._take_latches(tx, calls, anchor)
         timings = [Timing(time)] if time and not are_built_in(calls) else []
