@@ -31,9 +31,11 @@ from multiraft.ranges.everyday.bulk import Bulk, Pairs, write_windows
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.client.client import configure, connected
 from multiraft.ranges.remote.client.link import Remote
+from multiraft.served.client import connected_cluster, for_cluster
 
 __all__ = [
     "Cluster",
+    "ClusterClient",
     "Database",
     "Group",
     "Host",
@@ -42,6 +44,7 @@ __all__ = [
     "Stream",
     "Transaction",
     "connect",
+    "connect_cluster",
     "open_cluster",
     "open_database",
     "open_host",
@@ -316,6 +319,15 @@ class _ConnectedDatabase(_Connected, Database):
             return await db.run_in_trio(function)
 
 
+class ClusterClient(_Connected, members.ClusterClientMembers):
+    """A `multiraft.cluster.ClusterClient`."""
+
+    async def run_in_trio(self, function: Callable[[Any], Awaitable[R]]) -> R:
+        self._portal.check_open()
+        async with _bridged(connected_cluster, AsyncProxy)(self._portal.remote) as client:
+            return await client.run_in_trio(function)
+
+
 _Connected._classes = {
     Buffer: _ConnectedStream,
     ranges.Lock: _ConnectedLock,
@@ -359,6 +371,19 @@ async def _close(portal: Portal) -> None:
         raise cancelled
 
 
+def _direct_cluster(settings: Callable[P, Remote]) -> Callable[P, AbstractAsyncContextManager[ClusterClient]]:
+    @asynccontextmanager
+    @wraps(cluster.connect_cluster, assigned=("__name__", "__qualname__", "__doc__"))
+    async def connect(*args: P.args, **options: P.kwargs) -> AsyncIterator[ClusterClient]:
+        _require_asyncio()
+        remote = for_cluster(await asyncio.to_thread(settings, *args, **options))
+        with closing(AsyncioDirect(remote)) as direct:
+            await direct.hosts().repeat(["ping"])
+            yield ClusterClient(direct, cluster.ClusterClient(direct.hosts))
+
+    return connect
+
+
 def _bridged(
     opener: Callable[P, AbstractAsyncContextManager[Any]], kind: type[Opened]
 ) -> Callable[P, AbstractAsyncContextManager[Opened]]:
@@ -377,5 +402,6 @@ def _bridged(
 
 open_database = _bridged(ranges.open_database, Database)
 connect = _direct(configure)
+connect_cluster = _direct_cluster(configure)
 open_host = _bridged(public.open_host, Host)
 open_cluster = _bridged(cluster.open_cluster, Cluster)

@@ -35,9 +35,11 @@ from multiraft.ranges.everyday.lease import CLEANUP_S
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.remote.client.client import configure, connected
 from multiraft.ranges.remote.client.link import Remote
+from multiraft.served.client import connected_cluster, for_cluster
 
 __all__ = [
     "Cluster",
+    "ClusterClient",
     "Database",
     "Group",
     "Host",
@@ -46,6 +48,7 @@ __all__ = [
     "Stream",
     "Transaction",
     "connect",
+    "connect_cluster",
     "open_cluster",
     "open_database",
     "open_host",
@@ -314,6 +317,15 @@ class _ConnectedDatabase(_Connected, Database):
             return db.run_in_trio(function)
 
 
+class ClusterClient(_Connected, members.ClusterClientMembers):
+    """A `multiraft.cluster.ClusterClient`."""
+
+    def run_in_trio(self, function: Callable[[Any], Awaitable[R]]) -> R:
+        self._portal.check_open()
+        with _bridged(connected_cluster, BlockingProxy)(self._portal.remote) as client:
+            return client.run_in_trio(function)
+
+
 _Connected._classes = {
     Buffer: _ConnectedStream,
     ranges.Lock: _ConnectedLock,
@@ -338,6 +350,17 @@ def _direct(settings: Callable[P, Remote]) -> Callable[P, AbstractContextManager
     return connect
 
 
+def _direct_cluster(settings: Callable[P, Remote]) -> Callable[P, AbstractContextManager[ClusterClient]]:
+    @contextmanager
+    @wraps(cluster.connect_cluster, assigned=("__name__", "__qualname__", "__doc__"))
+    def connect(*args: P.args, **options: P.kwargs) -> Iterator[ClusterClient]:
+        with closing(BlockingDirect(for_cluster(settings(*args, **options)))) as direct:
+            direct.run(direct.hosts().repeat, ["ping"])
+            yield ClusterClient(direct, cluster.ClusterClient(direct.hosts))
+
+    return connect
+
+
 def _bridged(
     opener: Callable[P, AbstractAsyncContextManager[Any]], kind: type[Opened]
 ) -> Callable[P, AbstractContextManager[Opened]]:
@@ -355,5 +378,6 @@ def _bridged(
 
 open_database = _bridged(ranges.open_database, Database)
 connect = _direct(configure)
+connect_cluster = _direct_cluster(configure)
 open_host = _bridged(public.open_host, Host)
 open_cluster = _bridged(cluster.open_cluster, Cluster)

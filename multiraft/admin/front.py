@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol
 
 import trio
 
+from multiraft.admin.upgrade import refuse_handshake
 from multiraft.admin.web import HttpApp
 
 Reasons = Callable[[], Awaitable[tuple[str, ...]]]
@@ -80,6 +81,8 @@ class Front:
         """The ASGI app of `probe_http`, which has no authentication and must never reach the main app."""
         if _is_probe(scope):
             await self(scope, receive, send)
+        elif scope["type"] == "websocket":
+            await refuse_handshake(send)
         elif scope["type"] == "http":
             reason = "this port serves only GET /health and GET /ready"
             await _answer(

@@ -15,7 +15,8 @@ In every stage small requests always pass, and large ones leave space for those 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 import trio
@@ -62,6 +63,16 @@ class MemoryBudget:
 
     def drop(self, size: int) -> None:
         self.held -= size
+
+    @contextmanager
+    def holding(self, size: int) -> Iterator[None]:
+        """Account for a request's memory. Raises: ProposalDropped."""
+        if not self.try_hold(size):
+            raise ProposalDropped(BUSY)
+        try:
+            yield
+        finally:
+            self.drop(size)
 
     async def admit(self, reservation: Reservation, size: int) -> None:
         """Wait until a request that takes `size` bytes may run. Always call `running.release` afterwards.

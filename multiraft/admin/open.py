@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from multiraft.config import HostConfig
 from multiraft.errors import ConfigError
 from multiraft.host import open as engine
+from multiraft.host.factory import AnyFactory, opened_factory
 from multiraft.host.host import Host
 from multiraft.interfaces import Files, MachineFactory
 from multiraft.runtime.threads import require_trio
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_host(
-    config: HostConfig, machines: MachineFactory, *, files: Files | None = None
+    config: HostConfig, machines: AnyFactory, *, files: Files | None = None
 ) -> AsyncIterator[Host]:
     """Open a host and restart every group in its data directory.
 
@@ -31,7 +32,9 @@ async def open_host(
     Args:
         config: The host's configuration.
         machines: Returns the state machine for a group id. If it has a `batch()` context manager, that is
-            entered around all applies of one pass.
+            entered around all applies of one pass. A parameter named `data_dir` gets the data directory, as a
+            `Path`. If that is its only one, it is called once and returns the factory, whose `close()`, if
+            any, is called at the end.
         files: The file system interface, for fault injection in tests.
 
     Raises:
@@ -43,8 +46,11 @@ async def open_host(
         CorruptRecord, StorageFailed: The data directory is damaged or unreadable.
     """
     require_trio("open_host")
-    async with open_with(config, machines, lambda *_: None, files=files) as host:
-        yield host
+    if not isinstance(config, HostConfig):
+        raise ConfigError("config", f"{config!r} is not a HostConfig")
+    with opened_factory(machines, config.data_dir) as factory:
+        async with open_with(config, factory, lambda *_: None, files=files) as host:
+            yield host
 
 
 @asynccontextmanager

@@ -59,5 +59,12 @@ async def serve_handshake(app: App, scope: Any, send: Any) -> None:
                     await stream.send_all(head)
                     await serve(Upgraded(stream, visit, idle_s))
             else:  # the client continues with POST
-                await send({"type": "websocket.http.response.start", "status": 503, "headers": []})
-                await send({"type": "websocket.http.response.body", "body": b""})
+                await refuse_handshake(send, 503, b"")
+
+
+async def refuse_handshake(
+    send: Any, status: int = 404, reason: bytes = b"there is no WebSocket at this path\n"
+) -> None:
+    headers = [(b"content-type", b"text/plain"), (b"content-length", b"%d" % len(reason))]
+    await send({"type": "websocket.http.response.start", "status": status, "headers": headers})
+    await send({"type": "websocket.http.response.body", "body": reason})

@@ -21,7 +21,7 @@ from werkzeug.routing import Rule
 
 from multiraft.admin.guard import Header
 from multiraft.admin.memory import BUSY, DECODED_FACTOR, SMALL_BYTES, MemoryBudget, Reservation
-from multiraft.admin.upgrade import serve_handshake
+from multiraft.admin.upgrade import refuse_handshake, serve_handshake
 from multiraft.admin.uploads import Upload
 from multiraft.errors import ProposalDropped
 from multiraft.libraries import require_internals
@@ -181,6 +181,8 @@ class HttpApp(QuartTrio):
             with exchange.stay, exchange.connected:
                 if scope["type"] == "websocket" and scope["path"] in self.upgrades:
                     await serve_handshake(self, scope, send)
+                elif scope["type"] == "websocket":
+                    await refuse_handshake(send)
                 else:
                     await super().__call__(scope, exchange.receive, exchange.send)
         finally:

@@ -16,6 +16,7 @@ from multiraft.host.host import Host
 from multiraft.ranges import Database, Item, Seen, Snapshot, Transaction
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.transactions.steps import Steps
+from multiraft.served.client import ClusterClient
 from multiraft.types import Member
 
 Ts = TypeVarTuple("Ts")
@@ -99,6 +100,18 @@ class ClusterMembers(Proxy):
     hosts_of = Plain(Cluster.hosts_of)
     entries = Iterated(Cluster.entries)
     scan = Iterated(Cluster.scan)
+    leader_of = Plain(Cluster.leader_of)
+
+
+class ClusterClientMembers(Proxy):
+    propose = Awaited(ClusterClient.propose)
+    propose_many = Awaited(ClusterClient.propose_many)
+    query = Awaited(ClusterClient.query)
+    create_range = Awaited(ClusterClient.create_range)
+    drop_range = Awaited(ClusterClient.drop_range)
+    entries = Iterated(ClusterClient.entries)
+    scan = Iterated(ClusterClient.scan)
+    leader_of = Plain(ClusterClient.leader_of)
 
 
 class DatabaseMembers(Proxy):

@@ -6,7 +6,8 @@ import fcntl
 import io
 import os
 import shutil
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -29,7 +30,8 @@ from multiraft.backup import (
 from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host, json_option, timeout_option
 from multiraft.cli.exits import DONE, FAILED, INCOMPLETE
 from multiraft.cli.host import for_each
-from multiraft.cli.output import print_json
+from multiraft.cli.output import print_json, progress
+from multiraft.cli.range_backup import RangeBackup
 from multiraft.counts import count
 from multiraft.errors import ConfigError, SnapshotInvalid
 from multiraft.host.saved import (
@@ -76,10 +78,11 @@ def backup(
 ) -> int:
     """Back up a running cluster into FOLDER. Use a new directory for each backup.
 
-    For a store or database, run it on any machine, with any host. The backup is the state of one moment.
+    Run it on any machine, with any host. For a store or database, the backup is the state of one moment. For
+    a cluster of your own state machines, each range is saved as of some moment during the command.
 
-    Plain state machines, and clusters with hosts of an earlier release, are saved as with --per-group: run
-    the command on each host's machine in turn, with the same FOLDER. The exit status is 3 while groups of
+    Groups outside a cluster, and clusters with hosts of an earlier release, are saved as with --per-group:
+    run the command on each host's machine in turn, with the same FOLDER. The exit status is 3 while groups of
     other hosts are missing.
 
     \b
@@ -110,6 +113,10 @@ def backup(
                 raise HostRefused(
                     f"--base needs a store or database of this release at {api.place}"
                 ) from None
+    if not per_group:
+        with suppress(NoCluster):
+            if (status := _save_ranges(folder, RangeBackup(api, timeout_s), as_json)) is not None:
+                return status
     return _save_groups(folder, timeout_s, api, as_json)
 
 
@@ -185,24 +192,61 @@ def verify(folder: Path, as_json: bool) -> int:
     return DONE
 
 
-def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
+@contextmanager
+def _locked(folder: Path, mode: int) -> Iterator[None]:
+    """Wait for a backup that is running: its files must not be taken for an interrupted one's."""
     try:
-        folder.mkdir(0o700, parents=True, exist_ok=True)
+        system.make_directories(folder)
         descriptor = os.open(folder, os.O_RDONLY)
     except OSError as error:
         raise ConfigError("FOLDER", f"{folder}: {error.strerror}") from None
     try:
-        # Wait for a consistent backup that is running: its files must not be taken for an interrupted one's.
         with suppress(OSError):  # network file systems may not lock directories
-            fcntl.flock(descriptor, fcntl.LOCK_SH)
+            fcntl.flock(descriptor, mode)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _save_ranges(folder: Path, ranges: RangeBackup, as_json: bool) -> int | None:
+    """Returns None if the directory already has files, which only `_save_groups` adds to."""
+    with _locked(folder, fcntl.LOCK_EX):
+        if range_files(folder) or has_group_snapshots(folder):
+            saved = complete_groups(folder)
+            if saved and first_lacking(saved) is None and saved.keys() & ranges.starts.values():
+                return for_each([*saved], lambda _: None, as_json, nothing=_saved_before(folder))
+            return None
+        try:
+            with TemporaryDirectory(prefix="adding-", dir=folder) as staging, progress(not as_json) as shown:
+                ranges.fetch_all(Path(staging), shown.say)
+                files = {each.group: each.file for each in ranges.cover.pieces if each.file is not None}
+                failed = {ranges.starts.get(key, 0): reason for key, reason in ranges.failed.items()}
+                if files:  # the index first, so that a backup that lacks a file is recognised as incomplete
+                    _extend_index(folder, [*files, *failed], all_keys=len(files) == len(ranges.cover.pieces))
+                for group, file in files.items():
+                    file.rename(file_of(folder, group))
+            system.sync_directory(folder)
+        except OSError as error:
+            raise HostRefused(f"cannot write the backup to {folder}: {error}") from None
+    if files and not failed and (reason := why_incomplete(folder)) is not None:
+        raise HostRefused(f"the backup is damaged: {reason}")
+
+    def outcome(group: int) -> str:
+        if group in failed:
+            raise HostRefused(f"{failed[group]}. Use a new directory for the next backup")
+        return "saved"
+
+    return for_each([*files, *failed], outcome, as_json)
+
+
+def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
+    with _locked(folder, fcntl.LOCK_SH):
         if read_manifest(folder) is not None:
             return _keep(folder, as_json)
         left = range_files(folder)
         for file in () if has_group_snapshots(folder) else left:
             file.unlink(missing_ok=True)
         return _save_missing_groups(folder, timeout_s, api, as_json)
-    finally:
-        os.close(descriptor)
 
 
 def _save_missing_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:

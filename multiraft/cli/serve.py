@@ -71,12 +71,19 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     callback=lambda _context, _option, names: [*names] or None,
     help="Python module whose functions clients can call. Repeatable; the same on every host.",
 )
+@click.option(
+    "--machines",
+    metavar="MODULE:NAME",
+    help="Serve your own state machines in place of the store: the factory that open_cluster takes.",
+)
 @click.option("--data-dir", help="Data directory. Created if missing.")
 @click.option(
     "--peers", metavar="HOST:PORT,...", help="Listen addresses of the initial hosts; the same list on each."
 )
 @click.option(
-    "--groups", type=int, help=f"Initial number of ranges in a new store.  [default: {DEFAULT_GROUPS}]"
+    "--groups",
+    type=int,
+    help=f"Initial number of ranges; with --machines it may be 0.  [default: {DEFAULT_GROUPS}]",
 )
 @click.option(
     "--sample",
@@ -124,7 +131,7 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
 )
 @click.option("--watch-stdin", is_flag=True, hidden=True, help="Stop when standard input ends.")
 def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool, **options: Any) -> int:
-    """Run a host of the key-value store.
+    """Run a host of the key-value store, or of your own state machines.
 
     To bootstrap a cluster, start each initial host with the same --peers. To add a host later, start it with
     --join and the address of any member. It serves all keys immediately and receives replicas automatically.
@@ -141,7 +148,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
     _check_variables()
     if options["peers"] is not None:
         _check_listed(wanted, options["peers"])
-    functions = _functions(wanted)  # before trio runs: importing a module may block
+    code = _application(wanted)  # before trio runs: importing a module may block
     siblings = options["siblings"].split()
     if watch_stdin:
         threading.Thread(target=_follow_parent, args=[siblings], name="watch-stdin", daemon=True).start()
@@ -158,6 +165,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
                 same = [f"--log-level={log_level}", f"--log-format={log_format}"]
                 same += [] if path is None else [f"--config={path}"]
                 same += [f"--functions={module}" for module in wanted.functions]
+                same += [] if wanted.machines is None else [f"--machines={wanted.machines}"]
                 options |= {name: getattr(wanted.host, name) for name in (*COUNTED, "probe_http")}
                 if not isinstance(wanted.join, bool):
                     options["join"] = ",".join(wanted.join)
@@ -167,13 +175,18 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
                 return DONE
         with _traces(wanted.host):
             shares = options["shared_http"], options["shares_late"], siblings
-            return trio.run(_serve, wanted, functions, *shares, options["restore"], clock=PollingClock())
+            return trio.run(_serve, wanted, code, *shares, options["restore"], clock=PollingClock())
     except BaseExceptionGroup as group:
         error = bare(group)
         raise error from error.__cause__
 
 
-def _functions(wanted: ServeConfig) -> list[Any]:
+def _application(wanted: ServeConfig) -> Any:
+    """Its machine factory, or else its functions."""
+    if wanted.machines is not None:
+        from multiraft.host.factory import load_factory
+
+        return load_factory(wanted.machines, "kv.machines")
     if not wanted.functions:
         return []
     from multiraft.kv.functions import load_functions
@@ -192,7 +205,7 @@ def _traces(config: HostConfig) -> AbstractContextManager[None]:
 
 async def _serve(
     wanted: ServeConfig,
-    functions: list[Any],
+    code: Any,
     shared_http: str | None,
     shares_late: bool,
     siblings: list[str],
@@ -200,10 +213,15 @@ async def _serve(
 ) -> int:
     """Returns the exit status."""
     from multiraft.cluster.bootstrap.dismissal import Dismissed  # not for who only asks for help
-    from multiraft.kv.serve import serve_kv
+    from multiraft.kv.machines import open_machines
+    from multiraft.kv.serve import serve_kv, until_stopped
 
     gc.freeze()  # modules are most of the heap and never garbage, so full collections need not visit them
     try:
+        if wanted.machines is not None:
+            opening = open_machines(wanted, code, shared_http, shares_late, siblings, restore)
+            await until_stopped(opening, wanted.host.drain_s, shared_http is not None)
+            return DONE
         await serve_kv(
             wanted.host,
             members=members_of(wanted.peers),
@@ -216,7 +234,7 @@ async def _serve(
             shares_late=shares_late,
             siblings=siblings,
             restore=restore,
-            functions=functions,
+            functions=code,
         )
     except Dismissed:
         if shared_http is None:

@@ -13,6 +13,7 @@ __all__ = [
     "GROUPS_MAX",
     "BootstrapState",
     "Cluster",
+    "ClusterClient",
     "ClusterConfig",
     "Dismissed",
     "NoSuchRange",
@@ -20,6 +21,7 @@ __all__ = [
     "PeersConfig",
     "Ranges",
     "Site",
+    "connect_cluster",
     "open_cluster",
     "open_node",
 ]
@@ -47,6 +49,8 @@ if TYPE_CHECKING:
     from multiraft.cluster.open import open_cluster as open_cluster
     from multiraft.cluster.open import open_node as open_node
     from multiraft.errors import NoSuchRange as NoSuchRange
+    from multiraft.served.client import ClusterClient as ClusterClient
+    from multiraft.served.client import connect_cluster as connect_cluster
 else:
 
     def __getattr__(name: str) -> Any:
@@ -54,4 +58,9 @@ else:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from importlib import import_module
 
+        if name in (
+            "ClusterClient",
+            "connect_cluster",
+        ):  # only offered here: no module of this package uses them
+            return getattr(import_module("multiraft.served.client"), name)
         return getattr(import_module(f"{__name__}.{_MODULES.get(name, 'open')}"), name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
@@ -74,6 +75,7 @@ def install(app: HttpApp, cluster: Cluster, guard: Guard) -> None:
     app.add_url_rule(f"{PATH}/split", "cluster split", routes.split, methods=["POST"])
     app.add_url_rule(f"{PATH}/merge", "cluster merge", routes.merge, methods=["POST"])
     app.add_url_rule(f"{PATH}/backup", "cluster backup", routes.backup, methods=["POST"])
+    app.add_url_rule(f"{PATH}/export", "cluster export", routes.export, methods=["POST"])
     changes: Mapping[str, Change] = {
         "move": routes.move,
         "settings": routes.configure,
@@ -158,6 +160,23 @@ class _Routes:
             if self._cluster.router.starting or host.is_closing:
                 raise
         raise Refused(Failure(409, "NoDatabase", "this host has no database to take a consistent backup of"))
+
+    async def export(self) -> Response:
+        """The same for plain state machines."""
+        return await self._answer(self._export, changes=True, outside=True, timeout_s=inf)
+
+    async def _export(self) -> bytes:
+        exports, body = self._cluster.exports, await _body()
+        if exports is None or not (body or exports.is_possible()):
+            raise Refused(Failure(409, "NoDirectory", "this host cannot export the ranges of other hosts"))
+        match body:
+            case {"address": str(address), "name": str(name), "offset": int(at)} if 0 <= at < 1 << 62:
+                return cbor2.dumps(await exports.read(address, name, at))
+            case {"key": str(key)} if re.fullmatch("(?:[0-9a-f]{2})*", key):
+                return cbor2.dumps(await exports.begin(bytes.fromhex(key)))
+        if body:
+            raise _bad("give nothing, a key in hexadecimal digits, or an export's address, name and offset")
+        return cbor2.dumps(await exports.layout())
 
     async def change(self, change: Change) -> Response:
         """Carry out one of the changes below; the answer is the cluster as it is then."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
@@ -16,8 +17,10 @@ from multiraft.cluster.bootstrap.identity import PROGRAM
 from multiraft.cluster.bootstrap.join import DirectoryRequest, Joining
 from multiraft.cluster.control.overseer import COPIES, Overseer, Overview
 from multiraft.cluster.control.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, propose
+from multiraft.cluster.exports import Exports
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import key_range, present, stamp
+from multiraft.cluster.model.arguments import check_bytes, check_group, check_range, checked_pairs
 from multiraft.cluster.model.settings import PROTOCOLS, Settings
 from multiraft.cluster.model.table import HostRow, HostState
 from multiraft.cluster.planning.status import ClusterStatus, incomplete_ranges
@@ -25,6 +28,8 @@ from multiraft.cluster.range_list import RangeList
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.verbs import PROGRAM_VERBS, READING, VERBS, propose_in_order, propose_once
 from multiraft.cluster.routing.wire import plain
+from multiraft.cluster.scans import Part as Part
+from multiraft.cluster.scans import Parts, ask_range, probable_end
 from multiraft.cluster.sizing.splitter import Splitter
 from multiraft.cluster.sizing.uniter import Uniter
 from multiraft.cluster.survey import Survey
@@ -34,7 +39,6 @@ from multiraft.errors import (
     HostClosed,
     MembershipRejected,
     MultiraftError,
-    NoSuchRange,
 )
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
@@ -43,17 +47,6 @@ from multiraft.types import GroupId, KeyRange, Role
 from multiraft.units import with_sizes
 
 PAUSE_S: Final = 0.25
-
-
-@attrs.frozen
-class Part:
-    """One range's answer to `Cluster.scan`."""
-
-    start: bytes
-    end: bytes | None
-    """The exclusive end, or None for the last range."""
-    answer: Any
-    """The query result. Ignore any keys outside `start` and `end`; other parts cover them."""
 
 
 class Cluster(Joining):
@@ -81,6 +74,7 @@ class Cluster(Joining):
             self.router.register(name, method, reads=name in READING)
         self.tailing = Tailing(router)
         router.register(ENTRIES, self.tailing.answer, reads=True)
+        self.exports = Exports(router) if runs == PROGRAM else None
         host.keep(self)
         bulletin, rebuilding = self.reconciler.bulletin, self.reconciler.rebuilding
         host.upper.attach_cluster(
@@ -104,8 +98,8 @@ class Cluster(Joining):
             OutcomeUnknown: May have been applied.
             TypeError: The key or data is not bytes, or it was applied but CBOR cannot encode the result.
         """
-        _check_bytes(key, "a key")
-        _check_bytes(data, "a proposal")
+        check_bytes(key)
+        check_bytes(data, "a proposal")
         if idempotency_key is not None:
             self._check_program("propose")
             return await propose_once(self.router, key, data, idempotency_key)
@@ -116,12 +110,8 @@ class Cluster(Joining):
 
         Proposals for one key apply in order. If one fails, as in `propose`, others may still be applied.
         """
-        pairs, places = list(proposals), dict[bytes, list[int]]()
+        pairs, places = checked_pairs(proposals), dict[bytes, list[int]]()
         for place, pair in enumerate(pairs):
-            if not isinstance(pair, (tuple, list)) or len(pair) != 2:
-                raise TypeError(f"a proposal here is a key and data, not {pair!r:.80}")
-            _check_bytes(pair[0], "a key")
-            _check_bytes(pair[1], "a proposal")
             places.setdefault(pair[0], []).append(place)
         results: list[Any] = [None] * len(pairs)
 
@@ -145,30 +135,31 @@ class Cluster(Joining):
             NoLeader: See `Group.query`.
             TypeError: CBOR cannot encode the request or the answer.
         """
-        _check_bytes(key, "a key")
+        check_bytes(key)
         return await self.router.at_key(key, "query", [key, plain(request), stale], again=True, stale=stale)
 
-    async def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
+    def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
         """Query each range between `start` (inclusive) and `end` (exclusive), in key order.
 
         Each part is linearizable, but together they are not a snapshot. Keys without a range are skipped.
+
+        Args:
+            request: For `query`, or a function that makes it from a part's `start` and `end`. Counts and sums
+                need the function: after a merge, a range also has keys of earlier parts. It may be called
+                again for a part, and must not block.
         """
-        _check_bytes(start, "a key")
-        if end is not None:
-            _check_bytes(end, "a key")
-        request = plain(request)
-        at: bytes | None = start
-        while at is not None and (end is None or at < end):
-            try:
-                keys, answer = await self.router.at_key(at, "query", [at, request, False, True], again=True)
-            except NoSuchRange:
-                if (gap := self.router.table.allocation.gap_at(at)) is None:
-                    raise
-                at = gap.end
-                continue
-            upper = keys if end is None or (keys is not None and keys < end) else end
-            yield Part(at, upper, answer)
-            at = keys
+        return Parts(partial(ask_range, self.router), partial(probable_end, self.router), start, end, request)
+
+    def leader_of(self, key: bytes) -> str | None:
+        """The address of the host that probably leads the range of `key`, or None. No host is asked."""
+        check_bytes(key)
+        row = self.router.find(key)
+        leader = None if row is None else self.router.leader_of(row.id)
+        return (
+            None
+            if leader is None or (leader != self.host.address and self.host.is_silent(leader))
+            else leader
+        )
 
     def entries(self, key: bytes, after: int = 0, *, group: GroupId | None = None) -> RangeEntries:
         """Iterate over the committed proposals of the range that owns `key`, in order, and wait for more.
@@ -187,11 +178,10 @@ class Cluster(Joining):
             NoSuchRange: There is no such range, or it was dropped.
             NoLeader: No replica is available. Resume later.
         """
-        _check_bytes(key, "a key")
+        check_bytes(key)
         self._check_program("entries")
-        if group is not None and type(group) is not int:
-            raise TypeError(f"group must be an entry's group id, not {type(group).__name__}")
-        return RangeEntries(self.tailing, key, after, group)
+        check_group(group)
+        return RangeEntries(self.tailing.poll, key, after, group)
 
     async def create_range(self, start: bytes, end: bytes | None) -> GroupId:
         """Create a range with an empty machine, from `start` (inclusive) to `end` (exclusive, or None).
@@ -205,11 +195,7 @@ class Cluster(Joining):
             OutcomeUnknown: It may have been created; call again.
             ValueError: `end` is not above `start`, or one of them is too long.
         """
-        _check_bytes(start, "a key")
-        if end is not None:
-            _check_bytes(end, "a key")
-            if end <= start:
-                raise ValueError(f"the end of a range must be above its start: {start!r:.80}, {end!r:.80}")
+        check_range(start, end)
         self._check_program("create_range")
         return await self.reconciler.provisioning.create(KeyRange(start, end))
 
@@ -229,7 +215,7 @@ class Cluster(Joining):
             NoLeader, OutcomeUnknown: The range or the directory group has no quorum; call again.
             StorageFailed: The range is dropped, but `discard` keeps failing on a host, which retries it.
         """
-        _check_bytes(start, "a key")
+        check_bytes(start)
         self._check_program("drop_range")
         await self.reconciler.provisioning.drop(start, force=force)
 
@@ -249,7 +235,7 @@ class Cluster(Joining):
             MembershipRejected: See `Group.split`.
             NoLeader, OutcomeUnknown: See `propose`.
         """
-        _check_bytes(key, "a key")
+        check_bytes(key)
         new: GroupId = await self.router.at_key(key, "split", key, again=False)
         return new
 
@@ -264,7 +250,7 @@ class Cluster(Joining):
                 `Group.merge` refuses.
             NoLeader, OutcomeUnknown: See `propose`.
         """
-        _check_bytes(key, "a key")
+        check_bytes(key)
         taker: GroupId = await self.router.at_key(key, "merge", key, again=False)
         return taker
 
@@ -472,11 +458,6 @@ class Cluster(Joining):
         if found is None:
             raise MembershipRejected(f"there is no host at {host}; `multiraft cluster status` lists all")
         return found.number
-
-
-def _check_bytes(value: object, what: str) -> None:
-    if not isinstance(value, bytes):
-        raise TypeError(f"{what} must be bytes, not {type(value).__name__}")
 
 
 def _first(errors: BaseExceptionGroup[BaseException]) -> BaseException:

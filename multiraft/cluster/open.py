@@ -17,9 +17,9 @@ from multiraft.cluster.model.config import ClusterConfig
 from multiraft.errors import (
     ConfigError,
 )
+from multiraft.host.factory import AnyFactory, opened_factory
 from multiraft.host.host import Host
 from multiraft.host.open import open_host
-from multiraft.interfaces import MachineFactory
 from multiraft.runtime.threads import require_trio
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 @asynccontextmanager
-async def open_cluster(config: ClusterConfig, machines: MachineFactory) -> AsyncIterator[Cluster]:
+async def open_cluster(config: ClusterConfig, machines: AnyFactory) -> AsyncIterator[Cluster]:
     """Open a host that bootstraps, joins or rejoins a cluster.
 
     A new host yields once it is registered and has the routing table. A restarted host does not need its
@@ -36,7 +36,7 @@ async def open_cluster(config: ClusterConfig, machines: MachineFactory) -> Async
 
     Args:
         config: The host's configuration.
-        machines: As for `open_host`. Machines receive proposals and queries without their keys.
+        machines: As for `open_host`. Entries have their `key`; queries come without it.
 
     Raises:
         ClusterMismatch: A host in `join` belongs to another cluster.
@@ -52,10 +52,11 @@ async def open_cluster(config: ClusterConfig, machines: MachineFactory) -> Async
 @asynccontextmanager
 async def open_node(
     config: ClusterConfig | PeersConfig,
-    machines: MachineFactory,
+    machines: AnyFactory,
     *,
     kind: str = PROGRAM,
     report: Callable[[str], None] | None = None,
+    own_http: bool = False,
 ) -> AsyncIterator[Node]:
     """Open a host of a cluster for a layer with its own request path. Raises: As `open_cluster`.
 
@@ -64,6 +65,7 @@ async def open_node(
         machines: As for `open_host`. Machines of any but the default `kind` check key ranges themselves.
         kind: What this host runs. It only joins hosts of the same kind.
         report: Called with what the start is waiting for.
+        own_http: The caller serves HTTP, also with a `ClusterConfig`.
     """
     nodes: list[Node] = []
 
@@ -77,11 +79,12 @@ async def open_node(
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")
     if kind != PROGRAM and isinstance(config, ClusterConfig) and config.ranges == "explicit":
         raise ConfigError("ranges", '"explicit" is for open_cluster; the ranges of a database cover all keys')
-    factory = machines_of(machines, guarded if kind == PROGRAM else lambda machine: machine)
-    own_http = isinstance(config, PeersConfig)
-    async with (
-        open_host(config.host, factory) if own_http else open_with(config.host, factory, serve) as host
-    ):
-        node = nodes[0] if nodes else Node(host, config, kind, report)
-        async with node.running():
-            yield node
+    own_http |= isinstance(config, PeersConfig)
+    with opened_factory(machines, getattr(config.host, "data_dir", "")) as opened:
+        factory = machines_of(opened, guarded if kind == PROGRAM else lambda machine: machine)
+        async with (
+            open_host(config.host, factory) if own_http else open_with(config.host, factory, serve) as host
+        ):
+            node = nodes[0] if nodes else Node(host, config, kind, report)
+            async with node.running():
+                yield node

@@ -6,6 +6,7 @@ arrived after their key was split off.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 
 import attrs
@@ -31,6 +32,8 @@ POLLS_MAX: Final = 1024
 hosts, so further readers ask every `PAUSE_S` instead."""
 PAUSE_S: Final = 0.5
 PAGE, COMPACTED, CHANGED = range(3)
+
+Poll = Callable[[bytes, Index, GroupId | None], Awaitable[tuple[GroupId, Any, Index]]]
 
 
 @attrs.define
@@ -71,7 +74,7 @@ class Tailing:
         """Return the group, a page of rows, and the index that it reaches."""
         if (older := self._host.group(DIRECTORY).older_host(PROTOCOL)) is not None:
             raise MembershipRejected(f"the host at {older} runs a version without `entries`")
-        firsts: dict[str, Index] = {}
+        firsts, began = dict[str, Index](), trio.current_time()
         while True:
             try:
                 kind, found, index, body = await self._send(key, after, group, [*firsts])
@@ -80,6 +83,8 @@ class Tailing:
                     raise
                 break
             if kind == PAGE:
+                if index == after and group is not None:
+                    await trio.sleep_until(began + PAUSE_S)
                 return found, body, index
             if kind == CHANGED:
                 raise RangeChanged(body, found, index)
@@ -165,14 +170,11 @@ def _check_position(group: Group, tail: Tail, request: _Request) -> None:
 class RangeEntries(EntryReader[RangeEntry]):
     """See `Cluster.entries`."""
 
-    def __init__(self, tailing: Tailing, key: bytes, after: Index, group: GroupId | None) -> None:
+    def __init__(self, poll: Poll, key: bytes, after: Index, group: GroupId | None) -> None:
         super().__init__(after)
-        self._tailing, self._key, self._group = tailing, key, group
+        self._poll, self._key, self._group = poll, key, group
 
     async def _read(self) -> tuple[list[RangeEntry], Index]:
-        began = trio.current_time()
-        group, rows, reached = await self._tailing.poll(self._key, self._after, self._group)
-        if reached == self._after and self._group is not None:
-            await trio.sleep_until(began + PAUSE_S)
+        group, rows, reached = await self._poll(self._key, self._after, self._group)
         self._group = group
         return [RangeEntry(index, term, data, key, group) for index, term, data, key in rows], reached

@@ -18,7 +18,7 @@ from multiraft.groups.halves import Split
 from multiraft.groups.members import Change
 from multiraft.groups.unions import Freeze, Thaw, Unite
 from multiraft.messages import ConfChange
-from multiraft.types import Entry, Index
+from multiraft.types import Entry, Index, keyed_entry
 
 if TYPE_CHECKING:
     from multiraft.groups.group import Group
@@ -125,11 +125,14 @@ class EntryReader(ABC, Generic[E]):
         return self
 
     async def __anext__(self) -> E:
-        await trio.lowlevel.checkpoint()
+        await self._checkpoint()
         while not self._page:
             page, self._after = await self._read()
             self._page.extend(page)
         return self._page.popleft()
+
+    async def _checkpoint(self) -> None:
+        await trio.lowlevel.checkpoint()
 
     def take(self) -> list[E]:
         """Return the entries that are already fetched, without waiting."""
@@ -154,4 +157,4 @@ class GroupEntries(EntryReader[Entry]):
         if (read_page := getattr(self._group.machine, "_read_log_page", None)) is None:
             return await tail.read(self._after)
         rows, reached = await read_page(self._group, tail, self._after)
-        return [Entry(index, term, data) for index, term, data, _ in rows], reached
+        return [keyed_entry(*row) for row in rows], reached

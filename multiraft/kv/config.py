@@ -140,6 +140,9 @@ class KvTable:
     """Relative share of replicas: a host with 2 gets twice as many. Default: 1."""
     functions: list[str] | None = attrs.field(default=None, validator=_strings)
     """Python modules whose functions clients of `connect` can call; the same on every host. Default: none."""
+    machines: str | None = attrs.field(default=None, validator=_one(str, "not MODULE:NAME"))
+    """`MODULE:NAME` of a state machine factory, which is served to `connect_cluster` in place of the store.
+    With `groups = 0`, a new cluster has no ranges until `create_range`. Default: none."""
     http_token: str | None = attrs.field(default=None, validator=_http_token, repr=False)
     """Token that clients of `/kv` must send as `Authorization: Bearer <token>`; at least 16 characters.
     Default: none, so any client that reaches `http` can read and write keys."""
@@ -167,6 +170,12 @@ class KvTable:
     def __attrs_post_init__(self) -> None:
         if self.join and self.peers is not None:
             raise ConfigError("kv.peers", "cannot be given together with join")
+        if self.machines is not None:
+            for name in ("functions", "redis"):
+                if getattr(self, name):
+                    raise ConfigError(f"kv.{name}", "is for the store, and cannot be given with machines")
+            if self.join is True:
+                raise ConfigError("kv.join", "needs the address of a host, if machines are served")
 
     @property
     def site(self) -> Site:
@@ -269,6 +278,8 @@ class ServeConfig:
     access: HttpAccess = attrs.field(factory=HttpAccess)
     functions: tuple[str, ...] = ()
     hosts: int | Literal["auto"] | None = None
+    machines: str | None = None
+    explicit_ranges: bool = False
 
     def __attrs_post_init__(self) -> None:
         if self.redis is not None:
@@ -293,16 +304,19 @@ def load_serve_config(path: str | os.PathLike[str], environ: Mapping[str, str] |
 
 def serve_config(host: HostConfig, kv: KvTable, folder: str) -> ServeConfig:
     """`folder`: where relative paths in `kv` begin. Raises: ConfigError."""
+    explicit = kv.machines is not None and kv.groups == 0
     return ServeConfig(
         host=host,
         peers=tuple(kv.peers or ()),
-        ranges=kv.ranges(folder),
+        ranges=Ranges() if explicit else kv.ranges(folder),
         join=kv.join,
         redis=kv.redis_port(folder),
         site=kv.site,
         access=kv.http_access(folder),
         functions=tuple(kv.functions or ()),
         hosts=kv.hosts,
+        machines=kv.machines,
+        explicit_ranges=explicit,
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
 import attrs
@@ -23,6 +23,7 @@ from multiraft.kv.http.access import access_warnings, key_guard
 from multiraft.kv.http.app import REQUEST_TIMEOUT_S, make_app
 from multiraft.kv.http.batch import expect
 from multiraft.kv.http.single import open_singles
+from multiraft.kv.ownership import check_for_store
 from multiraft.kv.ranges import Ranges
 from multiraft.kv.redis.port import open_port
 from multiraft.kv.siblings import Siblings
@@ -42,14 +43,18 @@ log = get_logger("multiraft.kv")
 
 
 @attrs.frozen
-class Served:
-    """A host of the store that is up."""
-
+class Listening:
     host: Host
     http: str
     """`host:port` of the HTTP API, with the real port."""
     redis: str | None = None
     """The same of the port for Redis' clients, if there is one."""
+
+
+@attrs.frozen
+class Served(Listening):
+    """A host of the store that is up."""
+
     db: Database = attrs.field(kw_only=True)
     """The keys, for code in this process."""
 
@@ -101,29 +106,39 @@ async def serve_kv(
         ConfigError: It shares a port, and was removed from its cluster meanwhile.
         MultiraftError: As `open_kv`.
     """
-    stopping = Stopping(config.drain_s, once=shared_http is not None)
+    opening = open_kv(
+        config,
+        groups=groups,
+        members=members,
+        ranges=ranges,
+        join=join,
+        redis=redis,
+        access=access,
+        site=site,
+        shared_http=shared_http,
+        shares_late=shares_late,
+        restore=restore,
+        functions=functions,
+        siblings=siblings,
+    )
+    await until_stopped(opening, config.drain_s, shared_http is not None, task_status)
+
+
+async def until_stopped(
+    opening: AbstractAsyncContextManager[Listening],
+    drain_s: float,
+    is_shared: bool,
+    task_status: trio.TaskStatus[Any] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    stopping = Stopping(drain_s, once=is_shared)
     with stopping.listening(), stopping.scope:
-        async with open_kv(
-            config,
-            groups=groups,
-            members=members,
-            ranges=ranges,
-            join=join,
-            redis=redis,
-            access=access,
-            site=site,
-            shared_http=shared_http,
-            shares_late=shares_late,
-            restore=restore,
-            functions=functions,
-            siblings=siblings,
-        ) as served:
+        async with opening as served:
             log.info("serving", http=served.http, hosts=served.host.address, redis=served.redis)
             stopping.up = True
             task_status.started(served)
             # One that was removed would keep its part of a shared port's clients, and send them astray.
-            while not stopping.asked.is_set() and not (shared_http and served.host.dismissed):
-                with trio.move_on_after(REMOVAL_S if shared_http else math.inf):
+            while not stopping.asked.is_set() and not (is_shared and served.host.dismissed):
+                with trio.move_on_after(REMOVAL_S if is_shared else math.inf):
                     await stopping.asked.wait()
         if served.host.dismissed and not stopping.asked.is_set():
             raise Dismissed("data_dir", served.host.dismissed)
@@ -157,6 +172,7 @@ async def open_kv(
     if config.http is None:
         raise ConfigError("http", "is required: the store is served there")
     ranges, site = ranges or Ranges.even(groups), site or Site()
+    await run_in_thread(check_for_store, config.data_dir)
     public = namespaced(functions)
     peers = PeersConfig(
         host=config, state=StoreState(), ranges=ranges, members=members, join=join, site=site, restore=restore
@@ -203,11 +219,7 @@ async def _serving(
     warnings = access_warnings(host.config, access, redis, loopback=door.guard.loopback)
     app = make_app(db, door.guard, key_guard=guard, functions=functions, not_ready=not_ready)
     app.beside(trim_after_growth)
-    machine = Siblings(host, siblings) if siblings else None
-    if machine is not None:
-        door.front.combine(machine, own_port=int(door.address.rpartition(":")[2]))
-    if door.guard.closed:
-        log.warning("the admin API is closed", http=door.address, reason=OPEN_ADDRESS)
+    machine = prepare_door(host, door, siblings)
     async with (
         serving(host, app, door, not_ready=db.node.unhealthy, warnings=warnings),
         open_singles(
@@ -241,3 +253,13 @@ async def _serving(
                 if machine is not None:
                     port.server.scripts.share(host, machine)
                 yield Served(host, door.address, bound, db=db)
+
+
+def prepare_door(host: Host, door: Door, siblings: Sequence[str]) -> Siblings | None:
+    """Returns the hosts that share its ports, if any."""
+    machine = Siblings(host, siblings) if siblings else None
+    if machine is not None:
+        door.front.combine(machine, own_port=int(door.address.rpartition(":")[2]))
+    if door.guard.closed:
+        log.warning("the admin API is closed", http=door.address, reason=OPEN_ADDRESS)
+    return machine

@@ -13,7 +13,6 @@ from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.groups.members import Change, Membership
 from multiraft.groups.tail import Tail
-from multiraft.groups.unions import Unite
 from multiraft.liveness.steps import Steps
 from multiraft.membership.removal import Removals
 from multiraft.membership.splits import Splits
@@ -90,8 +89,8 @@ class ConfChanges:
             return str(error)
         if membership.has_removed(group.member_id):
             self._splits.merges.leaves(group, run.last)
-        # Queries may be ahead of a merge in the worker. They must not find its keys without their state.
-        is_early = group.machine.blocking and isinstance(Change.place_in(run.payloads[0]), Unite)
+        # Queries may be ahead of a split or merge in the worker. Their keys must match the state.
+        is_early = group.machine.blocking and Change.place_in(run.payloads[0]) is not None
         # Several at once made a joint configuration.
         self.members_changed(group, membership, len(change.changes) <= 1, tell_machine=not is_early)
         if raft.log.unstable.snapshot is None:

@@ -38,6 +38,13 @@ class Turn(ABC):
     def carry_out(self, batch: Callable[[], AbstractContextManager[object]]) -> None:
         """Have both machines changed, and committed as one."""
         group, run = self.group, self.run
+        # A blocking machine gets its new keys only here, behind the queries that were running or waiting.
+        if group.machine.blocking and (keys := group.membership.key_range) is not None:
+            try:
+                group.host.guard.require(group.id, "key_range", setattr, group.machine, "key_range", keys)
+            except Exception as error:  # a property that stores them
+                self.error = error
+                return
         if run.last <= group.machine_at:
             self.had_it = True
             return
@@ -84,17 +91,6 @@ class Merger(Turn):
     def machines(self) -> list[StateMachine]:
         left = self.group.machine
         return [left] if self.right is None or self.right.machine is left else [left, self.right.machine]
-
-    def carry_out(self, batch: Callable[[], AbstractContextManager[object]]) -> None:
-        """A blocking machine gets its new keys only here, behind the queries that were waiting."""
-        group = self.group
-        if group.machine.blocking and (keys := group.membership.key_range) is not None:
-            try:
-                group.host.guard.require(group.id, "key_range", setattr, group.machine, "key_range", keys)
-            except Exception as error:  # a property that stores them
-                self.error = error
-                return
-        super().carry_out(batch)
 
     def _act(self) -> None:
         assert self.right is not None, "what is not here is in the machine"

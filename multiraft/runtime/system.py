@@ -13,7 +13,7 @@ import socket
 import sys
 import weakref
 from contextlib import suppress
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from typing import Final
 
 LINUX: Final = sys.platform == "linux"
@@ -132,6 +132,14 @@ def sync_directory(path: str | os.PathLike[str]) -> None:
         sync_all(descriptor)
     finally:
         os.close(descriptor)
+
+
+def make_directories(path: Path) -> None:
+    """Create a private directory and its missing parents, durably."""
+    for each in (*reversed(path.absolute().parents), path):
+        if not each.is_dir():
+            each.mkdir(0o700, exist_ok=True)
+            sync_name(each)
 
 
 def sync_name(path: str | os.PathLike[str]) -> None:

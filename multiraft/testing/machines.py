@@ -31,16 +31,19 @@ from copy import deepcopy
 from functools import partial
 from itertools import chain, pairwise
 from operator import eq
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import CodeType, FrameType
 from typing import Any, Final, cast
 
 import cbor2
 
 from multiraft import counts
+from multiraft.host.factory import AnyFactory, takes_data_dir, with_data_dir
 from multiraft.interfaces import MachineFactory, Machines, StateMachine
 from multiraft.size_hooks import measured
 from multiraft.testing.receipts import check_receipts, with_tokens
-from multiraft.types import Entry, GroupId, Index, KeyRange
+from multiraft.types import Entry, GroupId, Index, KeyRange, keyed_entry
 
 CHECKPOINTS_MAX: Final = 200
 """Places at which queries are asked: more proposals are asked in between."""
@@ -54,7 +57,7 @@ LEFT: Final = 1
 RIGHT: Final = 2
 PARSE_ERRORS: Final = (ValueError, EOFError, struct.error, pickle.UnpicklingError, cbor2.CBORDecodeError)
 
-Make = Callable[[], StateMachine | MachineFactory] | MachineFactory
+Make = AnyFactory
 MakeOne = Callable[[], StateMachine]
 Same = Callable[[object, object], bool]
 
@@ -75,7 +78,8 @@ def check_machine(
             here, always the same ones, which are empty at first. Where machines share a store, it returns
             that store, as `open_host` gets it. A class or a function of a module, and a `functools.partial`
             of one, is also tried in another process. If each group has its own files, pass a function of
-            the group id, so that both sides of a split can be checked.
+            the group id, so that both sides of a split can be checked. A parameter named `data_dir` gets a
+            temporary directory.
         proposals: What is applied, in this order. Thirty varied ones find more than a thousand alike.
             With `(key, data)` pairs, as for `Cluster.propose`, they are also applied to split ranges.
         queries: Requests whose answers have to be the same everywhere. They show what results do not.
@@ -92,12 +96,19 @@ def check_machine(
             state, or a durable machine forgets or repeats; with the seed, and what had happened.
         ValueError: There is nothing to apply.
     """
+    if takes_data_dir(make):
+        with TemporaryDirectory(prefix="multiraft-") as directory:
+            make = with_data_dir(make, Path(directory))
+            check_machine(
+                make, proposals, queries=queries, seeds=seeds, split_keys=split_keys, cluster=cluster
+            )
+        return
     keys, payloads = _unzipped(list(proposals))
     if cluster is None and keys:
         cluster = True
     whole = KeyRange() if cluster or (cluster is None and _takes_key_range(make)) else None
     one = partial(_made, make, whole)
-    expected = _Expected(one, _entries(payloads), list(queries), keys)
+    expected = _Expected(one, _entries(payloads, keys), list(queries), keys)
     if cluster is not False:
         _check_cbor(expected, required=bool(cluster))
     points = _split_points(expected, keys) if split_keys is None else list(split_keys)
@@ -105,7 +116,7 @@ def check_machine(
         raise TypeError("split_keys are a list of non-empty bytes objects")
     guessed = split_keys is None and not cluster
     for number, seed in enumerate(range(seeds) if isinstance(seeds, int) else seeds):
-        _Life(one, expected, seed).run()
+        _live(one, expected, seed)
         if number == 0:
             _TwoGroups(make, whole, expected, keys, seed).check_isolation()
         if expected.splits and points:
@@ -115,7 +126,7 @@ def check_machine(
             if problem is not None:
                 _warn(f"{problem}, so splits are not checked. Pass split_keys, or []", stacklevel=2)
                 points = []
-    expected.compare(_elsewhere(one, payloads, expected.queries))
+    expected.compare(_elsewhere(one, payloads, keys, expected.queries))
 
 
 def _warn(text: str, *, stacklevel: int) -> None:
@@ -248,7 +259,7 @@ class _Sharing:
             return self._machine.apply(entries)
 
 
-def _entries(proposals: Sequence[bytes]) -> list[Entry]:
+def _entries(proposals: Sequence[bytes], keys: Sequence[bytes] = ()) -> list[Entry]:
     """With gaps, as raft has entries of its own, and with terms that rise."""
     source = random.Random(1)
     index, term = 0, 1
@@ -258,7 +269,7 @@ def _entries(proposals: Sequence[bytes]) -> list[Entry]:
         if len(entries) in (len(proposals) // 2, len(proposals) - 1):
             index += 2  # for a split and a merge
         term += source.random() < 0.1
-        entries.append(Entry(index, term, data))
+        entries.append(keyed_entry(index, term, data, keys[len(entries)] if keys else None))
     return entries
 
 
@@ -351,7 +362,9 @@ class _Expected:
         return next((count for count, entry in enumerate(self.entries, 1) if entry.index == index), None)
 
 
-def _elsewhere(make: MakeOne, proposals: Sequence[bytes], queries: list[object]) -> _Expected | None:
+def _elsewhere(
+    make: MakeOne, proposals: Sequence[bytes], keys: list[bytes], queries: list[object]
+) -> _Expected | None:
     """The undisturbed life in a process of its own; None: it cannot be had there.
 
     A new process knows nothing of what a test makes within a function, or has changed in its modules.
@@ -359,7 +372,7 @@ def _elsewhere(make: MakeOne, proposals: Sequence[bytes], queries: list[object])
     try:
         done = subprocess.run(
             [sys.executable, "-P", "-c", "from multiraft.testing import machines; machines._live_here()"],
-            input=pickle.dumps((make, list(proposals), queries)),
+            input=pickle.dumps((make, list(proposals), keys, queries)),
             capture_output=True,
             timeout=ELSEWHERE_S_MAX,
             env={**os.environ, "PYTHONHASHSEED": "1", "PYTHONPATH": os.pathsep.join(sys.path)},
@@ -375,8 +388,8 @@ def _elsewhere(make: MakeOne, proposals: Sequence[bytes], queries: list[object])
 def _live_here() -> None:
     """The other side of `_elsewhere`. What the machine prints goes nowhere."""
     answer, sys.stdout = sys.stdout.buffer, sys.stderr
-    make, proposals, queries = pickle.load(sys.stdin.buffer)
-    pickle.dump(_Expected(make, _entries(proposals), queries), answer)
+    make, proposals, keys, queries = pickle.load(sys.stdin.buffer)
+    pickle.dump(_Expected(make, _entries(proposals, keys), queries, keys), answer)
 
 
 def _applied(machine: StateMachine, entries: list[Entry]) -> list[Any]:
@@ -384,6 +397,19 @@ def _applied(machine: StateMachine, entries: list[Entry]) -> list[Any]:
     if results is None or len(results) != len(entries):
         raise AssertionError(f"apply returned {results!r}, not one result for each of {len(entries)} entries")
     return list(results)
+
+
+def _live(make: MakeOne, expected: _Expected, seed: int) -> None:
+    life = _Life(make, expected, seed)
+    try:
+        life.run()
+    except AssertionError as error:
+        if life.passes_uncut():
+            raise AssertionError(
+                "restore depends on chunk boundaries, which may differ from those of snapshot: join the "
+                f"chunks, or read them as one stream. With other boundaries: {error}"
+            ) from error
+        raise
 
 
 class _Life:
@@ -399,6 +425,7 @@ class _Life:
         self._count = 0
         """Entries applied."""
         self._synced = 0
+        self._cuts, self._has_cut = True, False
         self._snapshot: tuple[int, list[bytes]] | None = None
 
     def run(self) -> None:
@@ -411,6 +438,20 @@ class _Life:
             self._query()
             if self._expected.durable:
                 self._machine.discard()
+
+    def passes_uncut(self) -> bool:
+        """After a failure: whether the same steps work if `restore` gets the very chunks of `snapshot`."""
+        if not self._has_cut:
+            return False
+        try:
+            self._machine.discard()
+            del self._machine
+            again = _Life(self._make, self._expected, self._seed)
+            again._cuts = False
+            again.run()
+        except Exception:
+            return False
+        return True
 
     def _next(self) -> list[Entry]:
         size = self._random.randint(1, BATCH_MAX)
@@ -451,7 +492,9 @@ class _Life:
             return
         count, chunks = self._snapshot
         self._story.append(f"restore a machine from the snapshot after {_counted(count)}")
-        self._machine.restore(iter(self._cut(b"".join(chunks))))
+        cut = self._cut(b"".join(chunks))
+        self._has_cut |= cut != chunks
+        self._machine.restore(iter(cut if self._cuts else chunks))
         self._count = self._synced = count
         if self._expected.durable:
             self._machine.sync()

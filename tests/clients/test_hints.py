@@ -89,7 +89,10 @@ def test_an_address_that_no_client_can_dial_is_refused(wrong):
 @simulated
 async def test_the_address_of_a_host_and_who_has_dialled_it(fleet):
     (process,) = await fleet.start(1)
-    guide, host = Guide(process.server._local), process.node.host
+    guide, host = (
+        Guide(process.node.router, process.server._local.tasks, process.server.peers),
+        process.node.host,
+    )
     for http, bound, advertised, expected in [
         ("0.0.0.0:80", "0.0.0.0:80", None, "h1:80"),
         ("[::]:0", "[::]:81", None, "h1:81"),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Sequence
+from math import isfinite
 from typing import Any
 
 import click
@@ -30,6 +31,7 @@ RECORD_BYTES = 1000
 """Size of YCSB's records: ten fields of a hundred bytes."""
 MODES = ("write", "callback-write", "read", "lease-read", "mixed", "idle", *TRANSACTION_MODES)
 FIT_TAKES = ("fit", "hosts", "groups", "seconds", "settings", "report", "compare", "data_dir", "as_json")
+FIT_LOAD_TAKES = ("rate", "p99_ms", "payload", "inflight", "warmup", "forwarded")
 OTHERS_MATTER = 0.2
 """Processors taken by other programs above which a line says so."""
 
@@ -59,6 +61,12 @@ OTHERS_MATTER = 0.2
     "--rate",
     type=click.FloatRange(0, min_open=True),
     help="Open-loop load: operations per second, at random intervals. Default: closed loop.",
+)
+@click.option("--machines", metavar="MODULE:NAME", help="Your state machine factory, as for open_cluster.")
+@click.option(
+    "--proposal",
+    metavar="MODULE:NAME",
+    help="Your function that returns the bytes of proposal number n. Replaces --payload.",
 )
 @click.option("--forwarded", is_flag=True, help="Start operations on hosts that do not lead the group.")
 @click.option(
@@ -107,6 +115,11 @@ OTHERS_MATTER = 0.2
 @click.option(
     "--fit", is_flag=True, help="Estimate how many groups fit this machine; --groups lists the counts to try."
 )
+@click.option(
+    "--p99-ms",
+    type=click.FloatRange(0, min_open=True),
+    help="With --fit and --rate: the p99 latency to keep.",
+)
 @click.option("--report", metavar="FILE.html", help="Write a self-contained HTML report with charts.")
 @click.option(
     "--compare",
@@ -128,6 +141,7 @@ def command(
     as_json: bool,
     detail: bool,
     fit: bool,
+    p99_ms: float | None,
     **asked: Any,
 ) -> None:
     """Measure throughput, latency, CPU and memory on this machine.
@@ -151,10 +165,13 @@ def command(
     \b
       multiraft bench --groups 1000 --seconds 10
       multiraft bench --rate 5000 --report report.html
+      multiraft bench --machines app:machines --proposal app:payload --fit --rate 500 --p99-ms 50
     """
+    if p99_ms is not None and not (fit and asked["rate"] and isfinite(p99_ms)):
+        raise click.UsageError("--p99-ms needs a number, --fit and --rate")
     if fit:
-        _check_fits_fit()
-        asked["mode"] = "idle"
+        _check_fits_fit(is_loaded=p99_ms is not None)
+        asked["mode"] = "idle" if p99_ms is None else "write"
     plans = _plans(asked)
     if compare and not report:
         raise click.UsageError("--compare needs --report")
@@ -162,7 +179,7 @@ def command(
     if report:
         check_place(report)
     if fit:
-        _fit(plans, report, earlier, data_dir, as_json=as_json)
+        _fit(plans, p99_ms, report, earlier, data_dir, as_json=as_json)
         return
     points = run_async(lambda: _bench(plans, runs, data_dir))
     if report:
@@ -185,6 +202,7 @@ def command(
 def _plans(asked: dict[str, Any]) -> list[Plan]:
     """What is to be measured: a plan for each combination of values. Raises: UsageError, ConfigError."""
     modes = _modes(asked)
+    _load_code(asked, modes)
     faults = Faults(asked.pop("kill_at"), asked.pop("pause_at"), asked.pop("away"))
     values = itertools.product(modes, *(asked.pop(name) for name in SWEPT))
     names = ("mode", *SWEPT)
@@ -223,20 +241,48 @@ def _modes(asked: dict[str, Any]) -> list[str]:
     return [f"{MODE}{each}" for each in workloads]
 
 
+def _load_code(asked: dict[str, Any], modes: Sequence[str]) -> None:
+    """Try the application's code before any host starts. Raises: UsageError, ConfigError."""
+    machines, proposal = asked.pop("machines"), asked.pop("proposal")
+    if machines is None and proposal is None:
+        return
+    from multiraft.cli.lab.machine_host import payload_of
+    from multiraft.host.factory import load_factory
+    from multiraft.runtime.application import load_callable
+
+    if modes[0] not in ("write", "callback-write", "idle"):
+        raise click.UsageError("--machines and --proposal need --mode write, callback-write or idle")
+    if machines is not None:
+        load_factory(machines, "--machines")
+    if proposal is not None:
+        if _is_given("payload"):
+            raise click.UsageError("--proposal cannot be combined with --payload")
+        asked["payload"] = (len(payload_of(load_callable(proposal, "--proposal"), 0)),)
+    asked["code"] = machines or "", proposal or ""
+
+
 def _is_given(name: str) -> bool:
     return click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE
 
 
-def _check_fits_fit() -> None:
-    """Raises: UsageError, for options about load: `--fit` makes none."""
+def _check_fits_fit(*, is_loaded: bool) -> None:
+    """Raises: UsageError, for options that `--fit` would ignore."""
     context = click.get_current_context()
-    for name in context.params:
-        if name not in FIT_TAKES and _is_given(name):
-            raise click.UsageError(f"--fit cannot be combined with --{name.replace('_', '-')}")
+    for name, value in context.params.items():
+        option = f"--{name.replace('_', '-')}"
+        if name in (*FIT_TAKES, "machines", "proposal") or not _is_given(name):
+            continue
+        if name not in FIT_LOAD_TAKES:
+            raise click.UsageError(f"--fit cannot be combined with {option}")
+        if not is_loaded:
+            raise click.UsageError(f"--fit cannot be combined with {option}, unless --p99-ms is given")
+        if isinstance(value, tuple) and len(value) > 1:
+            raise click.UsageError(f"--fit takes only one value of {option}")
 
 
 def _fit(
     plans: Sequence[Plan],
+    p99_ms: float | None,
     report: str | None,
     earlier: Sequence[dict[str, Any]],
     data_dir: str | None,
@@ -248,7 +294,7 @@ def _fit(
 
     async def measure() -> dict[str, Any]:
         with progress() as shown:
-            return await find_fit(plans[0].hosts, sizes, plans[0].seconds, plans[0].settings, data_dir, shown)
+            return await find_fit(plans[0], sizes, p99_ms, data_dir, shown)
 
     found = run_async(measure)
     if report:
@@ -256,7 +302,11 @@ def _fit(
     if as_json:
         print_json(found)
         return
-    print_table("multiraft bench --fit", list(COLUMNS.values()), rows(found["steps"]))
+    print_table(
+        "multiraft bench --fit",
+        [COLUMNS[name] for name in COLUMNS if name in found["steps"][0]],
+        rows(found["steps"]),
+    )
     print("{}. {}".format(*fit_words(found)))
     _print_others(step["others"] for step in found["steps"])
     if report:
@@ -273,6 +323,7 @@ def _print(result: dict[str, Any], others: float) -> None:
     facts: dict[str, object] = {
         "build": BUILD,
         "hosts, groups": f"{result['hosts']}, {result['groups']}",
+        **{name: result[name] for name in ("machines", "proposal") if name in result},
         "measured": f"{result['seconds']:.1f} s",
     }
     if result["mode"] != "idle":

@@ -28,7 +28,7 @@ from multiraft.host.open import open_host
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.logs import get_logger, log_to_stderr
 from multiraft.runtime.system import resident_bytes
-from multiraft.types import Entry, Member
+from multiraft.types import Entry, KeyRange, Member
 
 TRANSFERS_AT_ONCE = 64
 QUERIES_AT_ONCE = 256
@@ -109,8 +109,11 @@ class Worker:
     async def create(self, request: dict[str, Any]) -> dict[str, Any]:
         members = [Member(number, address) for number, address in enumerate(request["members"], 1)]
         wanted = range(request["first"], request["last"] + 1)
-        await self._host.create_groups(dict.fromkeys(wanted, members))
+        await self._host.create_groups(dict.fromkeys(wanted, members), key_ranges=self.key_ranges(wanted))
         return {"created": len(self._host.groups)}
+
+    def key_ranges(self, _groups: Sequence[int], /) -> dict[int, KeyRange]:
+        return {}
 
     async def leaders(self, _: dict[str, Any]) -> dict[str, Any]:
         """Wait until this host knows a leader of every group; which of them it leads itself."""
@@ -146,6 +149,7 @@ class Worker:
             groups = [group for group in self._host.groups.values() if group not in groups]
         groups += [self._host.group(each) for each in request.get("extra", ())]
         self._load = load = self.make_load(groups)
+        self._loading = trio.CancelScope()
 
         async def run() -> None:
             with self._loading:
@@ -196,6 +200,7 @@ class Worker:
             "operations": end.operations - start.operations,
             "failures": 0 if self._load is None else self._load.failures,
             "latencies_us": [round(sample * 1e6) for sample in samples],
+            "waiting_us": [round((end.at - due) * 1e6) for due in (self._load.waiting if self._load else ())],
             "ticks": self._ticks,
             "cpu_s": end.cpu_s - start.cpu_s,
             "syncs": end.syncs - start.syncs,
@@ -218,7 +223,7 @@ class Worker:
             async with limit:
                 while True:
                     try:
-                        count = await group.query(None)
+                        count = await self.writes_of(group)
                     except NoLeader:
                         continue  # it waited; the parent's patience ends this
                     assert isinstance(count, int)
@@ -229,6 +234,9 @@ class Worker:
             for group in mine:
                 nursery.start_soon(ask, group)
         return {"applied": sum(counts), "acknowledged": self._acknowledged}
+
+    async def writes_of(self, group: Group) -> object:
+        return await group.query(None)
 
     async def settled(self, _: dict[str, Any]) -> dict[str, Any]:
         """How many groups still have business, and how many need no attention at all."""

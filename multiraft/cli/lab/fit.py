@@ -16,17 +16,22 @@ from typing import Any
 import attrs
 import trio
 
-from multiraft.cli.children import Child, ask_all, stop_all
+from multiraft.cli.children import Child, ChildFailed, ask_all, stop_all
 from multiraft.cli.deadline import TookTooLong, deadline
 from multiraft.cli.lab.hosts import make_groups, spread_leaders, start_again, start_hosts, wait_settled
-from multiraft.cli.lab.run import patience_s
-from multiraft.cli.lab.watch import Processors
+from multiraft.cli.lab.run import Plan, patience_s, start_load, summary
+from multiraft.cli.lab.watch import Processors, quantile_ms
 from multiraft.cli.output import Progress
 from multiraft.cli.scratch import scratch_folder
 from multiraft.counts import count
 
 FIRST, LAST = 1_000, 128_000
 """Where nobody says which sizes to try: each twice the one before."""
+SMALLER = (16, 125, 250, 500)
+"""Come first under load, or with the application's machines."""
+P99 = "p99_ms"
+IDLE_S = 2.0
+"""The longest that idle hosts are watched if a load follows."""
 LOOK_S = 0.02
 MEMORY_SHARE = 0.8
 """Of the machine, for all hosts together: the rest is for the file cache and the system."""
@@ -65,20 +70,18 @@ def limits_of(hosts: int) -> dict[str, Limit]:
 
 
 async def fit(
-    hosts: int,
+    plan: Plan,
     sizes: Sequence[int],
-    seconds: float,
-    settings: Mapping[str, Any],
+    p99_ms: float | None,
     data_dir: str | None,
     shown: Progress,
 ) -> dict[str, Any]:
     """Find the number of groups.
 
     Args:
-        hosts: Processes; with less than three there is no failover to measure.
+        plan: What is measured at each size. With less than three hosts there is no failover to measure.
         sizes: Groups to try; none: from FIRST to LAST.
-        seconds: How long idle hosts are watched at each size.
-        settings: Fields of `HostConfig`.
+        p99_ms: A further limit, on the latency at the plan's rate.
         data_dir: Where the hosts' data goes.
         shown: Where to say how far it is.
 
@@ -86,30 +89,36 @@ async def fit(
         `groups` that fit; `reason`, what happens with more, or None if all sizes fit; `steps`, what was
         measured; `limits` by the name of a figure.
     """
-    limits = limits_of(hosts)
+    limits = limits_of(plan.hosts)
+    if p99_ms is not None:
+        load = f"at {plan.rate:,g} operations/s"
+        limits[P99] = Limit(f"p99 {load}, ms", p99_ms, f"p99 {load} is above {p99_ms:g} ms")
+    smaller = SMALLER if plan.rate or plan.code else ()
     steps: list[Step] = []
     untried = stopped = None
     with scratch_folder("fit", data_dir) as folder:
-        ladder = _Ladder(hosts, folder, {"mode": "idle", "payload": 0, "settings": dict(settings)}, shown)
+        ladder = _Ladder(plan, folder, shown)
         try:
             await ladder.start()
-            for size in sorted(sizes) or _doubling():
-                if steps and _on_line(steps, "rss_mib", size) > limits["rss_mib"].value:
+            for size in sorted(sizes) or (*smaller, *_doubling()):
+                # The first sizes show little but the memory of the interpreter.
+                if len(steps) > bool(smaller) and _on_line(steps, "rss_mib", size) > limits["rss_mib"].value:
                     untried = size  # memory grows with the groups: trying would end in the kernel's hands
                     break
-                steps.append(await ladder.climb(size, seconds))
+                steps.append(await ladder.climb(size, plan.seconds))
                 shown.done(f"{count(size, 'group')}: measured")
                 if beyond(steps[-1], limits):
                     break
-        except TookTooLong as error:
-            if not steps:
+        except (TookTooLong, ChildFailed) as error:
+            if not steps or (isinstance(error, ChildFailed) and not plan.code):
                 raise
             stopped = f"this machine does not get there: {error}"
         finally:
             await stop_all(ladder.children)
     groups, reason = knee(steps, limits, untried)
     return {
-        "hosts": hosts,
+        "hosts": plan.hosts,
+        **({"rate": plan.rate} if plan.rate else {}),
         "groups": groups,
         "reason": reason or stopped,
         "steps": steps,
@@ -124,11 +133,11 @@ def _doubling() -> Iterator[int]:
 class _Ladder:
     """Hosts that get more groups with every step."""
 
-    def __init__(self, hosts: int, folder: str, first: dict[str, Any], shown: Progress) -> None:
+    def __init__(self, plan: Plan, folder: str, shown: Progress) -> None:
         self.children: list[Child] = []
-        self._hosts = hosts
+        self._plan, self._hosts = plan, plan.hosts
         self._folder = folder
-        self._first = first
+        self._first = plan.host_options
         self._shown = shown
         self._addresses: list[str] = []
         self._groups = 0
@@ -147,12 +156,14 @@ class _Ladder:
             say(f"{groups:,} groups: waiting for them to settle")
             await spread_leaders(self.children)
             await wait_settled(self.children)
+        seconds = min(seconds, IDLE_S) if self._plan.rate else seconds
         say(f"{groups:,} groups: measuring idle cost for {seconds:g} s")
         await ask_all(self.children, {"do": "mark"})
         processors = Processors(self.children)
         await trio.sleep(seconds)
         others = processors.others_mean()
         idle = await ask_all(self.children, {"do": "stop"})
+        loaded = await self._under_load(attrs.evolve(self._plan, groups=groups)) if self._plan.rate else {}
         say(f"{groups:,} groups: killing a host")
         with deadline(patience, f"{groups:,} groups to have a leader after a host was killed"):
             failover_s = await self._lose_one()
@@ -166,7 +177,21 @@ class _Ladder:
             "failover_s": failover_s,
             "restart_s": restart_s,
             "others": others,
+            **loaded,
         }
+
+    async def _under_load(self, plan: Plan) -> Step:
+        self._shown.say(f"{plan.groups:,} groups: measuring under load for {plan.seconds:g} s")
+        with deadline(patience_s(plan.groups) + plan.warmup + plan.seconds, "the load to be measured"):
+            await start_load(plan, self.children, await spread_leaders(self.children))
+            await trio.sleep(plan.warmup)
+            await ask_all(self.children, {"do": "mark"})
+            await trio.sleep(plan.seconds)
+            results = await ask_all(self.children, {"do": "stop"})
+        # An operation that has failed or is still waiting has no latency, and must not make p99 look good.
+        samples = [sample for each in results for sample in each["latencies_us"] + each["waiting_us"]]
+        samples += [round(plan.seconds * 1e6)] * sum(each["failures"] for each in results)
+        return {P99: quantile_ms(sorted(samples), 0.99), "per_second": summary(plan, results)["per_second"]}
 
     async def _lose_one(self) -> float | None:
         """Seconds until the others lead all groups; None: without a majority they never will."""
@@ -221,7 +246,9 @@ def knee(
     for name, limit in limits.items():
         seen = [step for step in steps if step[name] is not None]
         first = next((place for place, step in enumerate(seen) if step[name] > limit.value), None)
-        if first is not None:
+        if first is not None and name == P99:  # it does not grow evenly, so only a size that passed counts
+            reached.append((seen[first - 1]["groups"] if first else 0, limit.reason))
+        elif first is not None:
             reached.append((_crossing(seen[: first + 1], name, limit.value), limit.reason))
     memory = limits["rss_mib"]
     if not reached and untried is not None:
@@ -229,7 +256,7 @@ def knee(
     if not reached:
         return steps[-1]["groups"], None
     groups, reason = min(reached)
-    return _two_digits(groups), reason
+    return groups if isinstance(groups, int) else _two_digits(groups), reason
 
 
 def _crossing(steps: Sequence[Step], name: str, value: float) -> float:
@@ -247,7 +274,10 @@ def _two_digits(number: float) -> int:
 
 def rows(steps: Iterable[Step]) -> list[list[object]]:
     """What was measured, a row for each size, in the order of COLUMNS."""
-    return [[f"{step['groups']:,}", *(step[name] for name in COLUMNS if name != "groups")] for step in steps]
+    return [
+        [f"{step['groups']:,}", *(step[name] for name in COLUMNS if name != "groups" and name in step)]
+        for step in steps
+    ]
 
 
 COLUMNS = {
@@ -256,4 +286,6 @@ COLUMNS = {
     "cpu_percent": "CPU % per idle host",
     "failover_s": "failover s",
     "restart_s": "restart s",
+    "per_second": "operations/s",
+    P99: "p99 ms",
 }

@@ -14,7 +14,13 @@ from multiraft.counts import count
 def fit_words(found: Mapping[str, Any]) -> tuple[str, str]:
     """The answer, and what it rests on."""
     hosts = count(found["hosts"], "host")
-    what = f"Measured with {hosts} that share this machine, each with a member of every idle group."
+    what = f"Measured with {hosts} that share this machine, each with a member of every group."
+    what += f" The load was {found['rate']:,g} operations/s in all." if "rate" in found else " All were idle."
+    if not found["groups"]:
+        return (
+            f"Not even {count(found['steps'][0]['groups'], 'group')} fit",
+            f"With these, {found['reason']}. {what}",
+        )
     if found["reason"] is None:
         return f"At least {found['groups']:,} groups fit this machine", f"No limit was reached. {what}"
     return f"About {found['groups']:,} groups fit this machine", f"With more, {found['reason']}. {what}"
@@ -47,7 +53,7 @@ def fit_section(found: Mapping[str, Any], earlier: Sequence[Mapping[str, Any]]) 
 
 
 def _curve(steps: Sequence[Mapping[str, Any]], name: str) -> list[tuple[float, float | None]]:
-    return [(step["groups"], step[name]) for step in steps]
+    return [(step["groups"], step.get(name)) for step in steps]
 
 
 def _cells(step: Mapping[str, Any], shown: Mapping[str, Mapping[str, Any]]) -> str:

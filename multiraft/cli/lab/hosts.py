@@ -21,10 +21,16 @@ SETTLED_LOOKS = 3
 
 
 async def start_hosts(
-    count: int, folder: str, children: list[Child], mode: str, payload: int, settings: Mapping[str, Any]
+    count: int,
+    folder: str,
+    children: list[Child],
+    mode: str,
+    payload: int,
+    settings: Mapping[str, Any],
+    code: Sequence[str] = (),
 ) -> list[str]:
     """Start them side by side and add them to `children`; their addresses."""
-    first = {"mode": mode, "payload": payload, "settings": dict(settings)}
+    first = {"mode": mode, "payload": payload, "settings": dict(settings), "code": code}
     for number in range(1, count + 1):
         children.append(await _spawn(number, folder, first))  # noqa: PERF401 - or one that fails would stay
     return [str((await child.receive())["address"]) for child in children]
@@ -52,7 +58,9 @@ async def _spawn(number: int, folder: str, first: Mapping[str, Any]) -> Child:
     log = os.path.join(folder, f"host{number}.log")
     on_store = first["mode"].startswith(MODE) or first["mode"] in TRANSACTION_MODES
     module = "multiraft.cli.lab.ycsb_host" if on_store else "multiraft.cli.lab.bench_host"
-    child = await start_child(f"host {number}", module, [], log)
+    if code := first.get("code", ()):
+        module = "multiraft.cli.lab.machine_host"
+    child = await start_child(f"host {number}", module, code, log)
     try:
         await child.send({"data_dir": os.path.join(folder, f"host{number}"), **first})
     except BaseException:

@@ -31,6 +31,8 @@ class Load:
         """Acknowledged ones."""
         self.failures = 0
         self.samples: list[float] = []
+        self.waiting: set[float] = set()
+        """When the operations of `at_random` were due that are still in flight."""
         self._turn: Iterator[Group] = itertools.cycle(groups)
         self._write_every = write_every
         self._data = os.urandom(payload)
@@ -67,7 +69,9 @@ class Load:
         limit = trio.Semaphore(outstanding)
 
         async def one(due: float) -> None:
+            self.waiting.add(due)
             await self._step(mixed)
+            self.waiting.discard(due)
             self.samples.append(perf_counter() - due)
             limit.release()
 

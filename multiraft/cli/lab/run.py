@@ -51,6 +51,12 @@ class Plan:
     faults: Faults = attrs.field(factory=Faults)
     records: int = 0
     """Of the key-value store, before a workload of YCSB begins."""
+    code: tuple[str, ...] = ()
+    """`--machines` and `--proposal`, if either is given."""
+
+    @property
+    def host_options(self) -> dict[str, Any]:
+        return {"mode": self.mode, "payload": self.payload, "settings": self.settings, "code": self.code}
 
 
 def patience_s(groups: int) -> float:
@@ -77,7 +83,7 @@ async def _conduct(plan: Plan, folder: str, children: list[Child], shown: Progre
     patience = patience_s(plan.groups)
     with deadline(patience, "the hosts to start"):
         shown.say(f"starting {count(plan.hosts, 'host')}")
-        addresses = await start_hosts(plan.hosts, folder, children, plan.mode, plan.payload, plan.settings)
+        addresses = await start_hosts(plan.hosts, folder, children, **plan.host_options)
     with deadline(patience, "every group to be made and have a leader"):
         await make_groups(1, plan.groups, addresses, children, shown)
     with deadline(patience, "the leaders to be spread"):
@@ -92,7 +98,7 @@ async def _conduct(plan: Plan, folder: str, children: list[Child], shown: Progre
             shown.say("waiting for the groups to settle")
             await wait_settled(children)
     else:
-        await _load(plan, children, led)
+        await start_load(plan, children, led)
         await _watch(plan.warmup, "warming up", _loaded(plan, children), shown)
     return await _window(plan, folder, children, addresses, shown)
 
@@ -103,10 +109,9 @@ async def _window(
     """The measured seconds, and whatever is to happen in them."""
     step = step_s(plan.seconds)
     events: list[dict[str, Any]] = []
-    first = {"mode": plan.mode, "payload": plan.payload, "settings": plan.settings}
 
     async def back() -> None:
-        await start_again(children, plan.hosts, folder, first, addresses[-1])
+        await start_again(children, plan.hosts, folder, plan.host_options, addresses[-1])
         await children[-1].ask({"do": "mark", "step_s": step})
 
     await ask_all(children, {"do": "mark", "step_s": step})
@@ -166,7 +171,7 @@ def _loaded(plan: Plan, children: Sequence[Child]) -> Sequence[Child]:
     return children[:-1] if plan.faults else children
 
 
-async def _load(plan: Plan, children: Sequence[Child], led: Sequence[Sequence[int]]) -> None:
+async def start_load(plan: Plan, children: Sequence[Child], led: Sequence[Sequence[int]]) -> None:
     """Give every host a share of the load that fits the groups it works on."""
     # A lost host must have coordinated transactions, or it would leave no locks behind.
     loaded = children if plan.mode in TRANSACTION_MODES else _loaded(plan, children)
@@ -231,6 +236,7 @@ def summary(plan: Plan, results: Sequence[dict[str, Any]]) -> dict[str, Any]:
     cpu_s = sum(each["cpu_s"] for each in results)
     samples = sorted(sample for each in results for sample in each["latencies_us"])
     asked = {"rate": plan.rate, "forwarded": plan.forwarded, "records": plan.records}
+    code = dict(zip(("machines", "proposal"), plan.code, strict=False))
     return {
         "build": BUILD,
         "mode": plan.mode,
@@ -238,7 +244,7 @@ def summary(plan: Plan, results: Sequence[dict[str, Any]]) -> dict[str, Any]:
         "groups": plan.groups,
         "payload": plan.payload,
         "inflight": 0 if plan.mode == "idle" else plan.inflight,
-        **{name: value for name, value in asked.items() if value},
+        **{name: value for name, value in (asked | code).items() if value},
         "seconds": round(seconds, 3),
         "operations": operations,
         "per_second": round(sum(each["operations"] / each["seconds"] for each in results), 1),

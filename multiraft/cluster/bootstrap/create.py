@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
 
+from multiraft import cbor
 from multiraft.backup import groups_in
-from multiraft.cluster.machine.standing import key_range
+from multiraft.cluster.bootstrap import identity
+from multiraft.cluster.machine.standing import key_range, never_ran
 from multiraft.cluster.model.config import ClusterConfig
 from multiraft.cluster.model.partition import Ranges
 from multiraft.errors import ConfigError, MultiraftError
@@ -21,6 +25,8 @@ from multiraft.runtime.threads import run_in_thread
 from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
 
 AT_ONCE: Final = 16
+RANGES_NOTE: Final = "ranges (--groups)"
+PEERS_S, POLL_S = 10.0, 0.05
 
 log = get_logger("multiraft.cluster")
 
@@ -43,6 +49,36 @@ async def create_cluster(host: Host, config: ClusterConfig) -> None:
     log.warning(
         "bootstrapped a new cluster", data_dir=host.config.data_dir, groups=groups, restored=config.restore
     )
+
+
+async def create_with_peers(host: Host, config: ClusterConfig, report: Callable[[str], None]) -> None:
+    """Every peer gets a replica of every group, so the first write already survives the loss of one."""
+    ranges, explicit = Ranges(config.boundaries), config.ranges == "explicit"
+    spans = {} if explicit else ranges.spans()
+    await host.found_groups(
+        [*spans, DIRECTORY],
+        [Member(*each) for each in enumerate(config.peers, 1)],
+        # Under the store's name, so that a host of the store never takes this one for its peer.
+        notes={RANGES_NOTE: f"machines {config.ranges} {ranges.fingerprint().hex()}"},
+        key_ranges=spans,
+        tell=lambda waits: report(f"waiting to bootstrap: {waits or 'creating the groups'}"),
+    )
+    # Before the planner runs: a peer can no longer create a group that has moved or merged.
+    with trio.move_on_after(PEERS_S):
+        for address in config.peers:
+            with suppress(MultiraftError):
+                while cbor.loads(await host.call(address, identity.CALL, b"")) is None:  # noqa: ASYNC110 - remote
+                    await trio.sleep(POLL_S)
+
+
+def check_not_lost(host: Host) -> None:
+    """Raises: ConfigError if this host has tried to bootstrap in the place of one whose data is gone."""
+    if DIRECTORY in host.groups and never_ran(host.groups[DIRECTORY]):
+        raise ConfigError(
+            "data_dir",
+            "the peers know this host by another data directory. Mount that one. If it is lost, empty "
+            f"{host.config.data_dir} and start with --join in place of --peers",
+        )
 
 
 async def restore_groups(host: Host, folder: str, *, all_keys: bool = True) -> int:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from multiraft.cluster.bootstrap.create import create_cluster
+from multiraft.cluster.bootstrap.create import check_not_lost, create_cluster, create_with_peers
 from multiraft.cluster.bootstrap.dismissal import check_kept, tell_of_removal
 from multiraft.cluster.bootstrap.homes import Home, tell_strangers
 from multiraft.cluster.bootstrap.identity import PROGRAM, compare
@@ -117,10 +117,13 @@ class Node:
             await peers.start(self._report)
         if needs_table and not restarted:
             await self._join_or_create(join)
+        if isinstance(config, ClusterConfig):
+            check_not_lost(host)
+            join = join or config.peers
         if isinstance(config, ClusterConfig) and config.ranges == "explicit":
             # Also after a restart, which may have interrupted the bootstrap.
             with trio.move_on_after(KNOWN_S if restarted else inf), suppress(NoLeader):
-                await cluster.reconciler.provisioning.begin_explicit()
+                await cluster.reconciler.provisioning.begin_explicit(is_peer=bool(config.peers))
         async with trio.open_nursery() as nursery:
             with as_keeper():
                 for part in (cluster.reconciler, cluster.overseer, cluster.splitter, cluster.uniter):
@@ -153,6 +156,8 @@ class Node:
             await cluster.enter(join, config.site, self._report)
         elif any(key_range(each) is None for each in host.groups.values() if not is_blank(each)):
             raise ConfigError("data_dir", f"{host.config.data_dir} has manually placed groups: use open_host")
+        elif len(config.peers) > 1:
+            await create_with_peers(host, config, self._report)
         elif not (join and await cluster.enter(join, config.site, self._report)):
             if not (join or host.groups):
                 await cluster.home.listen(self._report)

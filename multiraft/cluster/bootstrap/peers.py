@@ -17,7 +17,7 @@ import trio
 
 from multiraft import cbor
 from multiraft.backup import STAGING
-from multiraft.cluster.bootstrap.create import restore_groups
+from multiraft.cluster.bootstrap.create import RANGES_NOTE, restore_groups
 from multiraft.cluster.bootstrap.directory import DirectoryFounding, say_address
 from multiraft.cluster.bootstrap.legacy import begun_with, claimed, keyless, tell_keys
 from multiraft.cluster.bootstrap.state import BootstrapState
@@ -37,7 +37,6 @@ CONFIRM_S: Final = 5.0
 POLL_S: Final = 0.1
 ASK_S: Final = 1.0
 RANGES_CALL: Final = "kv-ranges"
-RANGES_NOTE: Final = "ranges (--groups)"
 EMPTY: Final = "start this host with an empty data directory and --join ADDRESS to rebuild its replicas"
 OTHER_RANGES: Final = (
     "this store has different range boundaries. Use the --groups, --sample or `boundaries` that it was "

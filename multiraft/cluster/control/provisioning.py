@@ -79,13 +79,13 @@ class Provisioning:
         router.register(SEAL, _seal)
         self._host.answer(DELETED, self._wait_deleted)
 
-    async def begin_explicit(self) -> None:
+    async def begin_explicit(self, *, is_peer: bool = False) -> None:
         """On the host that bootstraps: declare all keys vacant, except those restored from a backup."""
         table, directory = self._router.table, self._host.group(DIRECTORY)
         voters = [each.id for each in present(directory) if each.role is Role.VOTER]
-        if table.is_new and voters == [directory.member_id]:
+        if table.is_new and (is_peer or voters == [directory.member_id]):
             restored = filter(None, map(key_range, self._host.groups.values()))
-            await propose(self._router, "explicit", [(each.start, each.end) for each in restored])
+            await self._repeat("explicit", [(each.start, each.end) for each in restored])
 
     async def create(self, keys: KeyRange) -> GroupId:
         """See `Cluster.create_range`."""

@@ -21,7 +21,7 @@ from multiraft.groups.contract import captured, restore
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.size_hooks import measured
 from multiraft.types import DIRECTORY as DIRECTORY  # all of the package has it from here
-from multiraft.types import Entry, GroupId, KeyRange
+from multiraft.types import Entry, GroupId, KeyRange, keyed_entry
 
 FORMAT: Final = 1
 """Of proposals, in the directory and in programs' groups."""
@@ -252,7 +252,7 @@ class Guarded(Divisible):
         for entry in entries:
             row = cbor2.loads(entry.data)
             if row[0] == FORMAT:
-                own = Entry(entry.index, entry.term, row[2])
+                own = keyed_entry(entry.index, entry.term, row[2], row[1])
             elif row[0] == FORMAT_KEYED:
                 own, has_tokens = KeyedEntry(entry.index, entry.term, row[2], row[1], Token(*row[3:])), True
             else:

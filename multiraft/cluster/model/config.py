@@ -19,6 +19,19 @@ def _addresses(values: Iterable[str]) -> tuple[str, ...]:
     return tuple(dialable(each, "join") for each in values)
 
 
+def _peers(values: Iterable[str]) -> tuple[str, ...]:
+    if isinstance(values, str):
+        raise ConfigError("peers", f"{values!r} is a string: pass a list of addresses")
+    return tuple(sorted({dialable(each, "peers") for each in values}))
+
+
+def _alone(config: ClusterConfig, _: object, peers: tuple[str, ...]) -> None:
+    if peers and config.join:
+        raise ConfigError("peers", "cannot be given together with join")
+    if len(peers) > 1 and config.restore is not None:
+        raise ConfigError("restore", "restore on one host without peers, then have the others join it")
+
+
 def _as_tuple(values: Iterable[bytes]) -> tuple[bytes, ...]:
     return tuple(values)
 
@@ -59,6 +72,8 @@ class ClusterConfig:
     """
     capacity: float = 1.0
     """Relative share of replicas: a host with 2 gets twice as many. Default: 1."""
+    peers: tuple[str, ...] = attrs.field(default=(), converter=_peers, validator=_alone)
+    """Addresses of all hosts that bootstrap the cluster together; the same on each. Default: this one."""
     site: Site = attrs.field(init=False)
     """The zone, machine and capacity as a `Site`."""
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import accumulate, takewhile
 from typing import Any, Final, cast
-from uuid import UUID
 
 import cbor2
 import trio
@@ -20,6 +19,7 @@ from multiraft.cluster.machine.machines import (
 )
 from multiraft.cluster.machine.receipts import Stored, Token, digest_of, would_lose_receipts
 from multiraft.cluster.machine.standing import key_range, stamp
+from multiraft.cluster.model.arguments import raw_idempotency_key
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER, Verb
 from multiraft.cluster.routing.wire import is_elsewhere
@@ -29,7 +29,7 @@ from multiraft.groups.group import Group
 AT_ONCE: Final = 4096
 AT_ONCE_BYTES: Final = 4 << 20
 """Proposals for one key that go together. A call between hosts has a limit, and so has a group's queue."""
-IDEMPOTENCY_KEY_BYTES_MAX: Final = 256
+NO_RECEIPTS: Final = "must implement find_receipt to accept idempotency keys"
 DROPPED: Final = "the range was dropped while the proposal was in flight"
 
 
@@ -60,8 +60,7 @@ async def _propose_once(group: Group, arguments: Any) -> object:
         group.check_running()  # it may have no machine
     if would_lose_receipts(machine := cast("Guarded", group.machine).machine):
         raise ProposalDropped(
-            f"{type(machine).__name__} is durable (it sets applied_index), so it must implement find_receipt "
-            "to accept idempotency keys"
+            f"{type(machine).__name__} is durable (it sets applied_index), so it {NO_RECEIPTS}"
         )
     # A merge may yet bring the key, with its receipt. Readers of the log would not see that this is a repeat.
     if machine.key_range is not None and key not in machine.key_range:
@@ -80,14 +79,7 @@ async def _propose_once(group: Group, arguments: Any) -> object:
 
 async def propose_once(router: Router, key: bytes, data: bytes, idempotency_key: object) -> Any:
     """`Cluster.propose` with an idempotency key."""
-    if not isinstance(idempotency_key, (bytes, str, UUID)):
-        kind = type(idempotency_key).__name__
-        raise TypeError(f"an idempotency key must be bytes, a string or a UUID, not {kind}")
-    raw = idempotency_key if isinstance(idempotency_key, bytes) else str(idempotency_key).encode()
-    if not 0 < len(raw) <= IDEMPOTENCY_KEY_BYTES_MAX:
-        raise ValueError(
-            f"an idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes, not {len(raw)}"
-        )
+    raw = raw_idempotency_key(idempotency_key)
     if (older := router.host.group(DIRECTORY).older_host(KEYED_PROTOCOL)) is not None:
         raise ProposalDropped(f"the host at {older} runs a version without idempotency keys")
     keep_ms = int(1000 * router.settings.idempotency_s)

@@ -123,10 +123,7 @@ def make_app(
     )
     app.url_map.merge_slashes = False
     app.url_map.converters["key"] = KeyConverter
-    app.guards[""] = lambda header: key_guard.refusal(header("host"), header("authorization")) is None
-    service = serve_clients(
-        app, db, functions or {}, refusal=partial(_refusal, key_guard), not_ready=not_ready
-    )
+    service = serve_clients(app, db, functions or {}, refusal=guard_keys(app, key_guard), not_ready=not_ready)
     store = _Store(app, db, not_ready, request_timeout_s, service.begin_attempt)
     changes = partial(store.changes, Streams(app, db))
     for rule, method, handler in (
@@ -422,6 +419,12 @@ class _Failed(Exception):
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.reason)
         self.failure = failure
+
+
+def guard_keys(app: HttpApp, guard: KeyGuard) -> Callable[[], Answer | None]:
+    """Have `guard` decide whose request bodies are kept. Returns its check of the current request."""
+    app.guards[""] = lambda header: guard.refusal(header("host"), header("authorization")) is None
+    return partial(_refusal, guard)
 
 
 def _refusal(guard: KeyGuard) -> Answer | None:

@@ -13,6 +13,8 @@ from multiraft.ranges.model.values import REFUSED_TAG, Refused, copied, dumps, l
 from multiraft.ranges.transactions.attempt import Restart
 
 PATH: Final = "/db/v1"
+CLUSTER_PATH: Final = "/cluster/v1"
+"""For plain state machines. Only the methods differ."""
 MEDIA_TYPE: Final = "application/vnd.multiraft.db+cbor"
 """A web page cannot send this type to another origin without a preflight, which hosts do not grant."""
 BODY_BYTES_MAX: Final = BYTES_MAX + (2 << 20)
@@ -98,8 +100,10 @@ def key_of(request: Any) -> bytes | None:
             key = request[3][1] if type(request[3]) is list else request[6][0][1]
         elif method == "scan":
             key = first_scanned(request[1], request[2], any(request[7:8]))
+        elif method in ("propose", "query", "part", "end"):
+            key = request[1]
         else:
-            key = request[1][0][0] if method == "wait" else None
+            key = request[1][0][0] if method in ("wait", "propose_many") else None
     except (LookupError, TypeError, ValueError):
         return None
     return key if isinstance(key, bytes) else None
@@ -107,7 +111,9 @@ def key_of(request: Any) -> bytes | None:
 
 def is_stale(request: Sequence[Any]) -> bool:
     """Whether any replica can answer a client's own request."""
-    return request[3] is True if request[0] == "read" else request[0] == "scan" and request[6] is True
+    if request[0] in ("read", "query"):
+        return request[3] is True
+    return request[0] == "scan" and request[6] is True
 
 
 def first_scanned(start: bytes, end: bytes | None, reverse: bool) -> bytes:

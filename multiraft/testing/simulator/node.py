@@ -43,7 +43,10 @@ class NodeProcess(Process):
     Attributes:
         node: What an application has of the host once `open_cluster` has yielded.
         tasks: For the application's tasks, which are cancelled when the process dies.
+        server: What those tasks are given.
     """
+
+    server: Any
 
     def __init__(self, fleet: ClusterSimulation, number: int) -> None:
         super().__init__(fleet, number)

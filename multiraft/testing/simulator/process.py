@@ -31,6 +31,7 @@ from multiraft.testing.simulator.network import Network
 from multiraft.testing.simulator.world import Violation, World, between, keep_everything
 
 DATA_DIR = "/data"
+SLOW_FACTOR = 100
 
 
 class Simulation(Protocol):
@@ -54,11 +55,13 @@ class Process(ABC):
         incarnation: Counts starts; whatever belongs to an earlier one is dead.
         ended: It was killed and its machine is still up, so connections are refused.
         replaced: Another machine has its address, and this one never starts again.
+        slow_until: When its disk is no longer slow.
     """
 
     config: HostConfig
     drive: Drive
     wall_clock: WallClock | None = None
+    slow_until = 0.0
 
     def __init__(self, cluster: Simulation, number: int) -> None:
         self.cluster = cluster
@@ -127,7 +130,7 @@ class Process(ABC):
         return self.world.now
 
     def disk_delay(self) -> float:
-        return between(self._random, 0.0005, 0.004)
+        return between(self._random, 0.0005, 0.004) * (SLOW_FACTOR if self.world.now < self.slow_until else 1)
 
     def work_delay(self) -> float:
         return self.disk_delay()

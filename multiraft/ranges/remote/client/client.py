@@ -305,7 +305,7 @@ async def _keyed(hosts: Hosts, anchor: bytes, request: Sequence[Any]) -> Any:
 async def _once(hosts: Hosts, anchor: bytes, request: Sequence[Any], *, is_idempotent: bool) -> None:
     """Run a request that is not atomic, so that no late copy of it can start afterwards."""
     if not hosts.remote.is_current:
-        await _resend(hosts, request, is_idempotent=is_idempotent)
+        await resend(hosts, request, is_idempotent=is_idempotent)
         return
     retry, in_doubt = Retry(hosts), False
     while True:
@@ -328,7 +328,7 @@ async def _once(hosts: Hosts, anchor: bytes, request: Sequence[Any], *, is_idemp
             hosts.stamps.release(stamp)
 
 
-async def _resend(hosts: Hosts, request: Sequence[Any], *, is_idempotent: bool) -> Any:
+async def resend(hosts: Hosts, request: Sequence[Any], *, is_idempotent: bool) -> Any:
     retry, in_doubt = Retry(hosts), False
     try:
         while True:

@@ -25,6 +25,10 @@ from multiraft.ranges.model.errors import AccessDenied, TransactionTooLarge, Upg
 from multiraft.ranges.remote import wire
 
 TRANSIENT: Final = (*NOT_HERE, HostUnreachable, NoLeader, NotLeader, ProposalDropped)
+SERVERS: Final = {
+    wire.PATH: ("a current `multiraft serve`", "State machines need `serve --machines` and connect_cluster"),
+    wire.CLUSTER_PATH: ("a `multiraft serve --machines`", "For a database, use connect"),
+}
 
 
 class Failed(Exception):
@@ -52,6 +56,8 @@ def uncertain(error: Exception) -> Exception:
 def reported(host: str, described: Any) -> Exception:
     """The exception for an error that a host has sent."""
     error = wire.decode_error(*described)
+    if vars(error).pop("is_final", False):  # the host advises against another attempt
+        return error
     if isinstance(error, OutcomeUnknown):
         return Failed(host, error, is_unknown=True)
     if isinstance(error, TRANSIENT) and not isinstance(error, UpgradeInProgress):
@@ -70,7 +76,7 @@ def foreign(host: str) -> Failed:
     return Failed(host, ClusterMismatch(f"{host} belongs to another cluster than this client connected to"))
 
 
-def refused(host: str, status: int, body: bytes) -> Exception:
+def refused(host: str, status: int, body: bytes, path: str = wire.PATH) -> Exception:
     """The exception for an HTTP response that holds no reply."""
     reason = f"HTTP {status}"
     with suppress(ValueError, TypeError, KeyError, RecursionError):
@@ -83,5 +89,6 @@ def refused(host: str, status: int, body: bytes) -> Exception:
         return foreign(host)
     if status >= 500 or status in (408, 429):
         return Failed(host, HostUnreachable(f"{host}: {reason}"), is_unknown=True)
-    reason = f"{host} is not the --http address of a current `multiraft serve` (HTTP {status})"
+    kind, advice = SERVERS[path]
+    reason = f"{host} is not the --http address of {kind} (HTTP {status}). {advice}"
     return Failed(host, ConfigError("addresses", reason), is_unknown=status < 300)

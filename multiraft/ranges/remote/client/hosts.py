@@ -86,10 +86,12 @@ class Hosts:
         ):
             # Only for the hint that comes with the reply. Nobody waits, as the listed host may be down.
             probe = ["read", [(VERSION, due or FIRST_KEY)], [], True]
+            if self.remote.path == wire.CLUSTER_PATH:
+                probe = ["end", due]
             self.link().start(Request(probe, CALLS, self.remote.attempt_s))
         return link
 
-    def _link_for(self, request: Sequence[Any], retry: Retry) -> Link:
+    def link_for(self, request: Sequence[Any], retry: Retry) -> Link:
         link = self._leaders.links and self.hinted(wire.key_of(request), retry, wire.is_stale(request))
         return link or self.link()
 
@@ -118,7 +120,7 @@ class Hosts:
         """Send a request once. Raises: Failed, or the host's error."""
         if retry.hedge_s:
             return self._hedged(request, retry)
-        return self._link_for(request, retry).call(
+        return self.link_for(request, retry).call(
             Request(request, POLLS if poll else CALLS, retry.attempt_s + poll * wire.POLL_S)
         )
 
@@ -128,7 +130,7 @@ class Hosts:
         This is for reads and stamped writes. A shorter timeout would instead starve them on a slow cluster.
         """
         first, failed = Request(request, LEASES, retry.attempt_s), set[str]()
-        copies, is_copied = {self._link_for(request, retry): first}, False
+        copies, is_copied = {self.link_for(request, retry): first}, False
         try:
             next(iter(copies)).start(first)
             while True:

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from websockets.utils import accept_key, generate_key
 
-from multiraft.errors import HostClosed, HostUnreachable
+from multiraft.errors import HostClosed, HostUnreachable, ProposalTooLarge
 from multiraft.failover import CLUSTER_HEADER, Failover, name_of
 from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.model.values import dumps, loads
@@ -71,6 +71,7 @@ class Remote:
     is_current: bool = False
     clock_offset_us: int = 0
     function_s: float = 0
+    path: str = wire.PATH
 
 
 class Request:
@@ -196,7 +197,10 @@ class Link:
         lane, size = self._lanes[request.lane], len(request.body)
         if size > self._body_bytes_max:
             reason = f"the request is too large: it has more than {self._body_bytes_max} bytes"
-            self._finish(request, self.error_for(TransactionTooLarge(reason)))
+            error: Exception = TransactionTooLarge(reason)
+            if self._remote.path == wire.CLUSTER_PATH:
+                error = ProposalTooLarge(size, int(self._body_bytes_max))
+            self._finish(request, self.error_for(error))
             return
         request.id = self._last_id = self._last_id + 1
         self._sent[request.id] = request
@@ -377,7 +381,7 @@ class Link:
     # --- connections ------------------------------------------------------------------------------
 
     def _connect(self) -> HttpConnection:
-        return HttpConnection(self._driver, self._target, self._remote.tls)
+        return HttpConnection(self._driver, self._target, self._remote.tls, self._remote.path)
 
     def _headers(self) -> dict[str, str]:
         headers, token = {CLUSTER_HEADER: self._remote.failover.cluster}, self._remote.token
@@ -441,7 +445,7 @@ class Link:
         if outcome.status == 200 and outcome.headers.get("content-type") == wire.MEDIA_TYPE:
             self._answer(request, bytes(outcome.body))
         else:
-            self._finish(request, refused(self.host, outcome.status, bytes(outcome.body)))
+            self._finish(request, refused(self.host, outcome.status, bytes(outcome.body), self._remote.path))
 
     def keep(self, connection: HttpConnection) -> None:
         if self.closed is None and self.frames is None and len(self.idle) < IDLE_MAX:

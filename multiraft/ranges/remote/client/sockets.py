@@ -237,7 +237,8 @@ Outcome = Response | Exception
 class HttpConnection:
     """One request at a time. After status 101, the caller takes over `stream`."""
 
-    def __init__(self, driver: Driver, target: Target, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, driver: Driver, target: Target, tls: ssl.SSLContext | None, path: str) -> None:
+        self._path = path
         self.stream = Stream(driver, target, tls, self._receive, self._ended)
         self._http, self._address = h11.Connection(h11.CLIENT), name_of(target.host)
         self._done: Callable[[Outcome], None] | None = None
@@ -251,7 +252,7 @@ class HttpConnection:
         if body is not None:
             fields += ("Content-Type", wire.MEDIA_TYPE), ("Content-Length", str(len(body)))
         encoded = [(name.encode(), value.encode()) for name, value in fields]
-        head = h11.Request(method="GET" if body is None else "POST", target=wire.PATH, headers=encoded)
+        head = h11.Request(method="GET" if body is None else "POST", target=self._path, headers=encoded)
         self.stream.write(http.send(head) + http.send(h11.Data(body or b"")) + http.send(h11.EndOfMessage()))
 
     def _ended(self, error: OSError | None) -> None:

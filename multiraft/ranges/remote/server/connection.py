@@ -19,8 +19,8 @@ from multiraft.host.unexpected import log_unexpected
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.frames import BATCH_BYTES, Frames
+from multiraft.ranges.remote.server.base import BaseService, is_read
 from multiraft.ranges.remote.server.hints import EVERYTHING_HERE, Guided, endpoint, is_one_machine
-from multiraft.ranges.remote.server.service import Service, is_read
 from multiraft.ranges.remote.server.sessions import Session
 from multiraft.runtime.poller import Standby
 
@@ -35,7 +35,7 @@ BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 class Connection:
-    def __init__(self, upgraded: Upgraded, service: Service, memory: MemoryBudget) -> None:
+    def __init__(self, upgraded: Upgraded, service: BaseService, memory: MemoryBudget) -> None:
         self._upgraded, self._stream, self._service = upgraded, upgraded.stream, service
         self._memory, self._replies = memory, memory.replies
         self._socket = self._stream.socket if isinstance(self._stream, trio.SocketStream) else None
@@ -161,8 +161,7 @@ class Connection:
                 request.message, size = wire.decode_request(body)
                 self._charge(request, size)
                 if not (
-                    self._service.submit(request.message, request)
-                    or self._service.submit_step(request.message, request, self._sessions)
+                    self._service.start(request.message, request, self._sessions)
                     or self._start_hints(request)
                 ):
                     self._in_task(request)

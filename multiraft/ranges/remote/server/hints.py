@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from time import thread_time
@@ -11,12 +12,13 @@ import trio
 
 from multiraft.admin.guard import is_loopback
 from multiraft.cluster.planning.writers import SoleHost
+from multiraft.cluster.routing.router import Router
 from multiraft.config import normalize_address
 from multiraft.errors import MultiraftError
 from multiraft.failover import is_numeric, split
 from multiraft.groups.later import Later
-from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.remote import wire
+from multiraft.ranges.requests.tasks import Tasks
 from multiraft.types import GroupId
 
 ADDRESS: Final = "ranges-client-address"
@@ -53,8 +55,9 @@ class Guide:
         calls: Since then: those of other clients, and those of clients that may be kept here.
     """
 
-    def __init__(self, backend: LocalBackend) -> None:
-        self._backend, self.router, self.host = backend, backend.sender.router, backend.sender.host
+    def __init__(self, router: Router, tasks: Tasks, peers: Callable[[], list[str]] | None = None) -> None:
+        """`peers` lists the other hosts, if leaders follow their writers. Only then are clients kept."""
+        self.router, self.host, self._tasks, self._peers = router, router.host, tasks, peers
         self._addresses: dict[str, tuple[str | None, float]] = {}
         """The client addresses of other hosts, and when they were asked."""
         self.sole, self.looks, self.calls = SoleHost(), 0, [0, 0]
@@ -95,7 +98,7 @@ class Guide:
         if (span_s := now - self._looked_at) < LOOK_S:
             return
         (others, own), cpu_s = self.calls, thread_time()
-        has_all = not router.has_table or len(self._backend.peers.addresses()) < router.settings.copies
+        has_all = self._peers and (not router.has_table or len(self._peers()) < router.settings.copies)
         if has_all and self.host.config.balance_leaders:
             self.sole.hear(own / span_s, others / span_s, (cpu_s - self._cpu_s) / span_s, now)
         else:
@@ -112,7 +115,7 @@ class Guide:
                 self._addresses.clear()
             address = address if now < asked_at + VALID_S else None
             self._addresses[leader] = address, now
-            self._backend.tasks.try_soon(self._ask, leader, now)
+            self._tasks.try_soon(self._ask, leader, now)
         if address is not None and _is_local(split(address)[0]):  # on another machine, it is someone else's
             machine = split(leader)[0]
             if not (is_near and (_is_local(machine) or machine == split(self.host.address)[0])):

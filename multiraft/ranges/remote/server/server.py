@@ -18,8 +18,9 @@ from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.frames import SUBPROTOCOL
+from multiraft.ranges.remote.server.base import BaseService, is_poll, is_read
 from multiraft.ranges.remote.server.connection import Connection
-from multiraft.ranges.remote.server.service import Service, is_poll, is_read
+from multiraft.ranges.remote.server.service import Service
 
 
 def serve_clients(
@@ -37,8 +38,16 @@ def serve_clients(
         refusal: Checks the current request's credentials, and returns the reply if it is refused.
         not_ready: Returns why requests cannot be served yet, or None.
     """
-    limit = app.body_limits[wire.PATH] = max(wire.BODY_BYTES_MAX, app.config["MAX_CONTENT_LENGTH"])
-    service, connections = Service(db, functions, not_ready, app.memory, limit), set[Connection]()
+    limit = max(wire.BODY_BYTES_MAX, app.config["MAX_CONTENT_LENGTH"])
+    service = Service(db, functions, not_ready, app.memory, limit)
+    add_routes(app, wire.PATH, service, refusal)
+    refuse_other_clusters(app, db.node.identity, db.client_headers)
+    return service
+
+
+def add_routes(app: HttpApp, path: str, service: BaseService, refusal: Callable[[], Response | None]) -> None:
+    """Serve POSTs and WebSockets at `path`."""
+    app.body_limits[path], connections = service.request_bytes, set[Connection]()
 
     async def run(message: object) -> Response:
         return _reply(dumps([None, await service.run(message)]))
@@ -55,7 +64,7 @@ def serve_clients(
             message, size = await service.decode(body)
             if is_poll(message) and not app.try_stay():
                 return _reply(wire.encode_error(ProposalDropped(TOO_MANY_STREAMS)))
-            with service.sessions.holding(size):
+            with app.memory.holding(size):
                 if is_read(message):
                     return await app.bounded(partial(run, message))
                 return await run(message)
@@ -82,24 +91,24 @@ def serve_clients(
         for connection in connections:
             connection.close()
 
-    app.add_url_rule(wire.PATH, wire.PATH, handle, methods=["POST"])
-    app.add_url_rule(wire.PATH, f"GET {wire.PATH}", upgrade, methods=["GET"])
-    app.upgrades.add(wire.PATH)
+    app.add_url_rule(path, path, handle, methods=["POST"])
+    app.add_url_rule(path, f"GET {path}", upgrade, methods=["GET"])
+    app.upgrades.add(path)
     app.at_close(close)
-    _check_cluster(app, db)
-    return service
 
 
-def _check_cluster(app: HttpApp, db: Database) -> None:
+def refuse_other_clusters(
+    app: HttpApp, identity: Callable[[], str], headers: Callable[[], Mapping[str, str]]
+) -> None:
     async def before() -> Response | None:
         expected = request.headers.get(CLUSTER_HEADER)
-        if expected is None or is_same_cluster(expected, db.node.identity()):
+        if expected is None or is_same_cluster(expected, identity()):
             return None
         return _refused(MISDIRECTED, "wrong_cluster", "this host belongs to another cluster")
 
     async def after(response: Response) -> Response:
         if CLUSTER_HEADER in request.headers and response.status_code not in (401, 403, MISDIRECTED):
-            response.headers.update(db.client_headers())
+            response.headers.update(headers())
         return response
 
     app.before_request(before)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final, cast
 
@@ -12,7 +12,7 @@ import trio
 
 from multiraft.admin.memory import DECODED_FACTOR, MemoryBudget, Reservation
 from multiraft.cluster.routing.batching import Waiter
-from multiraft.errors import ClusterMismatch, HostUnreachable, MultiraftError, OutcomeUnknown
+from multiraft.errors import ClusterMismatch, HostUnreachable, OutcomeUnknown
 from multiraft.groups.later import Later
 from multiraft.groups.proposals import listens
 from multiraft.ranges.database import Database
@@ -25,6 +25,7 @@ from multiraft.ranges.model.values import dumps
 from multiraft.ranges.reads.scans import PAGE_BYTES, Page, check_span
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.server.arguments import Arguments, checked_tag, watches
+from multiraft.ranges.remote.server.base import UNKNOWN_REQUEST, WAIT_BYTES, BaseService, is_read
 from multiraft.ranges.remote.server.coordination import Coordination
 from multiraft.ranges.remote.server.hints import Guide
 from multiraft.ranges.remote.server.once import REPEATED, Once, barred
@@ -36,13 +37,10 @@ from multiraft.runtime.shares import Slots
 STEP: Final = "ranges-client-step"
 """The call that takes a step of a transaction to its coordinator, if a load balancer chose another host."""
 SCANS_MAX: Final = 16
-STARTING_S: Final = 0.5
-WAIT_BYTES: Final = 16 << 10
-"""The memory for one key's long poll, or one feed."""
 FEEDS_BYTES: Final = 16 << 20
 
 
-class Service:
+class Service(BaseService):
     def __init__(
         self,
         db: Database,
@@ -51,26 +49,20 @@ class Service:
         memory: MemoryBudget,
         request_bytes: int,
     ) -> None:
-        self._db, self._backend, self._host, self._not_ready = db, db._local, db.cluster.host, not_ready
-        self.sessions, self.request_bytes = Sessions(self._backend.tasks, memory), request_bytes
+        self._db, self._backend = db, db._local
+        guide = Guide(db.cluster.router, db._local.tasks, db.peers)
+        super().__init__(db.node, guide, not_ready, memory, request_bytes)
+        self.sessions = Sessions(self._backend.tasks, memory)
         self._arguments, self._once = Arguments(self._backend, functions), Once(self._backend)
-        self._scans, self._decoding = Slots(SCANS_MAX), trio.CapacityLimiter(1)
+        self._scans = Slots(SCANS_MAX)
         self._transactions = Coordination(self._backend, self.sessions, self._arguments, self._scans)
         self._host.answer(STEP, self._serve_step)
-        self.guide = Guide(self._backend)
-        self._polls: set[trio.CancelScope] = set()
         self._feeds: dict[tuple[object, ...], tuple[Feed, int]] = {}
         """Feeds between two pages, oldest first. One that was evicted is made again from its cursor."""
         self._feeds_bytes = 0
 
-    def refusal(self) -> Exception | None:
-        reason = self._not_ready()
-        return None if reason is None else HostUnreachable(f"the host is not ready: {reason}")
-
-    async def decode(self, body: bytes) -> tuple[Any, int]:
-        if len(body) <= wire.INLINE_BYTES_MAX:
-            return wire.decode_request(body)
-        return await trio.to_thread.run_sync(wire.decode_request, body, limiter=self._decoding)
+    def start(self, request: Any, waiter: Waiter, owned: set[Session], /) -> bool:
+        return self.submit(request, waiter) or self.submit_step(request, waiter, owned)
 
     def submit(self, request: Any, waiter: Waiter) -> bool:
         """Start a read or a write without a task. Returns False for any other request."""
@@ -115,7 +107,6 @@ class Service:
         return result is not None
 
     async def run(self, request: Any, owned: set[Session] | None = None) -> Any:
-        """Return a request's result. A transaction that it begins is added to `owned`."""
         db, arguments, later = self._db, self._arguments, Later()
         if self.submit(request, later):
             return [*await later]
@@ -129,7 +120,7 @@ class Service:
             case ["ping"]:
                 return None
             case ["hello"]:
-                return await self._hello()
+                return await self._hello() | {"current": self._backend.peers.current}
             case ["read", [call], [], True]:
                 return await self._backend.read(self._reads([call])[0], True)
             case ["settle", bytes(anchor), list(stamp)]:
@@ -155,7 +146,7 @@ class Service:
                 return await db.clear()
             case ["wait", list(seen)]:
                 watched = watches(seen)
-                with self.sessions.holding(WAIT_BYTES * len(watched)), self._poll() as poll:
+                with self.memory.holding(WAIT_BYTES * len(watched)), self._poll(POLL_S) as poll:
                     await db.wait(watched)
                 return not poll.cancelled_caught
             case ["retain", start, end, seconds]:
@@ -172,7 +163,7 @@ class Service:
                 return self.sessions.cancel(name)
             case ["tx-read" | "tx-scan" | "tx-end" as method, bytes(name), token, *rest] if len(name) <= 16:
                 return await self._transactions.legacy_step(name, token, [method[3:], *rest], owned)
-        raise TypeError("the request has an unknown method, or an argument of the wrong type")
+        raise TypeError(UNKNOWN_REQUEST)
 
     async def begin_attempt(self, anchor: bytes, stamp: Sequence[Any]) -> None:
         """Call before a write that depends on data. Raises OutcomeUnknown for all copies but the first."""
@@ -215,21 +206,9 @@ class Service:
             raise ValueError("a function is read_only in the client but not on the host")
         return made
 
-    async def _hello(self) -> dict[str, object]:
-        node, peers, is_ready = self._db.node, self._backend.peers, False
-        with trio.move_on_after(STARTING_S), suppress(MultiraftError):
-            await peers.is_upgraded()
-            is_ready = not await self._host.not_ready()
-        return {
-            "cluster": node.identity(),
-            "host": self._host.address,
-            "address": self.guide.own_address(),
-            "now_ms": self._backend.now_ms(),
-            "request_bytes": self.request_bytes,
-            "current": peers.current,
-            "ready": is_ready,
-            "trouble": node.unhealthy() or self._host.disk_full,
-        }
+    async def _is_ready(self) -> bool:
+        await self._backend.peers.is_upgraded()
+        return await super()._is_ready()
 
     async def _settle(self, token: Token, marker: list[Any]) -> list[Any]:
         """Return the results stored under a key. Else store `marker` to stop a late request; return []."""
@@ -249,10 +228,10 @@ class Service:
     async def _serve_step(self, body: bytes) -> bytes:
         memory, running = self.sessions.memory, Reservation()
         try:
-            with self.sessions.holding(len(body)):
+            with self.memory.holding(len(body)):
                 await memory.admit(running, DECODED_FACTOR * len(body))
             (name, attempt, step), size = await self.decode(body)
-            with self.sessions.holding(size):
+            with self.memory.holding(size):
                 return dumps([None, await self._transactions.step(name, attempt, step, None)])
         except wire.REPORTED as error:
             return wire.encode_error(error)
@@ -271,19 +250,6 @@ class Service:
 
     # --- long polls -------------------------------------------------------------------------------
 
-    @contextmanager
-    def _poll(self, seconds: float = POLL_S) -> Iterator[trio.CancelScope]:
-        with trio.move_on_after(seconds) as scope:
-            self._polls.add(scope)
-            try:
-                yield scope
-            finally:
-                self._polls.remove(scope)
-
-    def end_polls(self) -> None:
-        for scope in self._polls:
-            scope.cancel()
-
     async def _changes(
         self, name: bytes, start: bytes, end: bytes | None, after: bytes | None, follow: bool
     ) -> Any:
@@ -292,7 +258,7 @@ class Service:
         feed = self._take_feed((name, start, end, after, follow))
         feed = feed or cast("Feed", self._db.changes(start, end, after=after, follow=follow))
         reply: list[Any] = []
-        with self.sessions.holding(feed.memory_bytes()), self._poll() if follow else nullcontext():
+        with self.memory.holding(feed.memory_bytes()), self._poll(POLL_S) if follow else nullcontext():
             if (page := await anext(feed, None)) is None:
                 return None
             after = page.cursor
@@ -350,19 +316,3 @@ class _Stamped:
             self._waiter.resolve(await self._once.failed(self._token, error))
         except Exception as final:
             self._waiter.fail(final)
-
-
-def is_poll(request: object) -> bool:
-    return isinstance(request, list) and request[:1] in (["wait"], ["changes"], ["tx-hold"])
-
-
-def is_read(request: object) -> bool:
-    """Whether it can be run again if its reply has to wait for memory."""
-    match request:
-        case ["read" | "scan" | "keys" | "changes" | "tx-read" | "tx-scan", *_]:
-            return True
-        case ["snapshot", "calls" | "page", *_] | ["boundaries", *_]:
-            return True
-        case ["tx", _, _, _, method, *_]:
-            return bool(method != "end")
-    return False

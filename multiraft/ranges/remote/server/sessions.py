@@ -80,15 +80,6 @@ class Sessions:
         if not self.memory.try_hold(size, own):
             raise ProposalDropped(BUSY)
 
-    @contextmanager
-    def holding(self, size: int) -> Iterator[None]:
-        """Account for a request's memory. Raises: ProposalDropped."""
-        self._take(size)
-        try:
-            yield
-        finally:
-            self.memory.drop(size)
-
     def begin(
         self,
         name: bytes,

@@ -1,0 +1,98 @@
+"""A host of `multiraft bench --machines` or `--proposal`, which are its two arguments.
+
+Machines run as in a cluster: each group has a key range, and each proposal a new key in it.
+"""
+
+from __future__ import annotations
+
+import itertools
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from typing import Any
+
+from multiraft.cli.lab.bench_host import Worker, counters, main
+from multiraft.cli.lab.loads import Load
+from multiraft.cluster.machine.machines import guarded, machines_of, pack
+from multiraft.errors import ConfigError, MultiraftError
+from multiraft.groups.group import Group
+from multiraft.host.factory import load_factory, opened_factory
+from multiraft.runtime.application import load_callable
+from multiraft.transport.visits import raise_file_limit
+from multiraft.types import KeyRange
+
+
+def payload_of(proposal: Callable[[int], object], number: int) -> bytes:
+    try:
+        data = proposal(number)
+    except Exception as error:
+        raise ConfigError("--proposal", f"it raised {error!r} for {number}") from None
+    if not isinstance(data, bytes):
+        raise ConfigError("--proposal", f"it returned {data!r:.80} for {number}, and must return bytes")
+    return data
+
+
+class _Range:
+    """Stands for a group in a `Load`, and proposes the application's data."""
+
+    def __init__(
+        self, group: Group, numbers: Iterator[int], proposal: Callable[[int], object] | None
+    ) -> None:
+        self._group, self._numbers, self._proposal = group, numbers, proposal
+
+    def _next(self, data: bytes) -> bytes:
+        number = next(self._numbers)
+        data = data if self._proposal is None else payload_of(self._proposal, number)
+        return pack(b"%08d/%012d" % (self._group.id, number), data)
+
+    async def propose(self, data: bytes) -> None:
+        try:
+            await self._group.propose(self._next(data))
+        except Exception as error:
+            raise _reported(error) from None
+
+    def start_proposal(self, data: bytes, waiter: Any) -> None:
+        try:
+            self._group.start_proposal(self._next(data), waiter)
+        except Exception as error:
+            raise _reported(error) from None
+
+
+def _reported(error: Exception) -> MultiraftError:
+    return error if isinstance(error, MultiraftError) else MultiraftError(f"check_proposal raised {error!r}")
+
+
+class MachineWorker(Worker):
+    _numbers: Iterator[int] | None = None
+
+    def key_ranges(self, groups: Sequence[int]) -> dict[int, KeyRange]:
+        return {each: KeyRange(b"%08d" % each, b"%08d" % (each + 1)) for each in groups}
+
+    def make_load(self, groups: Sequence[Group]) -> Load:
+        first = self._host.group(1)
+        # No two hosts use the same number.
+        numbers = self._numbers = self._numbers or itertools.count(first.member_id - 1, len(first.members))
+        proposal = load_callable(sys.argv[2], "--proposal") if sys.argv[2] else None
+        ranges: list[Any] = [_Range(each, numbers, proposal) for each in groups]
+        return super().make_load(ranges)
+
+    async def stop(self, request: dict[str, Any]) -> dict[str, Any]:
+        for group in self._host.groups.values():
+            group.check_running()
+        return await super().stop(request)
+
+    async def writes_of(self, group: Group) -> object:
+        """The machine's queries are not known, so this counts Raft's own entries too."""
+        await group.read_barrier()
+        return group.applied
+
+
+if __name__ == "__main__":
+    raise_file_limit()
+    with ExitStack() as stack:
+
+        def machines(data_dir: str) -> Any:
+            factory = load_factory(sys.argv[1], "--machines") if sys.argv[1] else counters
+            return machines_of(stack.enter_context(opened_factory(factory, data_dir)), guarded)
+
+        main(MachineWorker, machines)

@@ -1,0 +1,106 @@
+"""Hands the snapshot of any range to `multiraft backup`, through the host that it asks.
+
+An export keeps its file open, so a later snapshot can replace that while it is read.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import Any, BinaryIO, Final
+
+import cbor2
+import trio
+
+from multiraft import cbor
+from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE
+from multiraft.cluster.machine.standing import is_member, key_range
+from multiraft.cluster.routing.router import Router
+from multiraft.errors import MultiraftError, NoSuchRange, SnapshotUnavailable
+from multiraft.groups.group import Group
+from multiraft.runtime.threads import run_in_thread
+
+OPEN, READ = "export", "cluster-export"
+PROTOCOL: Final = 10
+CHUNK_BYTES: Final = 1 << 20
+OPEN_MAX: Final = 64
+LEASE_S: Final = 60.0
+BARRIER_S: Final = 2.0
+
+
+class Exports:
+    def __init__(self, router: Router) -> None:
+        self._router, self._host = router, router.host
+        self._files: dict[str, tuple[BinaryIO, trio.CancelScope]] = {}
+        router.register(OPEN, self._open, reads=True)
+        self._host.answer(READ, self._read)
+
+    def is_possible(self) -> bool:
+        """Not while a host is of an earlier release, or this one has groups that are no ranges."""
+        groups = self._host.groups
+        return (
+            self._router.has_table
+            and groups[DIRECTORY].older_host(PROTOCOL) is None
+            and all(key_range(each) for id_, each in groups.items() if id_ != DIRECTORY and is_member(each))
+        )
+
+    async def layout(self) -> dict[str, Any]:
+        """The group at each first key, and the spans without a range. Either may be outdated."""
+        with trio.move_on_after(BARRIER_S), suppress(MultiraftError):  # ranges can outlive the directory
+            await self._host.group(DIRECTORY).read_barrier()
+        table = self._router.table
+        return {
+            "starts": {row.key_range.start: row.id for row in table.in_order()},
+            "vacant": [(each.start, each.end) for each in table.allocation.vacant],
+        }
+
+    async def begin(self, key: bytes) -> Any:
+        try:
+            return await self._router.at_key(key, OPEN, key, again=True)
+        except NoSuchRange:
+            if (gap := self._router.table.allocation.gap_at(key)) is None:
+                raise
+            return {"vacant": (gap.start, gap.end)}
+
+    async def read(self, address: str, name: str, offset: int) -> bytes:
+        if address != self._host.address and self._router.table.host_at(address) is None:
+            raise SnapshotUnavailable(f"{address!r:.100} is not a host of this cluster")
+        if chunk := await self._host.call(address, READ, cbor2.dumps([name, offset])):
+            return chunk
+        raise SnapshotUnavailable(f"the host at {address} no longer has the snapshot, or cannot read it")
+
+    async def _open(self, group: Group, key: Any) -> object:
+        await group.read_barrier()  # first, or the snapshot could lack an acknowledged write
+        if group.membership.sealed or key not in (key_range(group) or ()):
+            return NOT_MINE
+        taken = await group.snapshot()
+        if group.membership.sealed:
+            return NOT_MINE
+        if len(self._files) >= OPEN_MAX:
+            raise SnapshotUnavailable(f"{self._host.address} already exports {OPEN_MAX} snapshots")
+        name, lease = os.urandom(16).hex(), trio.move_on_at(trio.current_time() + LEASE_S)
+        try:
+            self._files[name] = open(taken.path, "rb", buffering=0), lease  # noqa: ASYNC230, SIM115 - at once
+        except OSError as error:
+            raise SnapshotUnavailable(f"cannot open {taken.path}: {error.strerror}") from None
+        trio.lowlevel.spawn_system_task(self._keep, name)
+        return {"group": group.id, "address": self._host.address, "name": name, "bytes": taken.bytes}
+
+    async def _keep(self, name: str) -> None:
+        file, lease = self._files[name]
+        with file, lease:
+            await trio.sleep_forever()
+        del self._files[name]
+
+    async def _read(self, body: bytes) -> bytes:
+        name, offset = cbor.loads(body)
+        with suppress(KeyError, OSError):
+            file, lease = self._files[name]
+            lease.deadline = trio.current_time() + LEASE_S
+            size = os.fstat(file.fileno()).st_size
+            chunk = await run_in_thread(os.pread, file.fileno(), CHUNK_BYTES, offset)
+            if not file.closed:  # otherwise its descriptor may have been another file's
+                if offset + len(chunk) >= size:
+                    lease.cancel()
+                return chunk
+        return b""

@@ -1,0 +1,81 @@
+"""Machine factories that ask for their host's data directory, by a parameter named `data_dir`."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from multiraft.errors import ConfigError
+from multiraft.interfaces import MachineFactory, StateMachine
+from multiraft.runtime import system
+from multiraft.runtime.application import load_callable
+
+AnyFactory = Callable[..., StateMachine | MachineFactory]
+"""`machines(group_id)`, `machines(group_id, data_dir)`, or `machines(data_dir)`, which returns the first."""
+
+
+def _required(machines: Any) -> list[inspect.Parameter]:
+    try:
+        found = inspect.signature(machines).parameters.values()
+    except (TypeError, ValueError):
+        return []
+    return [p for p in found if p.default is p.empty and p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
+
+
+def takes_data_dir(machines: object) -> bool:
+    return any(each.name == "data_dir" for each in _required(machines))
+
+
+def load_factory(reference: str, field: str) -> AnyFactory:
+    """Import `MODULE:NAME`. Raises: ConfigError, also if no host could call it."""
+    machines = load_callable(reference, field)
+    try:
+        if not takes_data_dir(machines):
+            inspect.signature(machines).bind(1)
+        elif len(_required(machines)) > 1:
+            inspect.signature(with_data_dir(machines, Path())).bind(1)
+    except TypeError:
+        reason = f"{reference} must take (group_id), (group_id, data_dir) or (data_dir)"
+        raise ConfigError(field, reason) from None
+    except ValueError:
+        pass  # compiled, without a signature
+    return machines
+
+
+def with_data_dir(machines: Callable[..., Any], path: Path) -> Callable[..., Any]:
+    first = _required(machines)[0]
+    is_first = first.name == "data_dir" and first.kind is not first.KEYWORD_ONLY
+    return partial(machines, path) if is_first else partial(machines, data_dir=path)
+
+
+@contextmanager
+def opened_factory(machines: Any, data_dir: str) -> Iterator[MachineFactory]:
+    """What makes the machines of one host. A store that is opened here is closed. Raises: ConfigError."""
+    if not takes_data_dir(machines):
+        yield machines
+        return
+    path = Path(data_dir).absolute()
+    try:
+        system.make_directories(path)
+    except OSError as error:
+        raise ConfigError("data_dir", f"cannot create {path}: {error.strerror}") from None
+    bound = with_data_dir(machines, path)
+    if len(_required(machines)) > 1:
+        yield bound
+        return
+    try:
+        store = bound()
+    except Exception as error:
+        raise ConfigError("machines", f"opening them in {path} raised {error!r}") from error
+    if not callable(store):
+        reason = f"a factory of only data_dir must return a function of the group id, not {store!r:.80}"
+        raise ConfigError("machines", reason)
+    try:
+        yield store
+    finally:
+        if hasattr(store, "close") and not isinstance(store, type):
+            store.close()

@@ -1,0 +1,62 @@
+"""`multiraft serve --machines`: a host of an application's state machines, with the store's settings."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+import attrs
+
+from multiraft.admin.app import make_app
+from multiraft.admin.serve import open_door, serving
+from multiraft.cluster import ClusterConfig, open_node
+from multiraft.errors import ConfigError
+from multiraft.host.factory import AnyFactory
+from multiraft.kv.config import ServeConfig
+from multiraft.kv.http.access import access_warnings, key_guard
+from multiraft.kv.http.app import guard_keys
+from multiraft.kv.ownership import claim_for_machines
+from multiraft.kv.serve import Listening, prepare_door
+from multiraft.runtime.threads import run_in_thread
+from multiraft.served.service import serving_cluster
+
+
+@asynccontextmanager
+async def open_machines(
+    wanted: ServeConfig,
+    machines: AnyFactory,
+    shared_http: str | None = None,
+    shares_late: bool = False,
+    siblings: Sequence[str] = (),
+    restore: str | None = None,
+) -> AsyncIterator[Listening]:
+    """Further arguments and errors are as for `open_kv`."""
+    if wanted.host.http is None:
+        raise ConfigError("http", "is required: the machines are served there")
+    if restore is not None and wanted.join:
+        raise ConfigError("restore", "restore on one host without --join, then have the others join it")
+    config = ClusterConfig(
+        host=wanted.host,
+        join=() if isinstance(wanted.join, bool) else wanted.join,
+        peers=wanted.peers,
+        boundaries=wanted.ranges.boundaries,
+        ranges="explicit" if wanted.explicit_ranges else "auto",
+        restore=restore,
+        **attrs.asdict(wanted.site),
+    )
+    async with open_door(wanted.host, None if shares_late else shared_http) as door:
+        await run_in_thread(claim_for_machines, wanted.host.data_dir)
+        guard = await run_in_thread(key_guard, wanted.host, wanted.access, door.guard)
+        warnings = access_warnings(wanted.host, wanted.access, None, loopback=door.guard.loopback)
+        async with open_node(config, machines, report=door.front.tell, own_http=True) as node:
+            host = node.cluster.host
+            app = make_app(host, door.guard)
+            node.install_admin(app, door.guard)
+            prepare_door(host, door, siblings)
+            async with (
+                serving_cluster(app, node, guard_keys(app, guard)),
+                serving(host, app, door, not_ready=node.unhealthy, warnings=warnings),
+            ):
+                if shares_late and shared_http is not None:
+                    await door.share(shared_http)
+                yield Listening(host, door.address)

@@ -1,0 +1,101 @@
+"""What a connection needs of a service, whether that serves a database or plain state machines."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+import trio
+
+from multiraft.admin.memory import MemoryBudget
+from multiraft.cluster import Node
+from multiraft.cluster.routing.batching import Waiter
+from multiraft.errors import HostUnreachable, MultiraftError
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.server.hints import Guide
+from multiraft.ranges.remote.server.sessions import Session
+
+STARTING_S: Final = 0.5
+WAIT_BYTES: Final = 16 << 10
+"""The memory for one key's long poll, or one feed."""
+UNKNOWN_REQUEST: Final = "the request has an unknown method, or an argument of the wrong type"
+
+
+class BaseService(ABC):
+    def __init__(
+        self,
+        node: Node,
+        guide: Guide,
+        not_ready: Callable[[], str | None],
+        memory: MemoryBudget,
+        request_bytes: int,
+    ) -> None:
+        self._node, self._host, self._not_ready = node, node.cluster.host, not_ready
+        self.guide, self.memory, self.request_bytes = guide, memory, request_bytes
+        self._decoding, self._polls = trio.CapacityLimiter(1), set[trio.CancelScope]()
+
+    def refusal(self) -> Exception | None:
+        reason = self._not_ready()
+        return None if reason is None else HostUnreachable(f"the host is not ready: {reason}")
+
+    async def decode(self, body: bytes) -> tuple[Any, int]:
+        if len(body) <= wire.INLINE_BYTES_MAX:
+            return wire.decode_request(body)
+        return await trio.to_thread.run_sync(wire.decode_request, body, limiter=self._decoding)
+
+    def start(self, _request: Any, _waiter: Waiter, _owned: set[Session], /) -> bool:
+        """Start a request that needs no task. Returns False for any other."""
+        return False
+
+    @abstractmethod
+    async def run(self, request: Any, owned: set[Session] | None = None, /) -> Any:
+        """Return a request's result. A transaction that it begins is added to `owned`."""
+
+    async def _is_ready(self) -> bool:
+        return not await self._host.not_ready()
+
+    async def _hello(self) -> dict[str, object]:
+        is_ready = False
+        with trio.move_on_after(STARTING_S), suppress(MultiraftError):
+            is_ready = await self._is_ready()
+        return {
+            "cluster": self._node.identity(),
+            "host": self._host.address,
+            "address": self.guide.own_address(),
+            "now_ms": self._host.now_ms(),
+            "request_bytes": self.request_bytes,
+            "current": True,
+            "ready": is_ready,
+            "trouble": self._node.unhealthy() or self._host.disk_full,
+        }
+
+    @contextmanager
+    def _poll(self, seconds: float) -> Iterator[trio.CancelScope]:
+        with trio.move_on_after(seconds) as scope:
+            self._polls.add(scope)
+            try:
+                yield scope
+            finally:
+                self._polls.remove(scope)
+
+    def end_polls(self) -> None:
+        for scope in self._polls:
+            scope.cancel()
+
+
+def is_poll(request: object) -> bool:
+    return isinstance(request, list) and request[:1] in (["wait"], ["changes"], ["tx-hold"], ["entries"])
+
+
+def is_read(request: object) -> bool:
+    """Whether it can be run again if its reply has to wait for memory."""
+    match request:
+        case ["read" | "scan" | "keys" | "changes" | "tx-read" | "tx-scan", *_]:
+            return True
+        case ["snapshot", "calls" | "page", *_] | ["boundaries" | "query" | "part" | "entries", *_]:
+            return True
+        case ["tx", _, _, _, method, *_]:
+            return bool(method != "end")
+    return False

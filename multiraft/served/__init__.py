@@ -1,0 +1,1 @@
+"""Plain state machines for other processes: the calls of `Cluster`, on the database's client and server."""

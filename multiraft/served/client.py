@@ -1,0 +1,188 @@
+"""`connect_cluster`: the calls of a `Cluster` on ranges, sent to hosts over the network."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, closing
+from dataclasses import replace
+from functools import partial
+from math import inf
+from typing import Any, Final
+from uuid import UUID
+from weakref import WeakKeyDictionary
+
+from multiraft.cluster.model.arguments import (
+    check_bytes,
+    check_group,
+    check_range,
+    checked_pairs,
+    raw_idempotency_key,
+)
+from multiraft.cluster.scans import Part, Parts
+from multiraft.cluster.tailing import RangeEntries
+from multiraft.config import TlsConfig
+from multiraft.errors import OutcomeUnknown
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.client.client import ATTEMPT_S, TIMEOUT_S, configure, resend
+from multiraft.ranges.remote.client.driver import TrioDriver
+from multiraft.ranges.remote.client.failures import Failed, uncertain
+from multiraft.ranges.remote.client.hints import Hints
+from multiraft.ranges.remote.client.hosts import Hosts, Retry
+from multiraft.ranges.remote.client.link import CALLS, Link, Remote, Request
+from multiraft.ranges.remote.client.transaction import QUIET_S
+from multiraft.runtime.threads import require_trio, run_in_thread
+from multiraft.types import GroupId, Index
+
+WINDOW_PAIRS: Final = 512
+WINDOW_BYTES: Final = 1 << 20
+"""What one request of `propose_many` has, unless it is a single proposal."""
+
+
+@asynccontextmanager
+async def connect_cluster(
+    addresses: Sequence[str],
+    *,
+    token: str | None = None,
+    token_file: str | os.PathLike[str] | None = None,
+    tls: TlsConfig | None = None,
+    timeout_s: float = TIMEOUT_S,
+    attempt_s: float = ATTEMPT_S,
+    direct: bool | None = None,
+) -> AsyncIterator[ClusterClient]:
+    """Connect to the `--http` addresses of hosts that run `multiraft serve --machines`.
+
+    When a host fails, calls continue on the next one. Arguments and errors are those of
+    `multiraft.ranges.connect`.
+    """
+    require_trio("connect_cluster")
+    options = partial(configure, token=token, token_file=token_file, tls=tls, direct=direct)
+    options = partial(options, timeout_s=timeout_s, attempt_s=attempt_s)
+    async with connected_cluster(for_cluster(await run_in_thread(options, addresses))) as cluster:
+        yield cluster
+
+
+def for_cluster(remote: Remote) -> Remote:
+    return replace(remote, path=wire.CLUSTER_PATH)
+
+
+@asynccontextmanager
+async def connected_cluster(remote: Remote) -> AsyncIterator[ClusterClient]:
+    with closing(Hosts(remote, TrioDriver())) as hosts:
+        await hosts.repeat(["ping"])
+        yield ClusterClient(lambda: hosts)
+
+
+class ClusterClient:
+    """Made by `connect_cluster`. The calls are those of `Cluster`.
+
+    An exception of the machine's `query` or `check_proposal` arrives as a `MultiraftError` that names it.
+    """
+
+    def __init__(self, hosts: Callable[[], Hosts]) -> None:
+        self._hosts, self._seen = hosts, Hints()
+        self._answered_at = WeakKeyDictionary[Link, float]()
+
+    async def propose(
+        self, key: bytes, data: bytes, *, idempotency_key: bytes | str | UUID | None = None
+    ) -> Any:
+        """Apply `data` in the range that owns `key`, and return the result of its `apply`.
+
+        With an `idempotency_key`, a proposal whose reply is lost is sent again, and applied once. Without
+        one, that raises `OutcomeUnknown`.
+        """
+        check_bytes(key)
+        check_bytes(data, "a proposal")
+        if idempotency_key is None:
+            return self._result(await self._send_once(["propose", key, data, None]))
+        request = ["propose", key, data, raw_idempotency_key(idempotency_key)]
+        return self._result(await resend(self._hosts(), request, is_idempotent=True))
+
+    async def propose_many(self, proposals: Iterable[tuple[bytes, bytes]]) -> list[Any]:
+        """Propose several `(key, data)` pairs and return their results in order.
+
+        Proposals for one key apply in order. If one fails, as in `propose`, others may still be applied.
+        """
+        results = []
+        for window in _windows(checked_pairs(proposals)):
+            results += self._result(await self._send_once(["propose_many", window]))
+        return results
+
+    async def query(self, key: bytes, request: Any, *, stale: bool = False) -> Any:
+        """Query the range that owns `key`: linearizably, or from the nearest replica if `stale`."""
+        check_bytes(key)
+        return self._result(await self._hosts().repeat(["query", key, request, bool(stale)]))
+
+    def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
+        """Query each range from `start` to `end`. `request` may be a function of each part's bounds."""
+        return Parts(self._ask_range, lambda key: self._hosts().repeat(["end", key]), start, end, request)
+
+    def entries(self, key: bytes, after: int = 0, *, group: GroupId | None = None) -> RangeEntries:
+        """Iterate over the committed proposals of the range that owns `key`, in order, and wait for more."""
+        check_bytes(key)
+        check_group(group)
+        return _Entries(self._hosts, key, after, group)
+
+    async def create_range(self, start: bytes, end: bytes | None) -> GroupId:
+        """Create a range with an empty machine, unless exactly this one exists. Returns its group's id."""
+        check_range(start, end)
+        return int(await resend(self._hosts(), ["create_range", start, end], is_idempotent=True))
+
+    async def drop_range(self, start: bytes, *, force: bool = False) -> None:
+        """Permanently delete the range that starts at `start`. After `OutcomeUnknown`, call it again."""
+        check_bytes(start)
+        await self._send_once(["drop_range", start, bool(force)])  # a repeat might meet a new range there
+
+    def leader_of(self, key: bytes) -> str | None:
+        """The listen address of the host that led the key's range at the last call on it, or None."""
+        check_bytes(key)
+        return self._seen.leaders.get(key)
+
+    async def _ask_range(self, key: bytes, request: Any) -> Any:
+        return self._result(await self._hosts().repeat(["part", key, request]))
+
+    def _result(self, reply: Sequence[Any]) -> Any:
+        if len(reply) > 1:
+            self._seen.learn(*reply[1:4])
+        return reply[0]
+
+    async def _send_once(self, message: Sequence[object]) -> Any:
+        """Try again only while no host can have applied it."""
+        retry = Retry(hosts := self._hosts())
+        while True:
+            link, is_sent = hosts.link_for(message, retry), False
+            try:
+                # A client may notice only when it sends that an idle connection was closed.
+                if time.monotonic() > self._answered_at.get(link, -inf) + QUIET_S:
+                    await link.call(Request(["ping"], CALLS, retry.attempt_s))
+                is_sent = True
+                result = await link.call(Request(message, CALLS, retry.attempt_s))
+            except Failed as failure:
+                if is_sent and failure.is_unknown:
+                    error = failure.error
+                    raise error if isinstance(error, OutcomeUnknown) else uncertain(error) from None
+                await retry.after(failure)
+            else:
+                self._answered_at[link] = time.monotonic()
+                return result
+
+
+class _Entries(RangeEntries):
+    def __init__(self, hosts: Callable[[], Hosts], key: bytes, after: Index, group: GroupId | None) -> None:
+        super().__init__(lambda *place: hosts().repeat(["entries", *place], poll=True), key, after, group)
+        self._hosts = hosts
+
+    async def _checkpoint(self) -> None:
+        await self._hosts().driver.checkpoint()
+
+
+def _windows(pairs: list[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, bytes]]]:
+    first = size = 0
+    for at, (key, data) in enumerate(pairs):
+        if at > first and (at - first == WINDOW_PAIRS or size + len(key) + len(data) > WINDOW_BYTES):
+            yield pairs[first:at]
+            first, size = at, 0
+        size += len(key) + len(data)
+    if pairs:
+        yield pairs[first:]

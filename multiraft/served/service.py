@@ -1,0 +1,109 @@
+"""Runs the requests of `connect_cluster`. docs/client-protocol.md describes them."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from math import inf
+from typing import Any, Final
+
+import trio
+from quart import Response
+
+from multiraft.admin.web import HttpApp
+from multiraft.cluster import Node
+from multiraft.cluster.routing.verbs import NO_RECEIPTS
+from multiraft.cluster.scans import ask_range, probable_end
+from multiraft.errors import HostClosed, MultiraftError, StateMachineFailed, fresh
+from multiraft.ranges.remote import wire
+from multiraft.ranges.remote.server.base import UNKNOWN_REQUEST, WAIT_BYTES, BaseService
+from multiraft.ranges.remote.server.connection import TASK_BYTES
+from multiraft.ranges.remote.server.hints import Guide
+from multiraft.ranges.remote.server.server import add_routes, refuse_other_clusters
+from multiraft.ranges.requests.tasks import Tasks
+
+PAIRS_MAX: Final = 4096
+
+
+@asynccontextmanager
+async def serving_cluster(
+    app: HttpApp, node: Node, refusal: Callable[[], Response | None]
+) -> AsyncIterator[None]:
+    """Add the routes for `connect_cluster` to an app, which is served within the block."""
+    async with trio.open_nursery() as nursery:
+        guide = Guide(node.cluster.router, tasks := Tasks(nursery))
+        limit = max(wire.BODY_BYTES_MAX, node.cluster.host.config.max_proposal_bytes + wire.INLINE_BYTES_MAX)
+        service = ClusterService(node, guide, node.not_ready, app.memory, limit)
+        add_routes(app, wire.CLUSTER_PATH, service, refusal)
+        refuse_other_clusters(app, node.identity, dict)
+        try:
+            yield
+        finally:
+            tasks.closed = True
+        nursery.cancel_scope.cancel()
+
+
+class ClusterService(BaseService):
+    async def run(self, request: Any, _owned: object = None, /) -> Any:
+        try:
+            return await self._run(request)
+        except TypeError:
+            raise
+        except MultiraftError as error:
+            if NO_RECEIPTS in str(error) or (isinstance(error, StateMachineFailed) and error.everywhere):
+                raise _final(error) from None
+            raise
+        except Exception as error:  # of `query` or `check_proposal`, as it would come from another host
+            raise MultiraftError(f"{type(error).__name__}: {error}") from None
+
+    async def _run(self, request: Any) -> Any:
+        cluster = self._node.cluster
+        match request:
+            case ["propose", bytes(key), data, idempotency_key]:
+                return self._located(key, await cluster.propose(key, data, idempotency_key=idempotency_key))
+            case ["query", bytes(key), asked, bool(stale)]:
+                return self._located(key, await cluster.query(key, asked, stale=stale))
+            case ["propose_many", list(pairs)] if 0 < len(pairs) <= PAIRS_MAX:
+                results = await self._propose_many(pairs)
+                return self._located(pairs[0][0], results)
+            case ["part", bytes(key), asked]:
+                return self._located(key, await ask_range(cluster.router, key, asked))
+            case ["end", bytes(key)]:
+                return await probable_end(cluster.router, key)
+            case ["entries", bytes(key), int(after), int() | None as group] if 0 < after < 1 << 63:
+                with self.memory.holding(WAIT_BYTES), self._poll(inf):
+                    return await cluster.tailing.poll(key, after, group)
+                raise HostClosed("the host is closing")
+            case ["create_range", start, end]:
+                return await cluster.create_range(start, end)
+            case ["drop_range", start, bool(force)]:
+                return await cluster.drop_range(start, force=force)
+            case ["hello"]:
+                return await self._hello()
+            case ["ping"]:
+                return None
+        raise TypeError(UNKNOWN_REQUEST)
+
+    async def _propose_many(self, pairs: list[Any]) -> list[Any]:
+        with self.memory.holding(TASK_BYTES * len(pairs)):
+            try:
+                return await self._node.cluster.propose_many(pairs)
+            except MultiraftError as error:  # others may have been applied, whatever it says of this one
+                raise _final(error) from None
+
+    def _located(self, key: bytes, result: object) -> list[object]:
+        """With the key's range and its leader, if they are known."""
+        cluster = self._node.cluster
+        row = cluster.router.find(key)
+        return (
+            [result]
+            if row is None
+            else [result, row.key_range.start, row.key_range.end, cluster.leader_of(key)]
+        )
+
+
+def _final(error: MultiraftError) -> Exception:
+    """A copy that tells the client not to try again."""
+    final = fresh(error)
+    vars(final).update(is_final=True, done=None)
+    return final
