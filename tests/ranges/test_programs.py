@@ -327,3 +327,13 @@ async def test_a_key_that_came_and_expired_is_not_missing_at_an_earlier_time(fle
     db, expiries = (await fleet.start(1, boundaries, functions=[*FUNCTIONS.values()]))[0].server, []
     db._local.sender.proposer.local_machine = lambda _: None  # as on a host without replicas
     assert await db.transact(body) >= expiries[0]
+
+
+@simulated
+async def test_a_read_notices_that_its_watched_key_has_just_expired(fleet):
+    db = (await fleet.start(1, [], functions=[*FUNCTIONS.values()]))[0].server
+    await db.call(lease, b"a", b"1", 30)
+    seen = await db.watch(b"a")
+    await trio.sleep(0.03)
+    with pytest.raises(WatchConflict):
+        await db.batch([(look, b"b")], watch=[seen])

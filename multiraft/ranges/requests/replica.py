@@ -112,6 +112,9 @@ def read_now(machine: RangeMachine, body: Sequence[Any], now: int, age: bytes = 
         elif now and has_locks and blocking_read(machine, footprint, now, age):
             raise Rejected(BLOCKED)
         validate(keys, checks, lock_free=True)
+        if keys.mixed and timing_in(checks) is None:  # a transaction learns of expiries from its window
+            for check in checks:
+                keys.load(check[0], now)  # raises if a watched item is due, so that the log expires it first
     elif len(calls[0]) == 2 and (function := machine.functions.get(calls[0][0])) and function.returns_value:
         key = calls[0][1]
         row = keys.rows.find((keys.space or keys.parts.of(key)).keys + key)
