@@ -63,7 +63,7 @@ NOT_GENERATED = {
         Database.client_headers Database.now_ms Database.peers Database.range_of Database.statistics
         Cluster.overview Cluster.status Host.busiest Host.check_open Host.health Host.heard Host.is_silent
         Host.met Host.not_ready Host.now_ms Host.own_member Host.silent_s Host.statistics Host.tally
-        Host.timings Host.wait_links
+        Host.timings Host.wait_links Cluster.leader_of
     """,
     "it only adds traces": "Host.follow_trace",
     "it needs RocksDB, which is not simulated; the nemesis has it": "Host.compact_store Host.watch_store",

@@ -27,7 +27,7 @@ HEAVY_SUITES = {
 STARTS_PROCESSES = re.compile(
     r"\b(subprocess|multiprocessing|run_process|open_process|playwright"
     r"|tests\.(cli\.helpers|field|formats\.test_rolling"
-    r"|processes\.(fleet|forked|joined|launcher|library|serving)))\b"
+    r"|served\.hosts|processes\.(fleet|forked|joined|launcher|library|serving)))\b"
 )
 
 

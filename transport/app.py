@@ -123,7 +123,8 @@ class App:
         if scope["type"] == "lifespan":
             raise NotImplementedError("nothing is to be done before or after")
         if scope["type"] != "http":
-            return  # hypercorn refuses it then
+            await send({"type": "websocket.close"})  # status 403
+            return
         body = Body(receive)
         answer = await self._answer(scope["method"], scope["path"], body)
         await body.drain()

@@ -71,7 +71,7 @@ class Exports:
 
     async def _open(self, group: Group, key: Any) -> object:
         await group.read_barrier()  # first, or the snapshot could lack an acknowledged write
-        if group.membership.sealed or key not in (key_range(group) or ()):
+        if key not in (key_range(group) or ()):
             return NOT_MINE
         taken = await group.snapshot()
         if group.membership.sealed:

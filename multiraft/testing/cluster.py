@@ -14,6 +14,7 @@ from typing import Final
 
 from multiraft.cluster import Cluster
 from multiraft.errors import MultiraftError, StateMachineFailed
+from multiraft.groups.contract import has_store
 from multiraft.host.factory import AnyFactory, takes_data_dir
 from multiraft.interfaces import StateMachine
 from multiraft.testing.replicas import Replicas
@@ -77,8 +78,8 @@ class _Run(Run[MachinesProcess]):
         return hosts
 
     def _observe(self, host: MachinesProcess, group: int, machine: StateMachine) -> StateMachine:
-        if not self._has_files and machine.applied_index:
-            raise Violation("all hosts share this machine's files: give its factory a parameter `data_dir`")
+        if not self._has_files and has_store(machine):
+            self.advice = "Hosts must not share files: the factory gets its own by a parameter `data_dir`"
         return self._replicas.observe(host, group, machine)
 
     def _watch(self) -> None:

@@ -84,7 +84,7 @@ def run_seeds(
             ):
                 run_tasks(run.world, partial(run.main, *callbacks, clients, seconds))
         except (Exception, Violation) as error:
-            problem = f"{run.phase} failed: {type(error).__name__}: {error}"
+            problem = f"{run.phase} failed: {type(error).__name__}: {error}\n{run.advice}".strip()
             raise _failure(name, problem, seed, run.events) from error
         except BaseException as error:  # pytest.fail, for example
             error.add_note(str(_failure(name, f"in {run.phase}", seed, run.events)))
@@ -103,6 +103,7 @@ class Run(ABC, Generic[H]):
     """One seed."""
 
     latency_s, jitter_s, lossy = 0.001, 0.005, False
+    advice = ""
 
     def __init__(self, report: Report, world: World, faults: Sequence[str]) -> None:
         self.world, self._report, self._faults, self.resources = world, report, faults, ExitStack()

@@ -49,7 +49,7 @@ class Network:
         for module in (keys, stamps, transaction):
             patch.setattr(module, "os", SimpleNamespace(**vars(os) | {"urandom": self.random.randbytes}))
         patch.setattr(hints, "thread_time", float)
-        patch.setattr(link, "HttpConnection", lambda _driver, target, _tls: _Socket(self, target.host))
+        patch.setattr(link, "HttpConnection", lambda _driver, target, *_: _Socket(self, target.host))
 
     def serve(self):
         """Give each running host a service, also after a restart."""

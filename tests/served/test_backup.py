@@ -1,0 +1,69 @@
+"""One `multiraft backup` fetches every range, wherever it is and however it changes meanwhile."""
+
+from contextlib import ExitStack
+from functools import partial
+
+import pytest
+
+from multiraft import HostConfig, sync
+from multiraft.cli import range_backup
+from multiraft.cli.main import run
+from multiraft.cluster import ClusterConfig, exports
+from tests.served.hosts import command, until
+from tests.served.machines import Tally
+
+pytestmark = pytest.mark.slow
+KEYS = [b"a", b"g", b"m", b"t"]
+
+
+def opened(folder, **options):
+    host = HostConfig(data_dir=folder, listen="127.0.0.1:0", http="127.0.0.1:0", drain_s=0, leader_wait_s=3)
+    return sync.open_cluster(ClusterConfig(host=host, **options), Tally)
+
+
+def restored(tmp_path, **options):
+    with opened(tmp_path / "restored", restore=str(tmp_path / "backup"), **options) as cluster:
+        return [(part.start, part.answer) for part in cluster.scan(b"", None, [b"", None])]
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ([("split", b"g")], [(b"", 2), (b"m", 2)]),
+        ([("split", b"t")], [(b"", 2), (b"m", 1), (b"t", 1)]),
+        ([("merge", b"m")], [(b"", 4)]),
+        ([("merge", b"m"), ("split", b"g")], [(b"", 1), (b"g", 3)]),
+        ([("drop_range", b"m")], [(b"", 2)]),
+    ],
+)
+def test_ranges_change_after_the_first_was_fetched(tmp_path, monkeypatch, changes, expected):
+    def change_and_fetch(self, key, staging):
+        for call, at in changes if key == b"m" else ():
+            getattr(cluster, call)(at)
+        return fetch(self, key, staging)
+
+    fetch = range_backup.RangeBackup._fetch
+    monkeypatch.setattr(range_backup.RangeBackup, "_fetch", change_and_fetch)
+    monkeypatch.setattr(range_backup, "AT_ONCE", 1)
+    monkeypatch.setattr(exports, "CHUNK_BYTES", 50)
+    with opened(tmp_path / "a", boundaries=[b"m"]) as cluster:
+        cluster.propose_many([(key, b"") for key in KEYS])
+        assert run(["backup", str(tmp_path / "backup"), "--host", cluster.host.http_address]) == 0
+        until(lambda: not cluster._target.exports._files)
+    assert restored(tmp_path, ranges="explicit") == expected
+
+
+def test_ranges_of_another_host_and_what_if_that_is_down(tmp_path):
+    with opened(tmp_path / "a", ranges="explicit") as cluster, ExitStack() as stack:
+        cluster.configure(copies=1)
+        other = stack.enter_context(opened(tmp_path / "b", join=[cluster.host.address]))
+        groups = {cluster.create_range(key, key + b"z") for key in KEYS}
+        cluster.propose_many([(key, b"") for key in KEYS])
+        assert groups & other.host.groups.keys()
+        backup = partial(command, "backup", "--host", cluster.host.http_address)
+        assert "4 of 4 groups saved" in backup(tmp_path / "backup")
+        assert "nothing was saved" in backup(tmp_path / "backup")
+        stack.close()
+        assert "2 of 4 groups saved" in backup(tmp_path / "partial", status=1)
+    assert "is missing" in command("verify", tmp_path / "partial", status=1)
+    assert restored(tmp_path, ranges="explicit") == [(key, 1) for key in KEYS]

@@ -1,0 +1,48 @@
+"""`multiraft bench` with an application's machines and proposals."""
+
+import json
+from functools import partial
+
+import pytest
+
+from multiraft.cli.lab.fit import Limit, knee
+from tests.served.hosts import ORDERED, TALLY, command
+
+pytestmark = pytest.mark.slow
+bench = partial(command, "bench", "--groups", 4, "--seconds", 1, "--warmup", 0)
+OURS = "tests.served.machines"
+
+
+def test_the_example_gets_each_proposal_once(tmp_path, monkeypatch):
+    monkeypatch.setenv("NUMBERS", str(tmp_path / "numbers"))
+    result = json.loads(bench(*ORDERED, "--proposal", f"{OURS}:payload", "--rate", 200, "--json"))
+    _, *numbers = (tmp_path / "numbers").read_text().split()  # the command tries the function first
+    assert len(numbers) == len({*numbers}) >= result["operations"] > 0
+    assert (result["payload"], result["machines"]) == (5, ORDERED[1])
+
+
+def test_fit_stops_where_p99_is_too_high(tmp_path):
+    options = "--fit", "--rate", 50, "--p99-ms", 900, "--hosts", 1, "--seconds", 2, "--groups", "4,8,16"
+    report = tmp_path / "fit.html"
+    found = json.loads(bench("--machines", f"{OURS}:SlowWhenMany", *options, "--json", "--report", report))
+    assert (found["groups"], len(found["steps"])) == (4, 2)
+    assert "p99 at 50 operations/s is above 900 ms" in report.read_text()
+
+
+def test_no_group_fits_if_the_first_size_is_too_slow():
+    limits = {"p99_ms": Limit("", 50, "slow"), "rss_mib": Limit("", 999, "large")}
+    assert knee([{"groups": 1000, "p99_ms": 100, "rss_mib": 1}], limits) == (0, "slow")
+
+
+@pytest.mark.parametrize(
+    ("flags", "status", "text"),
+    [
+        (["--proposal", f"{OURS}:poison"], 1, "apply raised"),
+        (["--proposal", f"{OURS}:malformed", "--mode", "callback-write"], 1, "not a proposal"),
+        (["--proposal", "builtins:str"], 2, "must return bytes"),
+        (["--mode", "read"], 2, "need --mode write"),
+        (["--p99-ms", 5], 2, "--fit and --rate"),
+    ],
+)
+def test_a_mistake_gets_one_error(flags, status, text):
+    assert text in bench(*TALLY, "--hosts", 1, *flags, status=status)

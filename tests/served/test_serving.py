@@ -1,0 +1,91 @@
+"""The options of `multiraft serve --machines`, and mistakes with them."""
+
+import shutil
+
+import httpx
+import pytest
+import trustme
+
+from multiraft import ConfigError, sync
+from multiraft.cli.ports import free_ports
+from multiraft.ranges import AccessDenied
+from tests.processes.launcher import serve_hosts
+from tests.served.hosts import TALLY, start_all, wait_ready
+from tests.transport.certificates import make_files
+
+pytestmark = pytest.mark.slow
+UPGRADE = {
+    "Connection": "Upgrade",
+    "Upgrade": "websocket",
+    "Sec-WebSocket-Version": "13",
+    "Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ==",
+}
+
+
+@pytest.mark.smoke
+def test_token_and_tls(tmp_path):
+    tls, token = make_files(tmp_path / "tls", trustme.CA()), "sixteen-characters"
+    (tmp_path / "host.toml").write_text(
+        f'[kv]\nmachines = "{TALLY[1]}"\nhttp_token = "{token}"\n'
+        f'[http_tls]\ncert = "{tls.cert}"\nkey = "{tls.key}"\nca = "{tls.ca}"'
+    )
+    with serve_hosts(tmp_path, 1) as (host,):
+        host.start("--config", tmp_path / "host.toml")
+        with sync.connect_cluster([host.http], tls=tls, token=token) as cluster:
+            assert cluster.propose(b"a", bytes(100_000)) == 1
+        with pytest.raises(AccessDenied, match="http_token"), sync.connect_cluster([host.http], tls=tls):
+            pass
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong", "connect", "advice"),
+    [(TALLY, (), sync.connect, "connect_cluster"), ((), TALLY, sync.connect_cluster, "use connect")],
+)
+def test_the_wrong_client_and_the_wrong_kind_of_host(tmp_path, right, wrong, connect, advice):
+    probes = f"127.0.0.1:{free_ports(1)[0]}"
+    with serve_hosts(tmp_path, 1, settings=[f"probe_http={probes}"]) as (host,):
+        with pytest.raises(ConfigError, match=advice), connect(start_all([host], *right)):
+            pass
+        for address in (host.http, probes, host.listen):
+            for path in ("/", "/db/v1/", "/kv/a", "/ready", "/admin/events"):
+                assert httpx.get(f"http://{address}{path}", headers=UPGRADE, verify=False).is_client_error
+        assert host.stop() == 0
+        assert host.start(*wrong).wait(60) == 2
+        assert "--machines" in host.log
+        start_all([host], *right)
+        assert "Traceback" not in host.log
+
+
+@pytest.mark.parametrize(
+    ("flags", "text"),
+    [
+        (["--machines", "os"], "MODULE:NAME"),
+        (["--machines", "missing.py:machines"], "without .py"),
+        (["--machines", "os:missing"], "has no 'missing'"),
+        (["--machines", "os:sep"], "not a class"),
+        (["--machines", "multiraft:StateMachine"], "must take"),
+        (["--machines", "os.path:basename"], "TypeError"),
+        ([*TALLY, "--redis", "127.0.0.1:0"], "for the store"),
+        ([*TALLY, "--join"], "needs the address"),
+    ],
+)
+def test_a_mistake_gets_one_error(tmp_path, flags, text):
+    with serve_hosts(tmp_path, 1) as (host,):
+        assert host.start(*flags).wait(60) != 0
+        assert text in host.log
+        assert "Traceback" not in host.log
+
+
+def test_a_peer_that_lost_its_data_bootstraps_nothing_and_can_join(tmp_path):
+    with serve_hosts(tmp_path, 3) as hosts:
+        with sync.connect_cluster(start_all(hosts, *TALLY, "--groups", 2)) as cluster:
+            cluster.propose(b"a", b"", idempotency_key="a")
+        hosts[0].kill()
+        shutil.rmtree(hosts[0].data_dir)
+        assert hosts[0].start(*TALLY, "--groups", 2, peers=hosts).wait(60) == 2
+        assert "start with --join" in hosts[0].log
+        shutil.rmtree(hosts[0].data_dir)
+        hosts[0].start(*TALLY, "--join", hosts[1].address)
+        wait_ready(hosts[0])
+        with sync.connect_cluster([hosts[0].http], direct=False) as cluster:
+            assert cluster.query(b"a", b"a") == 1
