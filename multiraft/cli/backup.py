@@ -209,20 +209,23 @@ def _locked(folder: Path, mode: int) -> Iterator[None]:
 
 
 def _save_ranges(folder: Path, ranges: RangeBackup, as_json: bool) -> int | None:
-    """Returns None if the directory already has files, which only `_save_groups` adds to."""
+    """Returns None for a directory with files that no index lists, which `_save_groups` knows."""
     with _locked(folder, fcntl.LOCK_EX):
-        if range_files(folder) or has_group_snapshots(folder):
-            saved = complete_groups(folder)
-            if saved and first_lacking(saved) is None and saved.keys() & ranges.starts.values():
-                return for_each([*saved], lambda _: None, as_json, nothing=_saved_before(folder))
+        if range_files(folder) and read_index(folder) is None:
             return None
+        if saved := complete_groups(folder):
+            if not saved.keys() & ranges.starts.values():
+                raise HostRefused(f"{folder} already has a backup of other groups. Use another directory")
+            return for_each([*saved], lambda _: None, as_json, nothing=_saved_before(folder))
+        ranges.keep(kept := groups_in(folder) if any(folder.glob(f"*{SUFFIX}")) else {})
         try:
             with TemporaryDirectory(prefix="adding-", dir=folder) as staging, progress(not as_json) as shown:
                 ranges.fetch_all(Path(staging), shown.say)
                 files = {each.group: each.file for each in ranges.cover.pieces if each.file is not None}
                 failed = {ranges.starts.get(key, 0): reason for key, reason in ranges.failed.items()}
                 if files:  # the index first, so that a backup that lacks a file is recognised as incomplete
-                    _extend_index(folder, [*files, *failed], all_keys=len(files) == len(ranges.cover.pieces))
+                    index = BackupIndex(frozenset([*files, *failed]), len(files) == len(ranges.cover.pieces))
+                    _write(io.BytesIO(index.encode()), folder / INDEX)
                 for group, file in files.items():
                     file.rename(file_of(folder, group))
             system.sync_directory(folder)
@@ -231,12 +234,12 @@ def _save_ranges(folder: Path, ranges: RangeBackup, as_json: bool) -> int | None
     if files and not failed and (reason := why_incomplete(folder)) is not None:
         raise HostRefused(f"the backup is damaged: {reason}")
 
-    def outcome(group: int) -> str:
+    def outcome(group: int) -> str | None:
         if group in failed:
-            raise HostRefused(f"{failed[group]}. Use a new directory for the next backup")
-        return "saved"
+            raise HostRefused(failed[group])
+        return None if group in kept else "saved"
 
-    return for_each([*files, *failed], outcome, as_json)
+    return for_each([*files, *failed], outcome, as_json, nothing="the backup is now complete")
 
 
 def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import time
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -85,6 +85,19 @@ class RangeBackup:
             raise HostRefused("the backup was interrupted")
         return cbor2.loads(self._api.post_for_cbor("cluster/export", body, self._timeout_s))
 
+    def keep(self, files: Mapping[int, Path]) -> None:
+        """Resume with the files of an earlier run."""
+        for group, file in files.items():
+            self._add(_piece_in(group, file), None)
+
+    def _add(self, piece: Piece, staging: Path | None) -> None:
+        for old in filter(None, [each.file for each in self.cover.add(piece)]):
+            if old.parent != staging:
+                raise HostRefused(
+                    f"ranges have changed since {old} was saved: start again with another directory"
+                )
+            old.unlink()
+
     def fetch_all(self, staging: Path, say: Callable[[str], None]) -> None:
         pool, failures = ThreadPoolExecutor(AT_ONCE), 0
         try:
@@ -92,11 +105,11 @@ class RangeBackup:
                 keys, self.failed = self.cover.missing([*self.starts]), {}
                 for key, fetching in [(key, pool.submit(self._fetch, key, staging)) for key in keys]:
                     try:
-                        for old in self.cover.add(fetching.result()):
-                            if old.file is not None:
-                                old.file.unlink()
+                        piece = fetching.result()
                     except MultiraftError as error:
-                        self.failed[key] = str(error)
+                        self.failed[key] = str(error).removesuffix("; the change may still have been applied")
+                    else:
+                        self._add(piece, staging)
                     say(f"ranges: {len(self.cover.pieces):,} of about {len(self.starts):,}")
                 failures = failures + 1 if len(self.failed) == len(keys) else 0
                 if not keys or failures + 1 >= ATTEMPTS:
@@ -120,7 +133,11 @@ class RangeBackup:
                 raise
             file.flush()
             system.sync_all(file.fileno())
-        for group, (_, head) in saved_heads({export["group"]: Path(file.name)}).items():
-            if head.key_range is not None:
-                return Piece(head.key_range, group, Path(file.name))
-        raise HostRefused(f"the snapshot from {export['address']} is damaged")
+        return _piece_in(export["group"], staging / Path(file.name).name)
+
+
+def _piece_in(group: int, file: Path) -> Piece:
+    for _, head in saved_heads({group: file}).values():
+        if head.key_range is not None:
+            return Piece(head.key_range, group, file)
+    raise HostRefused(f"{file} is damaged, or not the snapshot of a range")

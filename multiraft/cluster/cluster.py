@@ -26,7 +26,14 @@ from multiraft.cluster.model.table import HostRow, HostState
 from multiraft.cluster.planning.status import ClusterStatus, incomplete_ranges
 from multiraft.cluster.range_list import RangeList
 from multiraft.cluster.routing.router import Router
-from multiraft.cluster.routing.verbs import PROGRAM_VERBS, READING, VERBS, propose_in_order, propose_once
+from multiraft.cluster.routing.verbs import (
+    PROGRAM_VERBS,
+    READING,
+    VERBS,
+    propose_in_order,
+    propose_once,
+    propose_one,
+)
 from multiraft.cluster.routing.wire import plain
 from multiraft.cluster.scans import Part as Part
 from multiraft.cluster.scans import Parts, ask_range, probable_end
@@ -103,7 +110,7 @@ class Cluster(Joining):
         if idempotency_key is not None:
             self._check_program("propose")
             return await propose_once(self.router, key, data, idempotency_key)
-        return await self.router.at_key(key, "propose", [key, data], again=False)
+        return await propose_one(self.router, key, data)
 
     async def propose_many(self, proposals: Sequence[tuple[bytes, bytes]]) -> list[Any]:
         """Propose several `(key, data)` pairs and return their results in order.

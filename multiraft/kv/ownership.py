@@ -30,7 +30,7 @@ def claim_for_machines(data_dir: str) -> None:
         return
     if any(os.path.exists(Path(data_dir, each)) for each in STORE_FILES):
         raise ConfigError(
-            "data_dir", f"{data_dir} belongs to a store or database, so --machines cannot use it"
+            "data_dir", f"{data_dir} belongs to a store or database, so --machines needs another"
         )
     try:
         system.make_directories(mark.parent)

@@ -78,6 +78,7 @@ class ClusterClient:
     """Made by `connect_cluster`. The calls are those of `Cluster`.
 
     An exception of the machine's `query` or `check_proposal` arrives as a `MultiraftError` that names it.
+    A `TypeError` may arrive as it is.
     """
 
     def __init__(self, hosts: Callable[[], Hosts]) -> None:

@@ -79,7 +79,7 @@ class ClusterService(BaseService):
             case ["drop_range", start, bool(force)]:
                 return await cluster.drop_range(start, force=force)
             case ["hello"]:
-                return await self._hello()
+                return await self._hello() | {"proposal_bytes": self._host.config.max_proposal_bytes}
             case ["ping"]:
                 return None
         raise TypeError(UNKNOWN_REQUEST)

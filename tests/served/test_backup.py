@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from multiraft import HostConfig, sync
+from multiraft import ConfigError, HostConfig, StateMachineFailed, sync
 from multiraft.cli import range_backup
 from multiraft.cli.main import run
 from multiraft.cluster import ClusterConfig, exports
@@ -62,8 +62,28 @@ def test_ranges_of_another_host_and_what_if_that_is_down(tmp_path):
         assert groups & other.host.groups.keys()
         backup = partial(command, "backup", "--host", cluster.host.http_address)
         assert "4 of 4 groups saved" in backup(tmp_path / "backup")
+        cluster.create_range(b"x", None)
         assert "nothing was saved" in backup(tmp_path / "backup")
+        cluster.drop_range(b"x")
         stack.close()
         assert "2 of 4 groups saved" in backup(tmp_path / "partial", status=1)
     assert "is missing" in command("verify", tmp_path / "partial", status=1)
+    with pytest.raises(ConfigError, match="--groups 0"):
+        restored(tmp_path)
     assert restored(tmp_path, ranges="explicit") == [(key, 1) for key in KEYS]
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_the_healthy_ranges_beside_a_broken_one_can_be_restored(tmp_path, is_dropped):
+    with opened(tmp_path / "a", boundaries=[b"m"]) as cluster:
+        cluster.propose(b"a", b"")
+        with pytest.raises(StateMachineFailed):
+            cluster.propose(b"m", b"poison")
+        backup = partial(command, "backup", tmp_path / "backup", "--host", cluster.host.http_address)
+        assert "1 of 2 groups saved" in backup(status=1)
+        if is_dropped:
+            cluster.drop_range(b"m", force=True)
+            assert "now complete" in backup()
+        else:  # as docs/backup.md says
+            (tmp_path / "backup/groups.json").write_text('{"format": 1, "groups": [], "all_keys": false}')
+    assert restored(tmp_path, ranges="explicit") == [(b"", 1)]

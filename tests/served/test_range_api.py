@@ -1,7 +1,10 @@
 """Keys of entries, scans, leaders and factories on one host."""
 
+import pickle
 import threading
 from contextlib import asynccontextmanager
+from copy import copy
+from dataclasses import make_dataclass
 from functools import partial
 
 import attrs
@@ -80,7 +83,7 @@ class Echo(StateMachine):
 
     def apply(self, entries):
         assert all(Entry(*attrs.astuple(entry)) == entry for entry in entries)
-        return [[entry.key, *self.made] for entry in entries]
+        return [[pickle.loads(pickle.dumps(copy(entry))).key, *self.made] for entry in entries]
 
 
 @pytest.mark.parametrize(
@@ -120,3 +123,7 @@ def test_check_machine_names_a_restore_that_depends_on_chunks():
         with pytest.raises(AssertionError) as caught:
             check_machine(kind, [(b"a", b"")] * 20, queries=[b"a"], split_keys=[])
         assert ("chunk boundaries" in str(caught.value)) == (kind is ByChunk)
+
+
+def test_a_subclass_of_entry_can_have_its_own_key():
+    assert make_dataclass("Own", ["key", "n"], bases=(Entry,), frozen=True)(b"a", 1).key == b"a"

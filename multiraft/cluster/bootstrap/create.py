@@ -26,12 +26,16 @@ from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
 
 AT_ONCE: Final = 16
 RANGES_NOTE: Final = "ranges (--groups)"
+GAPS: Final = (
+    '. A backup with gaps between its ranges needs --groups 0, or ranges="explicit". To do without a missing '
+    "range, see docs/backup.md"
+)
 PEERS_S, POLL_S = 10.0, 0.05
 
 log = get_logger("multiraft.cluster")
 
 
-async def create_cluster(host: Host, config: ClusterConfig) -> None:
+async def create_cluster(host: Host, config: ClusterConfig, advice: str = "") -> None:
     """The directory group comes last: a restart that finds it takes the other groups to be complete."""
     explicit = config.ranges == "explicit"
     if config.restore is None and explicit:
@@ -44,7 +48,7 @@ async def create_cluster(host: Host, config: ClusterConfig) -> None:
         await host.create_groups(missing, generation=source.getrandbits(62) + 1, key_ranges=spans)
         groups = len(spans)
     else:
-        groups = await restore_groups(host, config.restore, all_keys=not explicit)
+        groups = await restore_groups(host, config.restore, all_keys=not explicit, advice=advice)
     await host.create_group(DIRECTORY)
     log.warning(
         "bootstrapped a new cluster", data_dir=host.config.data_dir, groups=groups, restored=config.restore
@@ -81,7 +85,7 @@ def check_not_lost(host: Host) -> None:
         )
 
 
-async def restore_groups(host: Host, folder: str, *, all_keys: bool = True) -> int:
+async def restore_groups(host: Host, folder: str, *, all_keys: bool = True, advice: str = "") -> int:
     """Make all groups of a backup here; returns how many. What an earlier call made is left as it is.
 
     Raises:
@@ -90,7 +94,7 @@ async def restore_groups(host: Host, folder: str, *, all_keys: bool = True) -> i
     """
     files = await run_in_thread(partial(groups_in, folder))
     if (reason := await run_in_thread(partial(why_incomplete, Path(folder), all_keys=all_keys))) is not None:
-        raise ConfigError("restore", reason)
+        raise ConfigError("restore", reason + advice)
     if (twice := await run_in_thread(overlapping, files)) is not None:
         raise ConfigError("restore", f"{folder} has the same keys in two groups, {twice[0]} and {twice[1]}")
     limit = trio.CapacityLimiter(AT_ONCE)

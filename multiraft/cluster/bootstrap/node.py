@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from multiraft.cluster.bootstrap.create import check_not_lost, create_cluster, create_with_peers
+from multiraft.cluster.bootstrap.create import GAPS, check_not_lost, create_cluster, create_with_peers
 from multiraft.cluster.bootstrap.dismissal import check_kept, tell_of_removal
 from multiraft.cluster.bootstrap.homes import Home, tell_strangers
 from multiraft.cluster.bootstrap.identity import PROGRAM, compare
@@ -161,4 +161,4 @@ class Node:
         elif not (join and await cluster.enter(join, config.site, self._report)):
             if not (join or host.groups):
                 await cluster.home.listen(self._report)
-            await create_cluster(host, config)
+            await create_cluster(host, config, GAPS if cluster.runs == PROGRAM else "")

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from itertools import starmap
 from typing import Final
+from urllib.parse import quote_from_bytes
 
 import attrs
 
@@ -269,7 +270,9 @@ def _broken(pair: tuple[int, int]) -> str:
 
 
 def _hot(group: GroupId, key: bytes) -> str:
-    name = key.decode(errors="backslashreplace")
+    name = key.decode(errors="surrogateescape")
+    if not name.isprintable() or "%" in name:  # like the bounds of ranges, which are shown beside it
+        name = quote_from_bytes(key, safe="")
     return f"group {group} is busy, and most requests are for the key {name!r}: splitting would not help"
 
 

@@ -22,7 +22,7 @@ from multiraft.cluster.machine.standing import key_range, stamp
 from multiraft.cluster.model.arguments import raw_idempotency_key
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER, Verb
-from multiraft.cluster.routing.wire import is_elsewhere
+from multiraft.cluster.routing.wire import UNENCODABLE, is_elsewhere
 from multiraft.errors import MembershipRejected, MultiraftError, OutcomeUnknown, ProposalDropped
 from multiraft.groups.group import Group
 
@@ -48,6 +48,15 @@ async def _propose(group: Group, arguments: Any) -> object:
     if group.membership.sealed:  # a new range may have had the key by the time of the call
         raise OutcomeUnknown(DROPPED)
     return result
+
+
+async def propose_one(router: Router, key: bytes, data: bytes) -> Any:
+    try:
+        return await router.at_key(key, "propose", [key, data], again=False)
+    except TypeError as error:
+        if str(error).startswith(UNENCODABLE):
+            raise TypeError(f"the proposal was applied, but its result is lost: {error}") from None
+        raise
 
 
 async def _propose_once(group: Group, arguments: Any) -> object:
@@ -124,7 +133,7 @@ async def propose_in_order(router: Router, key: bytes, data: Sequence[bytes]) ->
         except MultiraftError as error:
             if str(error) != "KeyError: 'propose_many'":
                 raise  # else the host there has an earlier version, and did nothing
-        results.append(await router.at_key(key, "propose", [key, some[0]], again=False))
+        results.append(await propose_one(router, key, some[0]))
     return results
 
 

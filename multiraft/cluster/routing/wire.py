@@ -27,6 +27,7 @@ from multiraft.errors import (
 )
 
 VALUE, ELSEWHERE, ERROR = range(3)
+UNENCODABLE: Final = "it cannot be encoded for other hosts"
 
 _NULL: Final = 0xF6
 _HEAD_BYTES: Final = (0,) * 24 + (1, 2, 4, 8)
@@ -102,7 +103,7 @@ def plain(value: object) -> Any:
 
 
 def _stays(error: Exception) -> str:
-    return f"it cannot be encoded for other hosts: {error}"
+    return f"{UNENCODABLE}: {error}"
 
 
 def encode_value(value: object, leader: str | None) -> bytes:

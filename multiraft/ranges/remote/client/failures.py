@@ -26,7 +26,10 @@ from multiraft.ranges.remote import wire
 
 TRANSIENT: Final = (*NOT_HERE, HostUnreachable, NoLeader, NotLeader, ProposalDropped)
 SERVERS: Final = {
-    wire.PATH: ("a current `multiraft serve`", "State machines need `serve --machines` and connect_cluster"),
+    wire.PATH: (
+        "a current `multiraft serve`",
+        "If it has state machines of its own, only connect_cluster reaches them, with `serve --machines`",
+    ),
     wire.CLUSTER_PATH: ("a `multiraft serve --machines`", "For a database, use connect"),
 }
 

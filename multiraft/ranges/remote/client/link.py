@@ -199,7 +199,7 @@ class Link:
             reason = f"the request is too large: it has more than {self._body_bytes_max} bytes"
             error: Exception = TransactionTooLarge(reason)
             if self._remote.path == wire.CLUSTER_PATH:
-                error = ProposalTooLarge(size, int(self._body_bytes_max))
+                error = ProposalTooLarge(size, (self.hello or {})["proposal_bytes"])
             self._finish(request, self.error_for(error))
             return
         request.id = self._last_id = self._last_id + 1
