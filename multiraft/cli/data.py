@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -25,6 +26,31 @@ from multiraft.ranges.state.rows import after
 KEY_HELP: Final = r"""A key or prefix is text with the escapes \xNN, \n, \r, \t and \\, or a tuple key such as
 '("order", 7)'. The host must run `multiraft serve`."""
 TTL_MAX: Final = 10**12
+UNITS_S: Final = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+class _Duration(Seconds):
+    """Seconds, or a number with a unit."""
+
+    name = "duration, such as 90, 15m or 1h"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        if found := re.fullmatch(rf"(\d*\.?\d+) ?({'|'.join(UNITS_S)})", str(value)):
+            value = float(found[1]) * UNITS_S[found[2]]
+        return super().convert(value, param, ctx)
+
+
+class _DataCommand(click.Command):
+    """Its keys and values can look like options."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            if error.option_name.startswith("--"):
+                raise
+            hint = "If a key or value starts with -, write the options first, then --, then the arguments"
+            raise click.UsageError(f"{error.format_message().rstrip('.')}. {hint}", ctx) from None
 
 
 def _parsed(word: str, name: str) -> bytes | tuple[Any, ...]:
@@ -80,7 +106,7 @@ def _one_of(word: str | None, prefix: str | None) -> None:
         raise click.UsageError("give either KEY or --prefix")
 
 
-@click.command("get", epilog=KEY_HELP)
+@click.command("get", cls=_DataCommand, epilog=KEY_HELP)
 @click.argument("word", metavar="[KEY]", required=False)
 @prefix_option
 @click.option("--raw", is_flag=True, help="Write only the value's bytes, unescaped.")
@@ -113,7 +139,7 @@ def get(
             sys.stdout.buffer.write(item.value)
 
 
-@click.command("scan", epilog=KEY_HELP)
+@click.command("scan", cls=_DataCommand, epilog=KEY_HELP)
 @click.argument("start", required=False)
 @click.argument("end", required=False)
 @prefix_option
@@ -154,17 +180,23 @@ def _print_all(db: sync.Database, pairs: Iterator[tuple[bytes, bytes]], fields: 
             print_item(item, as_json=as_json, with_key=True)
 
 
-@click.command("put", epilog=KEY_HELP)
+@click.command("put", cls=_DataCommand, epilog=KEY_HELP)
 @click.argument("word", metavar="KEY")
 @click.argument("value")
-@click.option("--ttl", type=Seconds(0, TTL_MAX, min_open=True), metavar="SECONDS", help="Time to live.")
+@click.option(
+    "--ttl",
+    type=_Duration(0, TTL_MAX, min_open=True),
+    metavar="DURATION",
+    help="Time to live: seconds, or a number with ms, s, m, h or d.",
+)
 @timeout_option
 @asks_database
 def put(word: str, value: str, ttl: float | None, timeout_s: float, api: Api, as_json: bool) -> None:
     """Replace a key, with its expiry and fields, by VALUE. It is stored as given; - reads standard input.
 
     \b
-      multiraft put greeting hello --ttl 60 --host 10.0.0.1:8001
+      multiraft put greeting hello --ttl 1h --host 10.0.0.1:8001
+      multiraft put --host 10.0.0.1:8001 -- balance -5
     """
     key, data = _key(word), sys.stdin.buffer.read(BYTES_MAX + 1) if value == "-" else os.fsencode(value)
     if len(data) > BYTES_MAX:
@@ -177,7 +209,7 @@ def put(word: str, value: str, ttl: float | None, timeout_s: float, api: Api, as
         print(f"stored {count(len(data), 'byte')} at {display.key_text(key)}")
 
 
-@click.command("delete", epilog=KEY_HELP)
+@click.command("delete", cls=_DataCommand, epilog=KEY_HELP)
 @click.argument("word", metavar="[KEY]", required=False)
 @prefix_option
 @timeout_option

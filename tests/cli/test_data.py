@@ -128,3 +128,20 @@ def test_hot_keys_need_the_data_token(store, cli):
         shown = cli("top", "--keys", *options, token="admin")
         assert ".add" in shown
         assert "secret" not in shown
+
+
+def test_a_ttl_takes_units(cli):
+    for ttl in ("10d", "240h", "14400m", "864000s", "864000000ms", "8.64e5"):
+        cli("put", "k", "v", "--ttl", ttl)
+        assert "expires in 10.0 days" in cli("get", "k")
+    for ttl in ("0h", "-1h", "h", "nan", "9" * 20 + "d"):
+        assert "--ttl" in cli("put", "k", "v", "--ttl", ttl, status=2)
+    assert "such as 90, 15m or 1h" in cli("put", "k", "v", "--ttl", "1y", status=2)
+
+
+def test_a_negative_value_gets_a_hint_that_works(store, cli):
+    db, _, folder, address = store
+    assert "then --," in cli("put", "balance", "-5", status=2)
+    assert "then --," not in cli("put", "balance", "5", "--tll", status=2)
+    assert run(["put", "--host", address, "--token-file", str(folder / "data"), "--", "balance", "-5"]) == 0
+    assert db.get(b"balance") == b"-5"
