@@ -17,7 +17,7 @@ from typing import Final
 import attrs
 import click
 
-from multiraft.admin.guard import host_of, is_loopback
+from multiraft.admin.guard import OPEN_ADDRESS, host_of, is_loopback
 from multiraft.cli.output import print_facts, print_json
 from multiraft.config import HostConfig, TlsConfig, normalize_address, read_token
 from multiraft.errors import ConfigError
@@ -88,6 +88,9 @@ def _warnings(found: ServeConfig) -> Iterator[str]:
     name = host_of(found.host.http or "")
     loopback = name == "localhost" or is_loopback(name)
     yield from access_warnings(found.host, found.access, found.redis, loopback=loopback)
+    host = found.host
+    if host.http and not (loopback or host.admin_token or host.admin_token_file or host.http_tls):
+        yield f"{OPEN_ADDRESS}, so this host would refuse `multiraft status`, `backup` and the web UI"
     for field, files in (("tls", found.host.tls), ("http_tls", found.host.http_tls)):
         if files is not None:
             with suppress(ConfigError):  # reported as a note

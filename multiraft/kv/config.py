@@ -142,7 +142,7 @@ class KvTable:
     """Python modules whose functions clients of `connect` can call; the same on every host. Default: none."""
     machines: str | None = attrs.field(default=None, validator=_one(str, "not MODULE:NAME"))
     """`MODULE:NAME` of a state machine factory, which is served to `connect_cluster` in place of the store.
-    With `groups = 0`, a new cluster has no ranges until `create_range`. Default: none."""
+    If `groups` is 0, a new cluster has no ranges until `create_range`. Default: none."""
     http_token: str | None = attrs.field(default=None, validator=_http_token, repr=False)
     """Token that clients of `/kv` must send as `Authorization: Bearer <token>`; at least 16 characters.
     Default: none, so any client that reaches `http` can read and write keys."""

@@ -168,3 +168,16 @@ def test_a_file_that_is_wrong(capsys: pytest.CaptureFixture[str], made: Path) ->
     status, _, error = run(capsys, "config", "check", made)
     assert status == 2
     assert "tls.key" in error
+
+
+def test_a_closed_admin_api_is_warned_of(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, made: Path
+) -> None:
+    monkeypatch.setenv("MULTIRAFT_LISTEN", "127.0.0.1:7001")
+    assert "admin API" not in run(capsys, "config", "check", made)[1]
+    monkeypatch.setenv("MULTIRAFT_HTTP", "0.0.0.0:8001")
+    status, out, _ = run(capsys, "config", "check", made)
+    assert status == 0
+    assert "warning: the admin API needs admin_token" in out
+    monkeypatch.setenv("MULTIRAFT_ADMIN_TOKEN", "x" * 32)
+    assert "admin API needs" not in run(capsys, "config", "check", made)[1]
