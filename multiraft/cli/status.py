@@ -69,7 +69,7 @@ def status(of_cluster: bool, api: Api, as_json: bool) -> int:
             "log": f"{files} of {_mib(log['bytes'])}, {_mib(log['live_bytes'])} live",
             "syncs": f"{log['syncs']:,}",
             **_data_facts(body["statistics"].get("store", {})),
-            **_functions(body["statistics"].get("unswitched")),
+            **_functions(body["statistics"].get("unswitched"), whole),
         },
     )
     health = whole or health
@@ -102,9 +102,13 @@ def whole_if_any(api: Api, seconds: float = 0.0, *, warns: bool = True) -> dict[
         return None
 
 
-def _functions(unswitched: list[str] | None) -> dict[str, str]:
+def _functions(unswitched: list[str] | None, whole: dict[str, Any] | None) -> dict[str, str]:
     if unswitched:
-        return {"functions": f"do not change them yet; waiting for {', '.join(unswitched)}"}
+        # Hosts of this release confirm within seconds of their start, so those are no cause for a warning.
+        hosts = whole["hosts"] if whole else ()
+        current = {each["address"] for each in hosts if each.get("version") and not each.get("older")}
+        state = "being checked" if current.issuperset(unswitched) else "do not change them yet"
+        return {"functions": f"{state}; waiting for {', '.join(unswitched)}"}
     return {} if unswitched is None else {"functions": "safe to change"}
 
 
