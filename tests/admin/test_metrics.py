@@ -34,6 +34,7 @@ needs_prometheus = pytest.mark.skipif(
 
 def test_the_page_has_every_metric() -> None:
     assert table() in (DOCS / "metrics.md").read_text()
+    assert "`multiraft_info`" in table()
 
 
 async def test_what_happens_is_counted(tmp_path: Path) -> None:
