@@ -2,7 +2,7 @@
 # that needs them installs the pinned dependencies into .venv, in this folder.
 #
 #   make demo     a cluster that runs itself: hosts join, die and leave          (ARGS="--groups 500")
-#   make build    compiles what was edited; demo, test and bench do so too      (docs/building.md)
+#   make build    compiles what was edited; demo, test and bench do so too      (CONTRIBUTING.md)
 #   make test     the quick tier of tests                  (ARGS=tests/raft, JOBS=0: one by one)
 #   make test-all every test: make test, then make test-long
 #                 (test-long is test-busy, which is CPU-bound, and test-timing, on the real clock)

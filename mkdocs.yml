@@ -66,32 +66,24 @@ nav:
   - Home: index.md
   - Tutorial: tutorial.md
   - State machine tutorial: tutorial-state-machine.md
-  - Choosing a layer: layers.md
+  - Write a storage engine: storage-engine.md
   - How-to guides:
       - Build on the database: ranges.md
-      - Use locks and snapshots: everyday.md
       - asyncio, threads and clients: clients.md
       - Change feeds: feeds.md
       - Test your application: testing-applications.md
       - Deploy: deploy.md
-      - The compiled build: building.md
       - Security: security.md
       - Operate: operations.md
-      - Memory, connections and disk: resources.md
       - Upgrade: upgrading.md
       - Back up and restore: backup.md
       - Recover: recovery.md
-      - Check replicas: consistency-check.md
-      - Change a state machine: changing-a-state-machine.md
       - Load testing: load-testing.md
       - The key-value store over HTTP: key-value-store.md
       - The store for Redis clients: redis.md
-      - Redis data types: redis-types.md
   - Explanation:
       - Guarantees: consistency.md
-      - Comparison: comparison.md
       - Clusters: cluster.md
-      - Tenants: tenants.md
       - Isolation: isolation.md
       - Architecture: architecture.md
       - Database protocol: ranges-protocol.md
@@ -111,9 +103,9 @@ nav:
       - Storage format: wal-format.md
       - Client protocol: client-protocol.md
       - Wire format: wire-format.md
-      - Features and their tests: features.md
       - Changelog: changelog.md
   - Contributing:
       - Contributing: CONTRIBUTING.md
-      - Testing: testing.md
+      - Testing: tests/README.md
+      - Features and their tests: tests/features.md
       - Security: SECURITY.md

@@ -1,7 +1,7 @@
 """Compile every module that has a .pxd file. Everything else is configured in pyproject.toml.
 
 The binaries go to multiraft/_binaries with the checksums of their sources; multiraft/compiled.py loads them.
-See docs/building.md.
+See docs/deploy.md and CONTRIBUTING.md.
 """
 
 from __future__ import annotations

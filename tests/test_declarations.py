@@ -120,7 +120,7 @@ def problems(declarations, source):
 @pytest.mark.parametrize("pxd", FILES)
 def test_declarations_match_the_source(pxd):
     found = list(problems((ROOT / pxd).read_text(), (ROOT / pxd).with_suffix(".py").read_text()))
-    assert not found, "\n".join([f"update {pxd} (see docs/building.md):", *found])
+    assert not found, "\n".join([f"update {pxd} (see CONTRIBUTING.md):", *found])
 
 
 def traps(source, coroutines=()):

@@ -84,7 +84,7 @@ def test_pods_have_a_token_and_a_probe_port(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("recipe", [DEPLOY / "Containerfile", DEPLOY.parent / "deploy.md"])
 def test_recipes_install_lua(recipe: Path) -> None:
-    steps = re.findall(r"pip (?:install|wheel) .*", recipe.read_text())
+    steps = re.findall(r"pip (?:install|wheel) (?!--no-deps \.`).*", recipe.read_text())
     assert steps
     assert all("[scripts]" in step for step in steps)
 

@@ -47,12 +47,12 @@ SHOWN = {
 
 def test_every_example_is_run_and_linked() -> None:
     names = {path.stem for path in EXAMPLES.glob("*.py")}
-    assert names == {*SHOWN, "counters", "orders"}  # these two have test files of their own
+    assert names == {*SHOWN, "counters", "ordered", "orders"}  # these have test files of their own
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    api = (ROOT / "docs" / "api.md").read_text(encoding="utf-8")
+    manual = "".join(page.read_text(encoding="utf-8") for page in (ROOT / "docs").glob("*.md"))
     for name in names:
         assert f"(docs/examples/{name}.py)" in readme
-        assert f"(examples/{name}.py)" in api
+        assert f"(examples/{name}.py)" in manual
 
 
 @pytest.mark.slow

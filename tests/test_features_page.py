@@ -1,4 +1,4 @@
-"""docs/features.md: every row names tests that exist, or says plainly that there are none yet."""
+"""tests/features.md: every row names tests that exist, or says plainly that there are none yet."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-PAGE = (ROOT / "docs" / "features.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "tests" / "features.md").read_text(encoding="utf-8")
 NOT_YET = "not yet"
 FEATURES_MIN = 76
 

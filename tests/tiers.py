@@ -1,4 +1,4 @@
-"""The rules that give tests the markers `full`, `timing` and `plain`. See docs/testing.md."""
+"""The rules that give tests the markers `full`, `timing` and `plain`. See tests/README.md."""
 
 import inspect
 import re

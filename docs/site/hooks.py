@@ -33,6 +33,8 @@ ELSEWHERE = {
     "CONTRIBUTING.md": "CONTRIBUTING.md",
     "SECURITY.md": "SECURITY.md",
     "LICENSE": "LICENSE",
+    "tests/README.md": "tests/README.md",
+    "tests/features.md": "tests/features.md",
     "bench/README.md": "bench/README.md",
     **{
         f"bench/plots/{plot.name}": f"bench/plots/{plot.name}"
@@ -55,13 +57,16 @@ REFERENCE = {
     "Groups": "Group Member Role SnapshotInfo",
     "State machines": "StateMachine Entry KeyRange testing.check_machine",
     "Configuration": "HostConfig TlsConfig ReadMode RecoveryMode",
-    "Clusters": "cluster.open_cluster cluster.ClusterConfig cluster.Cluster",
+    "Clusters": (
+        "cluster.open_cluster cluster.ClusterConfig cluster.Cluster cluster.connect_cluster "
+        "cluster.ClusterClient cluster.scans.Part"
+    ),
     "The database": (
         "ranges.open_database ranges.Database ranges.Transaction ranges.function ranges.Item ranges.Fields"
     ),
     "Clients": "ranges.connect sync.timeout",
     "Change feeds": "ranges.ChangePage ranges.Change",
-    "Testing applications": "testing.check_database testing.Report",
+    "Testing applications": "testing.check_database testing.check_cluster testing.Report",
     "Building on clusters": (
         "cluster.open_node cluster.Node cluster.PeersConfig cluster.BootstrapState cluster.Site"
     ),
@@ -71,7 +76,7 @@ REFERENCE = {
 NOT_FOR_PROGRAMS = {
     "Cluster": (
         "enter forget_host home instead left_on mark may_begin overseer reconciler registered router site "
-        "wanted directory_request range_list hosts_of"
+        "wanted directory_request range_list hosts_of exports tailing"
     ),
     "Node": "running",
     "EventReader": "put wake",
@@ -156,7 +161,7 @@ def _help(command: click.Command, context: click.Context) -> Iterator[str]:
 def reference_page() -> Iterator[str]:
     """Docstrings of all that `import multiraft` offers."""
     yield "# Python reference\n"
-    yield "Generated from the docstrings. [Choosing a layer](layers.md) links to the guides.\n"
+    yield "Generated from the docstrings. [Layers](../README.md#layers) links to the guides.\n"
     sections = {title: names.split() for title, names in REFERENCE.items()}
     known = {name for names in sections.values() for name in names}
     kinds = {"Events": public.Event, "EventReader": public.EventReader, "Errors": public.MultiraftError}

@@ -1,4 +1,4 @@
-"""docs/api.md and what `multiraft` exports name the same things."""
+"""docs/api.md, docs/storage-engine.md and what `multiraft` exports name the same things."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from multiraft import EventReader, Group, Host, HostConfig, MultiraftError, Stat
 from multiraft.cli.config import field_docs
 from tests.public_calls import NOT_FOR_PROGRAMS
 
-PAGE = (Path(__file__).parents[2] / "docs" / "api.md").read_text()
+DOCS = Path(__file__).parents[2] / "docs"
+PAGE = (DOCS / "storage-engine.md").read_text() + (DOCS / "api.md").read_text()
 CODE = re.findall(r"`([^`\n]+)`", PAGE)
 """Everything on the page that is set as code."""
 WORDS = {word for code in CODE for word in re.findall(r"\w+", code)}
@@ -85,7 +86,7 @@ def test_every_error_is_exported_and_in_the_table_of_errors() -> None:
 
 def test_the_page_promises_no_call_that_does_not_exist() -> None:
     """Headings and table rows like `group.propose(data)` name what is really there."""
-    calls = [code for code in CODE if re.match(r"(await )?(host|group)\.\w+", code)]
+    calls = [code for code in CODE if re.match(r"(await )?(host|group)\.(?!json)\w+", code)]
     assert len(calls) > 15
     kinds = {"host": Host, "group": Group}
     for code in calls:

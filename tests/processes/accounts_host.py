@@ -1,4 +1,4 @@
-"""A host process whose machines are durable in each of the obvious ways, written from docs/api.md alone.
+"""A host process whose machines are durable in each of the obvious ways, written from the manual alone.
 
 `python -m tests.processes.accounts_host`, driven by library.py. The `cluster_id` of its configuration says
 which way. After each `sync` what the machines keep is copied: that is the least that a power cut

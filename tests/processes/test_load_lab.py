@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from xml.etree import ElementTree
 
@@ -177,6 +179,7 @@ def test_examples_of_the_page_are_accepted(line: str, monkeypatch: pytest.Monkey
         raise StartedError
 
     monkeypatch.setattr(bench, "run_async", start)
+    monkeypatch.setitem(sys.modules, "app", SimpleNamespace(machines=lambda _: None, payload=lambda _: b"1"))
     monkeypatch.setattr(bench, "read_report", lambda _: {})
     monkeypatch.setattr(bench, "check_place", lambda _: None)
     with pytest.raises(StartedError):
