@@ -32,7 +32,7 @@ async def open_host(
     Args:
         config: The host's configuration.
         machines: Returns the state machine for a group id. If it has a `batch()` context manager, that is
-            entered around all applies of one pass. A parameter named `data_dir` gets the data directory, as a
+            entered around all applies of one pass. A required parameter `data_dir` gets the directory as a
             `Path`. If that is its only one, it is called once and returns the factory, whose `close()`, if
             any, is called at the end.
         files: The file system interface, for fault injection in tests.

@@ -9,7 +9,6 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
-from types import FrameType
 from typing import Final
 
 from multiraft.cluster import Cluster
@@ -19,13 +18,11 @@ from multiraft.host.factory import AnyFactory, takes_data_dir
 from multiraft.interfaces import StateMachine
 from multiraft.testing.replicas import Replicas
 from multiraft.testing.runs import REPLICAS, Report, Run, run_seeds
-from multiraft.testing.simulator.machines import HOOKS, RARE_HOOKS, MachinesProcess
+from multiraft.testing.simulator.machines import MachinesProcess
 from multiraft.testing.simulator.world import Violation, World
 
 HOSTS: Final = 4
 """One more than a range has replicas, so that ranges can move."""
-LINES_MAX: Final = 24
-"""A crash within the machines' code comes at one of the next so many lines."""
 
 Step = Callable[[Cluster], Awaitable[object]]
 
@@ -44,7 +41,7 @@ def check_cluster(
     """Run a workload on four simulated hosts through faults, while ranges move, split and merge.
 
     The callbacks get a `Cluster`; otherwise they and the other arguments are those of `check_database`.
-    Replicas must also agree on every result and answer.
+    Replicas must also agree on every result and answer. For `create_range`, first call `drop_range(b"")`.
 
     Args:
         machines: As for `open_cluster`. Durable ones must keep their files in `data_dir`, whose path changes
@@ -66,7 +63,7 @@ def check_cluster(
 class _Run(Run[MachinesProcess]):
     def __init__(self, machines: AnyFactory, report: Report, world: World, faults: list[str]) -> None:
         self._machines, self._replicas = machines, Replicas(report.calls)
-        self._has_files, self._crashed_at = takes_data_dir(machines), set[tuple[str, int]]()
+        self._has_files = takes_data_dir(machines)
         super().__init__(report, world, faults)
         self._watch()
 
@@ -79,7 +76,9 @@ class _Run(Run[MachinesProcess]):
 
     def _observe(self, host: MachinesProcess, group: int, machine: StateMachine) -> StateMachine:
         if not self._has_files and has_store(machine):
-            self.advice = "Hosts must not share files: the factory gets its own by a parameter `data_dir`"
+            self.advice = (
+                "Hosts must not share files: give the factory a parameter `data_dir` without a default"
+            )
         return self._replicas.observe(host, group, machine)
 
     def _watch(self) -> None:
@@ -97,7 +96,9 @@ class _Run(Run[MachinesProcess]):
         super()._begin_faults()
         self._every(2.5, lambda: self._start(self._move))
         if self._has_files and "crash" in self._faults:
-            self._every(0.7, self._set_trap)
+            for host in self._hosts:
+                host.on_trap = partial(self._trapped, host)
+            self._every(1.0, lambda: self._random.choice(self._hosts).set_trap())
 
     async def _move(self, host: MachinesProcess) -> None:
         cluster = host.server
@@ -120,21 +121,11 @@ class _Run(Run[MachinesProcess]):
         elif len(hosts) == REPLICAS:
             await cluster.move(right.id, hosts)
 
-    def _set_trap(self) -> None:
-        host, lines = self._random.choice(self._hosts), self._random.randrange(LINES_MAX)
-        hooks = RARE_HOOKS if self._random.random() < 0.25 else HOOKS
+    def _trapped(self, host: MachinesProcess, place: str) -> None:
+        self._note("crash", f"of host {host.number} {place}")
+        self.world.after(self._random.uniform(0.01, 0.2), host.restart)
 
-        def trap(hook: str, frame: FrameType) -> bool:
-            nonlocal lines
-            place = frame.f_code.co_filename, frame.f_lineno
-            if self.calm or hook not in hooks:
-                return False
-            # Preferably at a line where this run has not crashed yet.
-            if (lines := lines - 1) > (-2 * LINES_MAX if place in self._crashed_at else 0):
-                return False
-            self._crashed_at.add(place)
-            self._note("crash", f"of host {host.number} in {hook}, before {Path(place[0]).name}:{place[1]}")
-            self.world.after(self._random.uniform(0.01, 0.2), host.restart)
-            return True
-
-        host.trap = trap
+    async def _heal(self) -> None:
+        for host in self._hosts:
+            host.on_trap = None
+        await super()._heal()

@@ -90,14 +90,18 @@ class _Observed(Guarded):
                     _compare(f"the answer to {request[1]!r:.200}", (self._host.number, plain(answer)), theirs)
         return answer
 
+    def _before(self, hook: str) -> None:
+        self._replicas.calls[hook] += 1
+        self._host.before_rare_hook()
+
     def restore(self, chunks: Iterable[bytes]) -> None:
-        self._replicas.calls["restore"] += 1
+        self._before("restore")
         super().restore(chunks)
 
     def split(self, entry: Entry, right: StateMachine | None) -> None:
-        self._replicas.calls["split"] += 1
+        self._before("split")
         super().split(entry, right)
 
     def merge(self, entry: Entry, right: StateMachine) -> None:
-        self._replicas.calls["merge"] += 1
+        self._before("merge")
         super().merge(entry, right)

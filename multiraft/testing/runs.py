@@ -66,7 +66,7 @@ def run_seeds(
     seconds: float,
     faults: Iterable[str],
 ) -> Report:
-    seeds, kinds = [*(range(seeds) if isinstance(seeds, int) else seeds)], {*faults}
+    seeds, kinds = [*(range(seeds) if isinstance(seeds, int) else seeds)], {*(faults or ())}
     if not seeds or clients < 1 or not 0 < seconds < inf:
         raise ValueError(f"{name} needs at least one seed, one client and a positive number of seconds")
     if not kinds <= FAULTS.keys():

@@ -50,9 +50,19 @@ class Forgetful(Range):
 
 class Hasty(Range):
     def apply(self, entries):
+        for _ in range(1000):
+            pass
         self.advance(entries[-1].index)
         self.db.execute("RELEASE batch").execute("SAVEPOINT batch")
         return super().apply(entries)
+
+
+class Halting(Range):
+    def split(self, entry, right):
+        for each in filter(None, (self, right)):
+            each.advance(entry.index)
+        self.db.execute("RELEASE batch").execute("SAVEPOINT batch")
+        super().split(entry, right)
 
 
 class Raising(Range):
@@ -62,7 +72,12 @@ class Raising(Range):
 
 @pytest.mark.parametrize(
     ("kind", "problem"),
-    [(Forgetful, "keys are lost"), (Hasty, "replicas differ|keys are lost"), (Raising, "restore.*planted")],
+    [
+        (Forgetful, "keys are lost"),
+        (Hasty, "replicas differ|keys are lost"),
+        (Halting, "on host|keys are lost"),
+        (Raising, "restore.*planted"),
+    ],
 )
 def test_a_bug_is_found_and_replays_from_its_seed(kind, problem):
     with pytest.raises(AssertionError, match=problem) as first:
@@ -107,3 +122,12 @@ def test_files_that_all_hosts_would_share_are_reported(tmp_path):
     with pytest.raises(AssertionError, match="data_dir"):
         check_cluster(store, lambda cluster, _: cluster.propose(b"a", b"1"))
     store.close()
+
+
+def test_ranges_can_be_created_by_the_workload():
+    async def workload(cluster, random):
+        await cluster.create_range(key := b"%d" % random.randrange(4), key + b"/")
+        await cluster.propose(key, b"")
+
+    report = check_cluster(Tally, workload, setup=lambda cluster: cluster.drop_range(b""), seeds=1, seconds=3)
+    assert report.outcomes["completed"] > 10

@@ -14,7 +14,7 @@ from multiraft.counts import count
 def fit_words(found: Mapping[str, Any]) -> tuple[str, str]:
     """The answer, and what it rests on."""
     hosts = count(found["hosts"], "host")
-    what = f"Measured with {hosts} that share this machine, each with a member of every group."
+    what = f"Measured with {hosts} on this machine, each with a member of every group."
     what += f" The load was {found['rate']:,g} operations/s in all." if "rate" in found else " All were idle."
     if not found["groups"]:
         return (

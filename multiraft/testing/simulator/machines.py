@@ -12,8 +12,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from types import FrameType
-from typing import Any, Final
+from typing import Final
 
 from multiraft.cluster import Cluster, ClusterConfig
 from multiraft.cluster.machine.machines import machines_of
@@ -22,10 +21,9 @@ from multiraft.host.factory import AnyFactory, opened_factory
 from multiraft.host.host import Host
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.testing.simulator.node import ClusterSimulation, NodeProcess
+from multiraft.testing.simulator.traps import Trap
 
-RARE_HOOKS: Final = ("split", "merge", "restore", "discard")
-HOOKS: Final = ("apply", "batch", "sync", *RARE_HOOKS)
-_NOT_TRACED: Final = {*sys.stdlib_module_names, "multiraft"}
+RARE_CHANCE: Final = 0.25
 
 
 class _Killed(Abort):
@@ -63,11 +61,11 @@ class MachinesProcess(NodeProcess):
         observe: Wraps the machine of a group.
 
     Attributes:
-        trap: Asked at each line that the machines run in one of `HOOKS`. If it says so, the host dies there.
+        on_trap: Told where a trap has ended the host. While it is None, there are no traps.
     """
 
     drive: _Directory
-    trap: Callable[[str, FrameType], bool] | None = None
+    on_trap: Callable[[str], None] | None = None
 
     def __init__(
         self,
@@ -79,8 +77,8 @@ class MachinesProcess(NodeProcess):
     ) -> None:
         super().__init__(fleet, number)
         self.drive, self._machines, self._observe = _Directory(parent / self.name), machines, observe
-        self._hook = ""
-        self._is_killed = False
+        self._trap: Trap | None = None
+        self._is_killed = self._is_in_event = False
 
     def _factory(self) -> MachineFactory:
         def make(group: int) -> StateMachine:
@@ -105,7 +103,7 @@ class MachinesProcess(NodeProcess):
 
     def _stopping(self) -> None:
         super()._stopping()
-        self.trap = None
+        self._trap = None
         for executor in self._executors:  # `stop` would begin their jobs, of which one may be half done
             executor._jobs.clear()
 
@@ -113,36 +111,39 @@ class MachinesProcess(NodeProcess):
         self._trapped(super()._run_pass)
 
     def when_running(self, event: Callable[[], None]) -> None:
-        super().when_running(event if self.trap is None or self.paused else partial(self._trapped, event))
+        super().when_running(event if self.paused else partial(self._trapped, event))
+
+    def set_trap(self) -> None:
+        if self.alive and self.on_trap is not None:
+            self._trap = Trap(self.drive.path, self._random, self._spring)
+            if self._is_in_event:
+                self._trap.watch()
+
+    def before_rare_hook(self) -> None:
+        """A trap at a random time would hardly ever meet it."""
+        if self._trap is None and self._random.random() < RARE_CHANCE:
+            self.set_trap()
+
+    def _spring(self, place: str) -> None:
+        if self.on_trap is not None:
+            self.drive.save()  # first: the exception lets `with` and `finally` run, as no crash does
+            self.on_trap(place)
+            self._is_killed = True
+            raise _Killed
 
     def _trapped(self, event: Callable[[], None]) -> None:
-        before = sys.gettrace()
-        if self.trap is None or before == self._on_call:
+        if self.on_trap is None or self._is_in_event:
             event()
             return
-        sys.settrace(self._on_call)
+        before, self._is_in_event = sys.gettrace(), True
         try:
+            if self._trap is not None:
+                self._trap.watch()
             with suppress(_Killed):
                 event()
         finally:
             sys.settrace(before)
+            self._is_in_event = False
         if self._is_killed:
             self._is_killed = False
             self.stop(power_lost=False)
-
-    def _on_call(self, frame: FrameType, *_: object) -> Any:
-        name = frame.f_code.co_name
-        if name == "__del__" or str(frame.f_globals.get("__name__")).partition(".")[0] in _NOT_TRACED:
-            return None
-        if frame.f_back is None or frame.f_back.f_trace != self._on_line:
-            if name not in HOOKS:
-                return None
-            self._hook = self._hook if name == "batch" and self._hook else name
-        return self._on_line
-
-    def _on_line(self, frame: FrameType, event: str, _: object) -> Any:
-        if event == "line" and self.trap is not None and self.trap(self._hook, frame):
-            self.drive.save()  # first: the exception lets `with` and `finally` run, as no crash does
-            self._is_killed = True
-            raise _Killed
-        return self._on_line
