@@ -55,8 +55,8 @@ def config(data_dir: Path, restore: Path | None = None, join: Sequence[str] = ()
     )
 
 
-async def save(cluster: Cluster, folder: Path) -> int:
-    line = ["backup", str(folder), "--host", str(cluster.host.http_address)]
+async def save(cluster: Cluster, folder: Path, *flags: str) -> int:
+    line = ["backup", str(folder), "--host", str(cluster.host.http_address), *flags]
     return await trio.to_thread.run_sync(main.run, line)
 
 
@@ -167,9 +167,9 @@ async def test_a_backup_says_what_it_lacks(tmp_path: Path, capsys: pytest.Captur
                 while 3 in one.host.groups or 3 not in other.host.groups:  # noqa: ASYNC110
                     await trio.sleep(0.05)
             for folder in (whole, late):
-                assert await save(one, folder) == 3
+                assert await save(one, folder, "--per-group") == 3
                 assert "other hosts have 1 group more" in capsys.readouterr().out
-            assert await save(other, whole) == 0
+            assert await save(other, whole, "--per-group") == 0
             await one.move(3, [1])
             with trio.fail_after(60):
                 while 3 in other.host.groups:  # noqa: ASYNC110
@@ -177,7 +177,7 @@ async def test_a_backup_says_what_it_lacks(tmp_path: Path, capsys: pytest.Captur
                 await united(one, b"p")
                 while 3 in one.router.table.groups:  # noqa: ASYNC110
                     await trio.sleep(0.05)
-            assert await save(one, late) == 1
+            assert await save(one, late, "--per-group") == 1
             assert "lacks the keys from b'p' on" in capsys.readouterr().err
 
 
