@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from multiraft.cli.lab.fit import Limit, knee
+from multiraft.cli.lab.fit import Limit, has_ended, knee
 from tests.served.hosts import ORDERED, TALLY, command
 
 pytestmark = pytest.mark.slow
@@ -22,16 +22,21 @@ def test_the_example_gets_each_proposal_once(tmp_path, monkeypatch):
 
 
 def test_fit_stops_where_p99_is_too_high(tmp_path):
-    options = "--fit", "--rate", 50, "--p99-ms", 900, "--hosts", 1, "--seconds", 2, "--groups", "4,8,16"
+    options = "--fit", "--rate", 50, "--p99-ms", 900, "--hosts", 1, "--seconds", 2, "--groups", "4,8"
     report = tmp_path / "fit.html"
     found = json.loads(bench("--machines", f"{OURS}:SlowWhenMany", *options, "--json", "--report", report))
     assert (found["groups"], len(found["steps"])) == (4, 2)
     assert "p99 at 50 operations/s is above 900 ms" in report.read_text()
 
 
-def test_no_group_fits_if_the_first_size_is_too_slow():
+@pytest.mark.parametrize(
+    ("p99s", "ends", "found"),
+    [([99], False, (0, "slow")), ([99, 9], False, (250, None)), ([9, 99, 9, 99, 99], True, (375, "slow"))],
+)
+def test_the_largest_size_that_kept_its_p99_counts(p99s, ends, found):
     limits = {"p99_ms": Limit("", 50, "slow"), "rss_mib": Limit("", 999, "large")}
-    assert knee([{"groups": 1000, "p99_ms": 100, "rss_mib": 1}], limits) == (0, "slow")
+    steps = [{"groups": 125 * n, "p99_ms": each, "rss_mib": 1} for n, each in enumerate(p99s, 1)]
+    assert (has_ended(steps, limits), knee(steps, limits)) == (ends, found)
 
 
 @pytest.mark.parametrize(

@@ -107,7 +107,7 @@ async def fit(
                     break
                 steps.append(await ladder.climb(size, plan.seconds))
                 shown.done(f"{count(size, 'group')}: measured")
-                if beyond(steps[-1], limits):
+                if has_ended(steps, limits):
                     break
         except (TookTooLong, ChildFailed) as error:
             if not steps or (isinstance(error, ChildFailed) and not plan.code):
@@ -218,6 +218,12 @@ def beyond(step: Step, limits: Mapping[str, Limit]) -> list[str]:
     return [name for name, limit in limits.items() if step[name] is not None and step[name] > limit.value]
 
 
+def has_ended(steps: Sequence[Step], limits: Mapping[str, Limit]) -> bool:
+    """One stall can spoil a p99, so that must be too high at two sizes in a row."""
+    over = beyond(steps[-1], limits)
+    return len(steps) > 1 and P99 in beyond(steps[-2], limits) if over == [P99] else bool(over)
+
+
 def _on_line(steps: Sequence[Step], name: str, groups: int) -> float:
     """A figure at another size, on the line through the last two steps."""
     before, last = _pair(steps)
@@ -246,8 +252,10 @@ def knee(
     for name, limit in limits.items():
         seen = [step for step in steps if step[name] is not None]
         first = next((place for place, step in enumerate(seen) if step[name] > limit.value), None)
-        if first is not None and name == P99:  # it does not grow evenly, so only a size that passed counts
-            reached.append((seen[first - 1]["groups"] if first else 0, limit.reason))
+        if name == P99:  # it does not grow evenly, so only a size that passed counts
+            if seen and seen[-1][name] > limit.value:
+                passed = [step["groups"] for step in seen if step[name] <= limit.value]
+                reached.append((max(passed, default=0), limit.reason))
         elif first is not None:
             reached.append((_crossing(seen[: first + 1], name, limit.value), limit.reason))
     memory = limits["rss_mib"]
