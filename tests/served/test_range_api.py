@@ -12,7 +12,7 @@ import cbor2
 import pytest
 import trio
 
-from multiraft import ConfigError, Entry, HostConfig, KeyRange, StateMachine, open_host
+from multiraft import ConfigError, Entry, HostConfig, KeyRange, NotMember, StateMachine, open_host
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.scans import Parts
 from multiraft.testing import check_machine
@@ -127,3 +127,12 @@ def test_check_machine_names_a_restore_that_depends_on_chunks():
 
 def test_a_subclass_of_entry_can_have_its_own_key():
     assert make_dataclass("Own", ["key", "n"], bases=(Entry,), frozen=True)(b"a", 1).key == b"a"
+
+
+async def test_a_host_that_is_not_among_its_peers_starts_no_cluster_of_its_own(tmp_path):
+    async with open_host(config_in(tmp_path / "a"), Tally) as other:
+        with pytest.raises(NotMember):
+            async with open_cluster(
+                ClusterConfig(host=config_in(tmp_path / "b"), peers=[other.address]), Tally
+            ):
+                pass

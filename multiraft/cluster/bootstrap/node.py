@@ -156,7 +156,7 @@ class Node:
             await cluster.enter(join, config.site, self._report)
         elif any(key_range(each) is None for each in host.groups.values() if not is_blank(each)):
             raise ConfigError("data_dir", f"{host.config.data_dir} has manually placed groups: use open_host")
-        elif len(config.peers) > 1:
+        elif config.peers not in ((), (host.address,)):
             await create_with_peers(host, config, self._report)
         elif not (join and await cluster.enter(join, config.site, self._report)):
             if not (join or host.groups):
