@@ -19,7 +19,7 @@ from multiraft.cluster.machine.machines import machines_of
 from multiraft.groups.guard import Abort
 from multiraft.host.factory import AnyFactory, opened_factory
 from multiraft.host.host import Host
-from multiraft.interfaces import MachineFactory, StateMachine
+from multiraft.interfaces import MachineFactory, Machines, StateMachine
 from multiraft.testing.simulator.node import ClusterSimulation, NodeProcess
 from multiraft.testing.simulator.traps import Trap
 
@@ -86,7 +86,7 @@ class MachinesProcess(NodeProcess):
             return self._observe(self, group, machine) if isinstance(machine, StateMachine) else machine
 
         factory = self.drive.open.enter_context(opened_factory(self._machines, str(self.drive.path)))
-        if hasattr(factory, "batch"):
+        if isinstance(factory, Machines):
             vars(make)["batch"] = factory.batch
         return machines_of(make, lambda machine: machine)
 
