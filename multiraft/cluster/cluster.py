@@ -145,7 +145,7 @@ class Cluster(Joining):
         check_bytes(key)
         return await self.router.at_key(key, "query", [key, plain(request), stale], again=True, stale=stale)
 
-    def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
+    async def scan(self, start: bytes, end: bytes | None, request: Any) -> AsyncIterator[Part]:
         """Query each range between `start` (inclusive) and `end` (exclusive), in key order.
 
         Each part is linearizable, but together they are not a snapshot. Keys without a range are skipped.
@@ -155,7 +155,9 @@ class Cluster(Joining):
                 need the function: after a merge, a range also has keys of earlier parts. It may be called
                 again for a part, and must not block.
         """
-        return Parts(partial(ask_range, self.router), partial(probable_end, self.router), start, end, request)
+        ask, guess = partial(ask_range, self.router), partial(probable_end, self.router)
+        async for part in Parts(ask, guess, start, end, request):
+            yield part
 
     def leader_of(self, key: bytes) -> str | None:
         """The address of the host that probably leads the range of `key`, or None. No host is asked."""

@@ -36,9 +36,8 @@ async def test_a_scan_counts_each_key_once_through_a_merge_and_a_split(tmp_path)
         assert attrs.astuple(await anext(parts)) == (b"10", b"50", 40)
         await cluster.merge(b"50")
         await cluster.split(b"80")
-        with trio.move_on_after(0):
-            await anext(parts)
-        assert [attrs.astuple(each) async for each in parts] == [(b"50", b"80", 30), (b"80", b"90", 10)]
+        assert attrs.astuple(await parts.asend(None)) == (b"50", b"80", 30)  # released as a generator
+        assert [attrs.astuple(each) async for each in parts] == [(b"80", b"90", 10)]
         assert cluster.leader_of(b"00") == cluster.host.address
         await cluster.drop_range(b"")
         assert cluster.leader_of(b"00") is None
