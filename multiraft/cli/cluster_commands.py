@@ -282,7 +282,7 @@ def remove(
         if found["host"] in numbers:
             raise HostRefused(f"machine {machine} cannot remove itself: ask a host on another machine")
         for each in _rows(found, numbers):
-            found = api.post("cluster/remove", {"host": each["number"]}, TIMEOUT_S)
+            found = _remove_step(api, each["number"])
         return found
 
     found = _wait(again, again(), lambda found: not _rows(found, numbers), numbers, timeout_s, as_json)
@@ -355,7 +355,7 @@ def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) 
     number = _number(api, which, "remove")
 
     def again() -> Found:
-        return api.post("cluster/remove", {"host": number}, TIMEOUT_S)
+        return _remove_step(api, number)
 
     def is_gone(found: Found) -> bool:
         return _row(found, number) is None
@@ -373,6 +373,17 @@ def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) 
         )
         _print_waiting(found, [number])
     return DONE if gone else FAILED
+
+
+def _remove_step(api: Api, number: int) -> Found:
+    """Advance the removal of a host that was listed. Another command may have completed it."""
+    try:
+        return api.post("cluster/remove", {"host": number}, TIMEOUT_S)
+    except HostRefused:
+        found = cluster_of(api)
+        if found is None or _row(found, number) is not None:
+            raise
+        return found
 
 
 def left(api: Api, found: Found, which: int | str, timeout_s: float | None, as_json: bool) -> int:

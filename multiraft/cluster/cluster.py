@@ -49,6 +49,7 @@ from multiraft.errors import (
 )
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
+from multiraft.groups.members import UNDER_WAY
 from multiraft.host.host import Host
 from multiraft.types import GroupId, KeyRange, Role
 from multiraft.units import with_sizes
@@ -373,16 +374,34 @@ class Cluster(Joining):
         number = self._number(host)
         if self.reconciler.own is not None and self.reconciler.own.number == number:
             raise MembershipRejected("a host cannot remove itself: ask another one")
+        try:
+            return await self._forget(self.router.table.hosts[number])
+        except MembershipRejected:
+            if number in self.router.table.hosts:
+                raise
+            return True  # another caller removed it meanwhile
+
+    async def _forget(self, row: HostRow) -> bool:
+        number, directory = row.number, self.host.group(DIRECTORY)
+        if directory.raft.tracker.config.outgoing:  # a joint change, which may be taking its vote
+            await directory.read_barrier()  # without a quorum that never ends
+            return False
         if await self.left_on(number):
-            if await self._copies(self.router.table.hosts[number], ANSWER_S_MAX) is not None:
+            if await self._copies(row, ANSWER_S_MAX) is not None:
                 raise MembershipRejected(f"host {number} is running and still has replicas: drain it first")
             await self.mark(number, HostState.GONE)
             return False
-        directory = self.host.group(DIRECTORY)
         for member in present(directory):
             if self.router.table.places().get(member.address) == number:
-                with as_keeper():
-                    await directory.change_membership(remove=[member.id], forget_removed=True)
+                try:
+                    with as_keeper():
+                        await directory.change_membership(remove=[member.id], forget_removed=True)
+                except MembershipRejected as refused:
+                    # Joins, other removals and changes of voters run concurrently.
+                    await directory.read_barrier()
+                    if refused.reason != UNDER_WAY and member in present(directory):
+                        raise
+                    return False
         try:
             await self._tell("forget", number)
         except MembershipRejected:  # only now the table has a copy there, or nobody knows the host any more
@@ -395,7 +414,10 @@ class Cluster(Joining):
         row = table.hosts.get(number)
         if row is None:
             return 0
-        voters = (each.address for each in present(self.host.group(DIRECTORY)) if each.role is Role.VOTER)
+        directory = self.host.group(DIRECTORY)
+        # Until a joint change ends, the old majority may need a voter that is already listed as demoted.
+        outgoing, members = directory.raft.tracker.config.outgoing, directory.members.values()
+        voters = (each.address for each in members if each.role is Role.VOTER or each.id in outgoing)
         left = table.carried_by(number) + sum(table.places().get(address) == number for address in voters)
         if left == 0 and row.state is not HostState.GONE:
             # The table forgets a copy before its host has deleted it.

@@ -44,6 +44,81 @@ async def test_a_host_is_forgotten_only_once_it_has_neither_a_replica_nor_a_vote
     assert (4 in cluster.hosts, in_directory()) == (False, False)
 
 
+def directory_config(host):
+    return host.node.host.group(DIRECTORY).raft.tracker.config
+
+
+async def until_joint(host):
+    with trio.fail_after(30):
+        while not directory_config(host).outgoing:  # noqa: ASYNC110
+            await trio.sleep(0.0005)
+
+
+async def voters_and_learners(fleet, count):
+    first, *others = await start(fleet, count)
+    await until(lambda: len(directory_config(first).incoming) == (5 if count >= 5 else 3))
+    await trio.sleep(1)
+    voters = directory_config(first).incoming
+    voting = [each for each in others if each.node.host.group(DIRECTORY).member_id in voters]
+    return [first, *voting], [each for each in others if each not in voting]
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+@simulated
+async def test_a_host_is_removed_while_its_vote_is_being_handed_over(fleet, is_lost):
+    (first, leaving, _), _ = await voters_and_learners(fleet, 4)
+    number = leaving.node.reconciler.own.number
+    if is_lost:
+        leaving.stop(power_lost=True)
+    await first.node.mark(number, HostState.GONE if is_lost else HostState.DRAINING)
+    await until_joint(first)
+    if not is_lost:
+        assert await first.node.left_on(number) == 1, (
+            "the old majority may need it: it must not be stopped yet"
+        )
+        await first.node.drain(number)
+    await first.node.remove_host(number)
+    assert number not in first.node.hosts
+
+
+@simulated
+async def test_a_host_is_removed_while_other_votes_change(fleet):
+    (first, draining, *_), (leaving, _) = await voters_and_learners(fleet, 7)
+    leaving.stop(power_lost=True)
+    await first.node.mark(leaving.address, HostState.GONE)
+    await first.node.mark(draining.address, HostState.DRAINING)
+    await until_joint(first)
+    await first.node.remove_host(leaving.address)
+    assert len(first.node.hosts) == 6
+
+
+@pytest.mark.parametrize("apart_s", [0, 0.005, 0.3])
+@pytest.mark.parametrize("is_lost", [False, True])
+@simulated
+async def test_several_callers_remove_the_same_hosts_at_once(fleet, is_lost, apart_s):
+    (*staying, voter), learners = await voters_and_learners(fleet, 7)
+    leaving = [voter, *learners]
+    for host in leaving:
+        if is_lost:
+            host.stop(power_lost=True)
+        else:
+            await host.node.drain()
+    await trio.sleep(1)
+
+    async def remove(cluster, address):
+        if cluster.router.table.host_at(address):
+            await cluster.remove_host(address)
+        assert not cluster.router.table.host_at(address)
+
+    async with trio.open_nursery() as nursery:
+        for caller in staying:
+            for host in leaving:
+                nursery.start_soon(remove, caller.node, host.address)
+            await trio.sleep(apart_s)
+    members = present(staying[0].node.host.group(DIRECTORY))
+    assert {each.address for each in members} == {each.address for each in staying}
+
+
 @simulated
 async def test_no_second_owner_of_a_range_is_forced_or_restored(fleet):
     *others, spare = await start(fleet, 4)

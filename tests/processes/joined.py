@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import json
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, redirect_stdout
+from contextlib import asynccontextmanager, redirect_stderr, redirect_stdout
 from pathlib import Path
 from typing import Any
 
@@ -47,8 +47,8 @@ async def command(*arguments: object) -> dict[str, Any]:
     """What a command printed. It runs here, as a process of its own would take a second to start."""
     printed, line = io.StringIO(), [*map(str, arguments), "--json"]
     # Some wait until the cluster has done what they say. If that never comes they are left to themselves.
-    with redirect_stdout(printed), trio.fail_after(COMMAND_S):
+    with redirect_stdout(printed), redirect_stderr(io.StringIO()) as errors, trio.fail_after(COMMAND_S):
         status = await trio.to_thread.run_sync(main.run, line, abandon_on_cancel=True)
-    assert status == 0, arguments
+    assert status == 0, f"{arguments}: {errors.getvalue()}"
     found: dict[str, Any] = json.loads(printed.getvalue())
     return found
