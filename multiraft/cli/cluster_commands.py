@@ -269,7 +269,7 @@ def remove(
       multiraft cluster remove --machine db3 --host 10.0.0.1:8001
     """
     if which is not None and machine is None:
-        return removed(api, which, timeout_s, as_json)
+        return removed(api, _number(api, which, "remove"), timeout_s, as_json)
     # Hosts that may be refused, as running with replicas, come first: then nothing has changed yet.
     rows = sorted(
         _machine_hosts(api, which, machine),
@@ -350,9 +350,8 @@ def drained(
     return DONE if left == 0 else FAILED
 
 
-def removed(api: Api, which: int | str, timeout_s: float | None, as_json: bool) -> int:
+def removed(api: Api, number: int, timeout_s: float | None, as_json: bool) -> int:
     """Remove a host; the exit status."""
-    number = _number(api, which, "remove")
 
     def again() -> Found:
         return _remove_step(api, number)
@@ -395,7 +394,7 @@ def left(api: Api, found: Found, which: int | str, timeout_s: float | None, as_j
         status = drained(api, row["number"], timeout_s, as_json, goes_on=True)
         if status != DONE:
             return status
-    return removed(api, which, timeout_s, as_json)
+    return removed(api, row["number"], timeout_s, as_json)
 
 
 def _wait(
@@ -416,8 +415,9 @@ def _wait(
             shown.say(f"{name}: {count(left, 'replica')} left")
             if left != last:
                 last, since = left, time.monotonic()
-            waiting = _waiting(found, numbers)
-            if waiting and (why := waiting[0]["waits"]) not in said and time.monotonic() - since >= STUCK_S:
+            reasons = [each for each in found.get("warnings", ()) if each.startswith("the directory group")]
+            reasons += [each["waits"] for each in _waiting(found, numbers)]
+            if reasons and (why := reasons[0]) not in said and time.monotonic() - since >= STUCK_S:
                 said.add(why)
                 click.echo(f"{name} still has {count(left, 'replica')}: {why}", err=True)
             time.sleep(POLL_S)

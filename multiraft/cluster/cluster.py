@@ -16,6 +16,7 @@ from multiraft.cluster.bootstrap.homes import Home
 from multiraft.cluster.bootstrap.identity import PROGRAM
 from multiraft.cluster.bootstrap.join import DirectoryRequest, Joining
 from multiraft.cluster.control.overseer import COPIES, Overseer, Overview
+from multiraft.cluster.control.provisioning import without_majority
 from multiraft.cluster.control.reconciler import ANSWER_S, ANSWER_S_MAX, Reconciler, propose
 from multiraft.cluster.exports import Exports
 from multiraft.cluster.machine.machines import DIRECTORY
@@ -46,6 +47,7 @@ from multiraft.errors import (
     HostClosed,
     MembershipRejected,
     MultiraftError,
+    NoLeader,
 )
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
@@ -324,8 +326,8 @@ class Cluster(Joining):
         """Move all leaders and replicas off a host, so that it can be removed.
 
         Returns once its ranges are fully replicated elsewhere and it has no vote in the directory group. If
-        other hosts lack capacity it waits, and `status` says why. Cancelling only stops the wait; use
-        `resume` to stop the drain.
+        other hosts lack capacity, or a group loses its quorum meanwhile, it waits, and `status` says why.
+        Cancelling only stops the wait; use `resume` to stop the drain.
 
         Args:
             host: A host number or address. Default: this host.
@@ -383,30 +385,40 @@ class Cluster(Joining):
 
     async def _forget(self, row: HostRow) -> bool:
         number, directory = row.number, self.host.group(DIRECTORY)
+        await self._catch_up()
         if directory.raft.tracker.config.outgoing:  # a joint change, which may be taking its vote
-            await directory.read_barrier()  # without a quorum that never ends
             return False
-        if await self.left_on(number):
-            if await self._copies(row, ANSWER_S_MAX) is not None:
+        left, places = await self.left_on(number), self.router.table.places()
+        members = [each for each in present(directory) if places.get(each.address) == number]
+        if left:
+            is_dismissed = not members and row.state is HostState.GONE
+            if not is_dismissed and await self._copies(row, ANSWER_S_MAX) is not None:
                 raise MembershipRejected(f"host {number} is running and still has replicas: drain it first")
             await self.mark(number, HostState.GONE)
             return False
-        for member in present(directory):
-            if self.router.table.places().get(member.address) == number:
-                try:
-                    with as_keeper():
-                        await directory.change_membership(remove=[member.id], forget_removed=True)
-                except MembershipRejected as refused:
-                    # Joins, other removals and changes of voters run concurrently.
-                    await directory.read_barrier()
-                    if refused.reason != UNDER_WAY and member in present(directory):
-                        raise
-                    return False
+        for member in members:
+            try:
+                with as_keeper():
+                    await directory.change_membership(remove=[member.id], forget_removed=True)
+            except MembershipRejected as refused:
+                # Joins, other removals and changes of voters run concurrently.
+                await self._catch_up()
+                if refused.reason != UNDER_WAY and member in present(directory):
+                    raise
+                return False
         try:
             await self._tell("forget", number)
-        except MembershipRejected:  # only now the table has a copy there, or nobody knows the host any more
+        except MembershipRejected:
+            # It was given a replica meanwhile. Without its member it cannot come back, so it counts as lost.
+            await self.mark(number, HostState.GONE)
             return False
         return True
+
+    async def _catch_up(self) -> None:
+        try:
+            await self.host.group(DIRECTORY).read_barrier()
+        except NoLeader as error:
+            raise without_majority(error) from None
 
     async def left_on(self, number: int) -> int:
         """What a host still has: copies, and its vote in the directory."""

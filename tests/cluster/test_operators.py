@@ -119,6 +119,40 @@ async def test_several_callers_remove_the_same_hosts_at_once(fleet, is_lost, apa
     assert {each.address for each in members} == {each.address for each in staying}
 
 
+@pytest.mark.parametrize("creates", [False, True])
+@simulated
+async def test_a_removal_completes_if_the_host_is_given_a_replica_half_way(fleet, creates):
+    voters, (leaving,) = await voters_and_learners(fleet, 4)
+    cluster = voters[0].node
+    group = await cluster.create_range(b"a", b"m")
+    await fleet.place(group, *voters)
+    await until(lambda: list(leaving.node.host.groups) == [DIRECTORY])
+    with trio.fail_after(120):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cluster.remove_host, leaving.address)
+            while not cluster.host.group(DIRECTORY).raft.changing:  # noqa: ASYNC110
+                await trio.sleep(0.0001)
+            if creates:
+                await cluster.create_range(b"m", b"z")
+            else:
+                await cluster.move(group, [each.address for each in (*voters[:2], leaving)])
+            await trio.sleep(1)
+            assert cluster.router.table.host_at(leaving.address).state is HostState.GONE
+            await cluster.configure(paused=False)
+    assert len(cluster.hosts) == 3
+    assert all(each.hosts == tuple(cluster.hosts) for each in cluster.status().groups)
+
+
+@simulated
+async def test_a_lagging_host_removes_one_that_was_drained_meanwhile(fleet):
+    (first, leaving, _), (lagging,) = await voters_and_learners(fleet, 4)
+    isolate(fleet, lagging)
+    await first.node.drain(leaving.address)
+    fleet.network.heal()
+    await lagging.node.remove_host(leaving.address)
+    assert len(first.node.hosts) == 3
+
+
 @simulated
 async def test_no_second_owner_of_a_range_is_forced_or_restored(fleet):
     *others, spare = await start(fleet, 4)

@@ -250,7 +250,8 @@ async def test_a_host_that_comes_back_with_an_old_folder_is_named_and_its_copies
 
 
 @pytest.mark.waits
-async def test_concurrent_commands_remove_a_lost_voter_of_the_directory_group(tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_lost", [True, False])
+async def test_concurrent_commands_remove_a_voter_of_the_directory_group(tmp_path, monkeypatch, is_lost):
     monkeypatch.setattr("multiraft.cli.cluster_commands.POLL_S", 0.0)  # so that they meet the joint change
     async with processes(tmp_path, 4) as (hosts, client):
         await joined(client, hosts, "copies=3")
@@ -258,17 +259,19 @@ async def test_concurrent_commands_remove_a_lost_voter_of_the_directory_group(tm
         await until(partial(shows, client, hosts[0], lambda found: not found["waiting"]))
         found = await client.get(f"http://{hosts[0].http}/admin/groups/{DIRECTORY}/members")
         voters = {each["address"] for each in found.json()["members"] if each["role"] == "voter"}
-        lost = next(each for each in hosts[1:] if each.address in voters)
-        lost.kill()
+        leaving = next(each for each in hosts[1:] if each.address in voters)
+        if is_lost:
+            leaving.kill()
+        verb = ["cluster", "remove"] if is_lost else ["host", "leave"]
 
         async def remove(via):
-            line = ["cluster", "remove", lost.address, "--host", via.http, "--timeout", "60"]
+            line = [*verb, leaving.address, "--host", via.http, "--timeout", "60"]
             assert await trio.to_thread.run_sync(main.run, line) == 0
             assert await shows(client, via, lambda found: len(found["hosts"]) == 3)
 
         async with trio.open_nursery() as nursery:
             for via in hosts:
-                if via is not lost:
+                if via is not leaving:
                     nursery.start_soon(remove, via)
 
 

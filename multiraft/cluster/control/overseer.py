@@ -367,6 +367,8 @@ class Overseer:
                 await propose(self._router, "settings", {})
             return False
         for number, state in self._presence.look(table, table.settings, now):
+            if state is HostState.UP and number not in table.numbers(present(group)).values():
+                continue  # it runs, but cannot follow the table: its removal has begun
             log.warning(
                 "a host is gone (declared dead)" if state is HostState.GONE else "a host is back",
                 number=number,
@@ -611,7 +613,7 @@ class Overseer:
         """How many copies of data this host has, whatever the table says. None: it will never delete them."""
         await trio.lowlevel.checkpoint()
         directory = self._host.groups.get(DIRECTORY)
-        if directory is not None and directory.failed is not None:
+        if directory is not None and (directory.failed is not None or directory.removed is not None):
             return cbor2.dumps(None)
         return cbor2.dumps(sum(group != DIRECTORY for group in self._host.groups))
 

@@ -54,14 +54,16 @@ POLL_S: Final = 0.01
 POLL_S_MAX: Final = 0.25
 
 
+def without_majority(error: NoLeader) -> NoLeader:
+    return NoLeader(f"nothing was changed, as the directory needs a majority of its hosts: {error}")
+
+
 async def propose(router: Router, *command: object) -> object:
     """Change the table. Raises: MembershipRejected, saying why; as `Group.propose`."""
     try:
         result = await router.host.group(DIRECTORY).propose(cbor2.dumps([FORMAT, *command]))
     except NoLeader as error:
-        raise NoLeader(
-            f"nothing was changed, as the directory needs a majority of its hosts: {error}"
-        ) from None
+        raise without_majority(error) from None
     if isinstance(result, str):
         raise MembershipRejected(result)
     return result
