@@ -85,9 +85,12 @@ class Range(StateMachine):
         }
         return self.one(known[request[0]], *request[1:])
 
-    def sync(self) -> None:
-        if self.db.execute("PRAGMA wal_checkpoint(FULL)").fetchone()[0]:
-            raise RuntimeError("another connection reads the file, so SQLite cannot sync it")
+    def sync(self) -> None:  # one synced commit covers the earlier ones, and waits for no reader
+        for pragma in ("synchronous = FULL", "user_version = 1", "synchronous = NORMAL"):
+            self.db.execute(f"PRAGMA {pragma}")
+
+    def canonical_state(self) -> list[Any]:  # for `multiraft check`
+        return self.sql(f"SELECT key, value {SPAN} ORDER BY key", b"", None)
 
     def snapshot(self) -> list[bytes]:
         return [cbor2.dumps([self.sql(f"SELECT * FROM {table} WHERE grp = ?") for table in TABLES])]

@@ -47,6 +47,8 @@ from multiraft.host.saved import (
 from multiraft.runtime import system
 from multiraft.types import DIRECTORY
 
+UNFINISHED = "unfinished"
+"""Names the cluster that an incomplete backup of ranges is of."""
 MADE_FIRST_INDEX = 2
 """The first index of a group that was made. A group that was split off another begins at a higher one."""
 
@@ -219,16 +221,22 @@ def _save_ranges(folder: Path, ranges: RangeBackup, as_json: bool) -> int | None
             return for_each([*saved], lambda _: None, as_json, nothing=_saved_before(folder))
         ranges.keep(kept := groups_in(folder) if any(folder.glob(f"*{SUFFIX}")) else {})
         try:
+            source = folder / UNFINISHED
+            if kept and source.exists() and source.read_bytes() != ranges.cluster:
+                raise HostRefused(f"{folder} has a part of another cluster's backup. Use another directory")
             with TemporaryDirectory(prefix="adding-", dir=folder) as staging, progress(not as_json) as shown:
                 ranges.fetch_all(Path(staging), shown.say)
                 files = {each.group: each.file for each in ranges.cover.pieces if each.file is not None}
                 failed = {ranges.starts.get(key, 0): reason for key, reason in ranges.failed.items()}
                 if files:  # the index first, so that a backup that lacks a file is recognised as incomplete
+                    _write(io.BytesIO(ranges.cluster), source)
                     index = BackupIndex(frozenset([*files, *failed]), len(files) == len(ranges.cover.pieces))
                     _write(io.BytesIO(index.encode()), folder / INDEX)
                 for group, file in files.items():
                     file.rename(file_of(folder, group))
             system.sync_directory(folder)
+            if not failed:
+                source.unlink(missing_ok=True)
         except OSError as error:
             raise HostRefused(f"cannot write the backup to {folder}: {error}") from None
     if files and not failed and (reason := why_incomplete(folder)) is not None:
@@ -239,7 +247,8 @@ def _save_ranges(folder: Path, ranges: RangeBackup, as_json: bool) -> int | None
             raise HostRefused(failed[group])
         return None if group in kept else "saved"
 
-    return for_each([*files, *failed], outcome, as_json, nothing="the backup is now complete")
+    nothing = "the backup is now complete" if files else "nothing was saved: the cluster has no ranges"
+    return for_each([*files, *failed], outcome, as_json, nothing=nothing)
 
 
 def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:

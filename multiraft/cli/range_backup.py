@@ -75,6 +75,7 @@ class RangeBackup:
         self._api, self._timeout_s, self.cover = api, timeout_s, Cover()
         self._has_ended = False
         layout = self._ask()
+        self.cluster: bytes = layout["cluster"].encode()
         self.starts: dict[bytes, int] = layout["starts"]
         self.failed: dict[bytes, str] = {}
         for start, end in layout["vacant"]:

@@ -51,7 +51,6 @@ from multiraft.errors import (
 )
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
-from multiraft.groups.members import UNDER_WAY
 from multiraft.host.host import Host
 from multiraft.types import GroupId, KeyRange, Role
 from multiraft.units import with_sizes
@@ -400,11 +399,7 @@ class Cluster(Joining):
             try:
                 with as_keeper():
                     await directory.change_membership(remove=[member.id], forget_removed=True)
-            except MembershipRejected as refused:
-                # Joins, other removals and changes of voters run concurrently.
-                await self._catch_up()
-                if refused.reason != UNDER_WAY and member in present(directory):
-                    raise
+            except MembershipRejected:  # only another change, or removal, can be in a learner's way
                 return False
         try:
             await self._tell("forget", number)

@@ -17,6 +17,7 @@ from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE
 from multiraft.cluster.machine.standing import is_member, key_range
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import MultiraftError, NoSuchRange, SnapshotUnavailable
+from multiraft.failover import identity
 from multiraft.groups.group import Group
 from multiraft.runtime.threads import run_in_thread
 
@@ -50,6 +51,7 @@ class Exports:
             await self._host.group(DIRECTORY).read_barrier()
         table = self._router.table
         return {
+            "cluster": identity(self._host.config.cluster_id, [self._host.group(DIRECTORY).generation]),
             "starts": {row.key_range.start: row.id for row in table.in_order()},
             "vacant": [(each.start, each.end) for each in table.allocation.vacant],
         }

@@ -9,7 +9,7 @@ import cbor2
 import trio
 
 from multiraft.environment import Departed
-from multiraft.errors import MultiraftError
+from multiraft.errors import ConfigError, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.founding import TOPIC, Founding, Plan, Told, Verdict, judge
@@ -41,17 +41,21 @@ class Founder:
         self._founding = Founding(groups, merged, departed)
         questions.responds[TOPIC] = self._founding.respond
 
-    async def ask(self, plan: Plan, own: MemberId, groups: Sequence[GroupId]) -> Verdict:
+    async def ask(self, plan: Plan, own: MemberId, host_id: int, groups: Sequence[GroupId]) -> Verdict:
         """Ask all other hosts of `plan` once about `groups`, and judge what they say. Takes up to `ROUND_S`.
 
         From now on this host answers others by this plan.
 
         Raises:
-            ConfigError: As `judge`.
+            ConfigError: As `judge`, or the peers are other names of this host.
         """
         self._founding.plan, self._founding.own = plan, own
         others = [member.address for member in plan.membership.members.values() if member.id != own]
         answers = await self._ask_all(others, groups)
+        aliases = [address for address in others if self._questions.met(address) == host_id]
+        if 2 * len(aliases) > len(others):  # the groups would never have a majority
+            own_address = plan.membership.members[own].address
+            raise ConfigError("peers", f"{aliases[0]} is this host itself: list it once, as {own_address}")
         transport = self._transport
         found = {address: transport.refusal(address) or transport.one_way(address) for address in others}
         return judge(own, plan, groups, answers, {address: why for address, why in found.items() if why})

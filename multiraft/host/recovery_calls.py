@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
-from typing import Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
@@ -33,6 +33,9 @@ from multiraft.storage.importer import Importer
 from multiraft.transport.http import HttpTransport
 from multiraft.types import GroupId, KeyRange, Member, MemberId, Role
 from multiraft.units import with_sizes
+
+if TYPE_CHECKING:
+    from multiraft.host.host import Host
 
 log = get_logger("multiraft")
 
@@ -138,7 +141,7 @@ class RecoveryCalls(GroupCalls):
         """Make what the other hosts allow, round by round, until all of `wanted` are here."""
         said = ""
         while missing := [group for group in wanted if group not in self.groups][:GROUPS_ASKED_MAX]:
-            verdict = await self._founder.ask(plan, own, missing)
+            verdict = await self._founder.ask(plan, own, cast("Host", self).id, missing)
             waits = "; ".join(verdict.waits)
             if waits != said:
                 said = waits

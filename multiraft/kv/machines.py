@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 
 import attrs
 
@@ -44,11 +45,13 @@ async def open_machines(
         restore=restore,
         **attrs.asdict(wanted.site),
     )
+    claim = partial(claim_for_machines, wanted.host.data_dir, wanted.machines or "")
     async with open_door(wanted.host, None if shares_late else shared_http) as door:
-        await run_in_thread(claim_for_machines, wanted.host.data_dir)
+        await run_in_thread(claim)
         guard = await run_in_thread(key_guard, wanted.host, wanted.access, door.guard)
         warnings = access_warnings(wanted.host, wanted.access, None, loopback=door.guard.loopback)
         async with open_node(config, machines, report=door.front.tell, own_http=True) as node:
+            await run_in_thread(partial(claim, has_started=True))
             host = node.cluster.host
             app = make_app(host, door.guard)
             node.install_admin(app, door.guard)

@@ -1,6 +1,6 @@
-"""Keeps the store and an application's machines out of each other's data directories.
+"""Keeps the store and the machines of different applications out of each other's data directories.
 
-Neither can read the other's log entries, and would stop at them or compact them away.
+None can read another's log entries, and each would stop at them or compact them away.
 """
 
 from __future__ import annotations
@@ -25,16 +25,27 @@ def check_for_store(data_dir: str) -> None:
         Path(data_dir, MARK).unlink()
 
 
-def claim_for_machines(data_dir: str) -> None:
-    if os.path.exists(mark := Path(data_dir, MARK)):
-        return
-    if any(os.path.exists(Path(data_dir, each)) for each in STORE_FILES):
+def claim_for_machines(data_dir: str, factory: str, *, has_started: bool = False) -> None:
+    """The factory's package is recorded once it `has_started`, so that a wrong first try can be corrected."""
+    mark, package = Path(data_dir, MARK), factory.partition(":")[0].partition(".")[0]
+    if not os.path.exists(mark) and any(os.path.exists(Path(data_dir, each)) for each in STORE_FILES):
         raise ConfigError(
             "data_dir", f"{data_dir} belongs to a store or database, so --machines needs another"
         )
     try:
         system.make_directories(mark.parent)
-        mark.touch()
+        with mark.open("a+", encoding="utf-8", errors="replace") as file:
+            file.seek(0)
+            if (owner := file.read().strip()) not in ("", package):
+                raise ConfigError(
+                    "data_dir",
+                    f"{data_dir} has the data of machines from {owner!r}, not {package!r}. Use another "
+                    f"directory, or empty the file {mark} if you have renamed that module",
+                )
+            if has_started and not owner:
+                file.write(package)
+                file.flush()
+                system.sync_all(file.fileno())
         system.sync_name(mark)
     except OSError as error:
         raise ConfigError("data_dir", f"cannot write to {data_dir}: {error.strerror}") from None

@@ -628,8 +628,8 @@ def standing_of(log: GroupLog, files: list[SnapshotFile], machine: StateMachine)
     if point > INITIAL_INDEX and lacks(point):
         raise SnapshotInvalid(
             f"group {log.group}: the log needs an intact snapshot file at index {point} or above, and none "
-            "is left. Restore the `snapshots` directory; or remove the group here, and this member from it, "
-            "and join again"
+            "is left. Restore the `snapshots` directory, or a durable state machine's own files. If other "
+            "hosts have the group, you can instead remove it here, and this member from it, and join again"
         )
     return Standing(file, max(applied, point), restore=False)
 

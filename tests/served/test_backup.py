@@ -87,3 +87,39 @@ def test_the_healthy_ranges_beside_a_broken_one_can_be_restored(tmp_path, is_dro
         else:  # as docs/backup.md says
             (tmp_path / "backup/groups.json").write_text('{"format": 1, "groups": [], "all_keys": false}')
     assert restored(tmp_path, ranges="explicit") == [(b"", 1)]
+
+
+def test_another_cluster_cannot_resume_a_backup(tmp_path):
+    for name, said in (("a", "1 of 2 groups saved"), ("b", "another cluster")):
+        with opened(tmp_path / name, boundaries=[b"m"]) as cluster:
+            if name == "a":
+                with pytest.raises(StateMachineFailed):
+                    cluster.propose(b"m", b"poison")
+            assert said in command(
+                "backup", tmp_path / "backup", "--host", cluster.host.http_address, status=1
+            )
+    assert "is missing" in command("verify", tmp_path / "backup", status=1)
+
+
+def test_an_interrupted_restore_goes_on_only_with_its_backup(tmp_path, monkeypatch):
+    def fail_for_one(self, chunks):
+        restore(self, chunks)
+        if b"a" in self.counts:
+            raise OSError("no space")
+
+    restore = Tally.restore
+    with opened(tmp_path / "a", boundaries=[b"m"]) as cluster:
+        for name in ("backup", "later"):
+            cluster.propose_many([(key, b"") for key in KEYS])
+            command("backup", tmp_path / name, "--host", cluster.host.http_address)
+    with monkeypatch.context() as patch:
+        patch.setattr(Tally, "restore", fail_for_one)
+        with pytest.raises(ConfigError, match="no space"):
+            restored(tmp_path)
+    for options in ({"boundaries": [b"m"]}, {}, {"ranges": "explicit"}, {"restore": str(tmp_path / "later")}):
+        reason = "another backup" if "restore" in options else "interrupted"
+        with pytest.raises(ConfigError, match=reason), opened(tmp_path / "restored", **options):
+            pass
+    assert restored(tmp_path) == [(b"", 2), (b"m", 2)]
+    with opened(tmp_path / "restored") as cluster:
+        assert cluster.query(b"a", b"a") == 1

@@ -1,6 +1,8 @@
 """docs/examples/ordered.py on real processes. test_check_cluster.py has it in the simulator."""
 
 import os
+import sqlite3
+from contextlib import closing
 
 import httpx
 import pytest
@@ -46,3 +48,15 @@ def test_it_is_served_grows_survives_a_kill_and_is_restored(tmp_path):
                 assert cluster.propose(b"0001", b"new", idempotency_key="once") == previous
         assert restored.stop() == 0
         assert not any("Traceback" in host.log for host in (*first, added, restored))
+
+
+def test_it_is_backed_up_and_checked_while_its_files_are_read(tmp_path):
+    with serve_hosts(tmp_path, 3) as hosts, sync.connect_cluster(start_all(hosts, *ORDERED)) as cluster:
+        cluster.propose(b"a", b"1")
+        leader = next(each for each in hosts if cluster.leader_of(b"a") in (each.address, None))
+        with closing(sqlite3.connect(f"file:{leader.data_dir}/ordered.sqlite3?mode=ro", uri=True)) as reader:
+            reader.executescript("BEGIN; SELECT * FROM items")
+            assert cluster.propose(b"a", b"2") == b"1"
+            command("backup", tmp_path / "backup", "--host", leader.http)
+            command("check", "--host", leader.http)
+        assert "group stopped" not in leader.log

@@ -10,7 +10,7 @@ from multiraft import ConfigError, sync
 from multiraft.cli.ports import free_ports
 from multiraft.ranges import AccessDenied
 from tests.processes.launcher import serve_hosts
-from tests.served.hosts import TALLY, start_all, wait_ready
+from tests.served.hosts import ORDERED, TALLY, start_all, wait_ready
 from tests.transport.certificates import make_files
 
 pytestmark = pytest.mark.slow
@@ -89,3 +89,26 @@ def test_a_peer_that_lost_its_data_bootstraps_nothing_and_can_join(tmp_path):
         wait_ready(hosts[0])
         with sync.connect_cluster([hosts[0].http], direct=False) as cluster:
             assert cluster.query(b"a", b"a") == 1
+
+
+def test_another_application_is_kept_out_of_a_data_directory(tmp_path):
+    with serve_hosts(tmp_path, 1) as (host,):
+        assert host.start("--machines", "os.path:basename").wait(60) != 0  # this claims nothing
+        with sync.connect_cluster(start_all([host], *TALLY)) as cluster:
+            cluster.propose(b"a", b"")
+        host.kill()
+        assert host.start(*ORDERED).wait(60) == 2
+        assert "machines from 'tests', not 'docs'" in host.log
+        with sync.connect_cluster(
+            start_all([host], "--machines", "tests.served.machines:SlowWhenMany")
+        ) as cluster:
+            assert cluster.query(b"a", b"a") == 1
+
+
+@pytest.mark.parametrize("flags", [TALLY, ()])
+def test_a_peer_that_is_another_name_of_the_host_can_be_corrected(tmp_path, flags):
+    with serve_hosts(tmp_path, 1) as (host,):
+        assert host.start(*flags, "--peers", host.address.replace("127.0.0.1", "localhost")).wait(60) == 2
+        assert "is this host itself" in host.log
+        start_all([host], *flags)
+        assert "Traceback" not in host.log

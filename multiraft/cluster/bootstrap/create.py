@@ -14,6 +14,7 @@ import trio
 from multiraft import cbor
 from multiraft.backup import groups_in
 from multiraft.cluster.bootstrap import identity
+from multiraft.cluster.bootstrap.unfinished import begin_restore, end_restore
 from multiraft.cluster.machine.standing import key_range, never_ran
 from multiraft.cluster.model.config import ClusterConfig
 from multiraft.cluster.model.partition import Ranges
@@ -35,7 +36,7 @@ PEERS_S, POLL_S = 10.0, 0.05
 log = get_logger("multiraft.cluster")
 
 
-async def create_cluster(host: Host, config: ClusterConfig, advice: str = "") -> None:
+async def create_cluster(host: Host, config: ClusterConfig, *, is_program: bool) -> None:
     """The directory group comes last: a restart that finds it takes the other groups to be complete."""
     explicit = config.ranges == "explicit"
     if config.restore is None and explicit:
@@ -48,8 +49,10 @@ async def create_cluster(host: Host, config: ClusterConfig, advice: str = "") ->
         await host.create_groups(missing, generation=source.getrandbits(62) + 1, key_ranges=spans)
         groups = len(spans)
     else:
-        groups = await restore_groups(host, config.restore, all_keys=not explicit, advice=advice)
+        groups = await restore_groups(host, config.restore, all_keys=not explicit, is_program=is_program)
     await host.create_group(DIRECTORY)
+    if is_program and config.restore is not None:
+        await run_in_thread(end_restore, host.config.data_dir)
     log.warning(
         "bootstrapped a new cluster", data_dir=host.config.data_dir, groups=groups, restored=config.restore
     )
@@ -85,7 +88,7 @@ def check_not_lost(host: Host) -> None:
         )
 
 
-async def restore_groups(host: Host, folder: str, *, all_keys: bool = True, advice: str = "") -> int:
+async def restore_groups(host: Host, folder: str, *, all_keys: bool = True, is_program: bool = False) -> int:
     """Make all groups of a backup here; returns how many. What an earlier call made is left as it is.
 
     Raises:
@@ -94,9 +97,11 @@ async def restore_groups(host: Host, folder: str, *, all_keys: bool = True, advi
     """
     files = await run_in_thread(partial(groups_in, folder))
     if (reason := await run_in_thread(partial(why_incomplete, Path(folder), all_keys=all_keys))) is not None:
-        raise ConfigError("restore", reason + advice)
+        raise ConfigError("restore", reason + GAPS * is_program)
     if (twice := await run_in_thread(overlapping, files)) is not None:
         raise ConfigError("restore", f"{folder} has the same keys in two groups, {twice[0]} and {twice[1]}")
+    if is_program:  # the database has its staging directory instead
+        await run_in_thread(begin_restore, host.config.data_dir, files, [*host.groups])
     limit = trio.CapacityLimiter(AT_ONCE)
     failed: list[str] = []
 

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from multiraft.cluster.bootstrap.create import GAPS, check_not_lost, create_cluster, create_with_peers
+from multiraft.cluster.bootstrap.create import check_not_lost, create_cluster, create_with_peers
 from multiraft.cluster.bootstrap.dismissal import check_kept, tell_of_removal
 from multiraft.cluster.bootstrap.homes import Home, tell_strangers
 from multiraft.cluster.bootstrap.identity import PROGRAM, compare
 from multiraft.cluster.bootstrap.join import DirectoryRequest
 from multiraft.cluster.bootstrap.peers import Peers, PeersConfig
 from multiraft.cluster.bootstrap.registration import meet_moved, register
+from multiraft.cluster.bootstrap.unfinished import check_not_restoring
 from multiraft.cluster.cluster import Cluster
 from multiraft.cluster.machine.standing import is_blank, key_range
 from multiraft.cluster.model.config import ClusterConfig
@@ -27,6 +28,7 @@ from multiraft.errors import (
 from multiraft.failover import identity
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.host import Host
+from multiraft.runtime.threads import run_in_thread
 from multiraft.types import DIRECTORY, GroupId, KeyRange
 
 if TYPE_CHECKING:
@@ -152,6 +154,8 @@ class Node:
 
     async def _join_or_create(self, join: Sequence[str]) -> None:
         host, cluster, config = self._host, self.cluster, self._config
+        if cluster.runs == PROGRAM and config.restore is None and host.groups.keys() - {DIRECTORY}:
+            await run_in_thread(check_not_restoring, host.config.data_dir)
         if isinstance(config, PeersConfig):
             await cluster.enter(join, config.site, self._report)
         elif any(key_range(each) is None for each in host.groups.values() if not is_blank(each)):
@@ -161,4 +165,4 @@ class Node:
         elif not (join and await cluster.enter(join, config.site, self._report)):
             if not (join or host.groups):
                 await cluster.home.listen(self._report)
-            await create_cluster(host, config, GAPS if cluster.runs == PROGRAM else "")
+            await create_cluster(host, config, is_program=cluster.runs == PROGRAM)
