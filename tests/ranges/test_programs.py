@@ -337,3 +337,45 @@ async def test_a_read_notices_that_its_watched_key_has_just_expired(fleet):
     await trio.sleep(0.03)
     with pytest.raises(WatchConflict):
         await db.batch([(look, b"b")], watch=[seen])
+
+
+@pytest.mark.parametrize("boundaries", [[], [b"b"]])
+@pytest.mark.parametrize("disturbance", ["in the body", "before the lock", "elsewhere", "always"])
+@simulated
+async def test_a_scan_has_no_key_that_came_and_expired_since_its_time(
+    fleet, monkeypatch, boundaries, disturbance
+):
+    async def come_and_expire(key):
+        expiries.append(await db.call(lease, key, b"1", 40))
+        await trio.sleep(0.1)
+        await db.call(store, key, None, 0)  # so that no row is left
+
+    async def body(tx):
+        assert await tx.scan(b"a", b"am") == []
+        times.append(await tx.preview(clock, b"c"))
+        tx.put(b"c", b"1")
+        if disturbance == "elsewhere":
+            await db.put(b"az", b"1")
+            await db.delete(b"az")
+        elif disturbance == "always":
+            await come_and_expire(b"az")
+        elif disturbance == "in the body" and not expiries:
+            await come_and_expire(b"a")
+
+    async def lock_late(attempt, reads):
+        if not expiries:
+            await come_and_expire(b"a")
+        await lock_reads(attempt, reads)
+
+    db, expiries, times = (
+        (await fleet.start(1, boundaries, functions=[*FUNCTIONS.values()]))[0].server,
+        [],
+        [],
+    )
+    if disturbance == "before the lock":
+        lock_reads = coordinator.Attempt.lock_reads
+        monkeypatch.setattr(coordinator.Attempt, "lock_reads", lock_late)
+    await db.transact(body)
+    assert await db.get(b"c") == b"1"
+    assert len(times) == {"elsewhere": 1, "always": 3}.get(disturbance, 2)
+    assert times[-1] >= min(expiries, default=0)

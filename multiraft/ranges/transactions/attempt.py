@@ -150,6 +150,11 @@ class Attempt:
             self.anchor = self.anchor or work.hull()[0]
             await self._lock(work)
 
+    async def lock_reads(self, reads: Sequence[Read]) -> None:
+        """Validate reads and keep them true, ahead of the commit."""
+        self.anchor = self.anchor or reads[0].key
+        await self._lock(Work(reads=[*reads]))
+
     async def _lock(self, work: Work) -> None:
         used = work.used()
         while work:

@@ -21,7 +21,7 @@ from multiraft.ranges.model.timing import Late, Timing
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
 from multiraft.ranges.model.values import copied, dumps
 from multiraft.ranges.requests.recovery import Recovery
-from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, check_size
+from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, SeenSpan, check_size
 from multiraft.ranges.requests.sender import Sender, SpansRanges
 from multiraft.ranges.transactions.attempt import Attempt, Crowded, Restart, Slow, Stale
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
@@ -41,6 +41,7 @@ LATE_TO_LOCK, LATE_TO_LOCK_RANGES = 2, 6
 BATCH_RIDES: Final = 2
 """A new convoy is often aborted by the batches that were there before it."""
 TURN_WAIT_S: Final = 60.0
+MARK_MAX: Final = (1 << 63) - 1
 
 Body = Callable[[Transaction], Awaitable[Any]]
 
@@ -201,7 +202,8 @@ class Coordinator:
                             attempt.slow, attempt.may_be_large = True, turn.try_take
                         if first:
                             await attempt.lock_first(first)
-                        return await attempt.commit(calls, reads, token)
+                        left = await self._lock_scans(attempt, reads) if time else reads
+                        return await attempt.commit(calls, left, token)
                 except Slow:
                     assert not slow, "built-in calls are never slow"
                     slow = True
@@ -213,6 +215,19 @@ class Coordinator:
         finally:
             if turn is not None:
                 turn.end()
+
+    async def _lock_scans(self, attempt: Attempt, reads: Sequence[Read]) -> list[Read]:
+        """Raise `Late` if a scanned span may have had an item that expired after the attempt's time.
+
+        Validation cannot see an item that has come and gone. Returns the other reads.
+        """
+        if spans := [each for each in reads if isinstance(each, SeenSpan)]:
+            await attempt.lock_reads(spans)  # first, or another item could come and expire after the check
+            # They are valid now, so deletions elsewhere in their ranges must not fail the read.
+            work = Work(reads=[SeenSpan(each.key, each.end, MARK_MAX, each.found) for each in spans])
+            await read_ranges(self._sender, work, attempt.age, attempt.window)
+            attempt.window.check()
+        return [each for each in reads if not isinstance(each, SeenSpan)]
 
     def begin(self, token: Token) -> Rider | None:
         """The first attempt for `transact`. It can read before that has a task."""
@@ -383,7 +398,7 @@ class Coordinator:
         if not tx._holder.is_held:
             await self._take_latches(tx, calls, anchor)
         timings = [Timing(time)] if time and not are_built_in(calls) else []
-        if (
+        if not (time and tx._spans) and (
             not tx._keys
             or sender.router.ranges.find(min(tx._keys)).covers(min(tx._keys), max(tx._keys) + b"\0")
             or not sender.peers.current
