@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Callable
 from typing import Any, Final
@@ -417,8 +418,10 @@ def _wait(
                 last, since = left, time.monotonic()
             reasons = [each for each in found.get("warnings", ()) if each.startswith("the directory group")]
             reasons += [each["waits"] for each in _waiting(found, numbers)]
-            if reasons and (why := reasons[0]) not in said and time.monotonic() - since >= STUCK_S:
-                said.add(why)
+            why = next(iter(reasons), "")
+            kind = re.sub(r"\d+ s\b", "", why)  # a countdown is no news
+            if why and kind not in said and time.monotonic() - since >= STUCK_S:
+                said.add(kind)
                 click.echo(f"{name} still has {count(left, 'replica')}: {why}", err=True)
             time.sleep(POLL_S)
             found = look()

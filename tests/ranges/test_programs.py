@@ -340,7 +340,7 @@ async def test_a_read_notices_that_its_watched_key_has_just_expired(fleet):
 
 
 @pytest.mark.parametrize("boundaries", [[], [b"b"]])
-@pytest.mark.parametrize("disturbance", ["in the body", "before the lock", "elsewhere", "always"])
+@pytest.mark.parametrize("disturbance", ["in the body", "before the lock", "elsewhere", "unlisted"])
 @simulated
 async def test_a_scan_has_no_key_that_came_and_expired_since_its_time(
     fleet, monkeypatch, boundaries, disturbance
@@ -357,7 +357,9 @@ async def test_a_scan_has_no_key_that_came_and_expired_since_its_time(
         if disturbance == "elsewhere":
             await db.put(b"az", b"1")
             await db.delete(b"az")
-        elif disturbance == "always":
+            await come_and_expire(b"az")
+        elif disturbance == "unlisted":
+            monkeypatch.setattr("multiraft.ranges.state.expired.LISTED_MAX", 0)
             await come_and_expire(b"az")
         elif disturbance == "in the body" and not expiries:
             await come_and_expire(b"a")
@@ -377,5 +379,5 @@ async def test_a_scan_has_no_key_that_came_and_expired_since_its_time(
         monkeypatch.setattr(coordinator.Attempt, "lock_reads", lock_late)
     await db.transact(body)
     assert await db.get(b"c") == b"1"
-    assert len(times) == {"elsewhere": 1, "always": 3}.get(disturbance, 2)
-    assert times[-1] >= min(expiries, default=0)
+    assert len(times) == {"elsewhere": 1, "unlisted": 3}.get(disturbance, 2)
+    assert (times[-1] >= expiries[0]) == (disturbance != "elsewhere")

@@ -28,7 +28,6 @@ from multiraft.errors import (
 from multiraft.failover import identity
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.host import Host
-from multiraft.runtime.threads import run_in_thread
 from multiraft.types import DIRECTORY, GroupId, KeyRange
 
 if TYPE_CHECKING:
@@ -154,8 +153,8 @@ class Node:
 
     async def _join_or_create(self, join: Sequence[str]) -> None:
         host, cluster, config = self._host, self.cluster, self._config
-        if cluster.runs == PROGRAM and config.restore is None and host.groups.keys() - {DIRECTORY}:
-            await run_in_thread(check_not_restoring, host.config.data_dir)
+        if cluster.runs == PROGRAM and config.restore is None:
+            check_not_restoring(host.config.data_dir, host.groups)
         if isinstance(config, PeersConfig):
             await cluster.enter(join, config.site, self._report)
         elif any(key_range(each) is None for each in host.groups.values() if not is_blank(each)):

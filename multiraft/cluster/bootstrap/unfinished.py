@@ -43,7 +43,11 @@ def end_restore(data_dir: str) -> None:
     system.sync_directory(data_dir)
 
 
-def check_not_restoring(data_dir: str) -> None:
-    if Path(data_dir, RECORD).exists():
+def check_not_restoring(data_dir: str, here: Collection[GroupId]) -> None:
+    """A restore that has made no group is forgotten."""
+    if not Path(data_dir, RECORD).exists():
+        return
+    if here:
         reason = f"a restore into {data_dir} was interrupted; start it again, or use an empty directory"
         raise ConfigError("restore", reason)
+    end_restore(data_dir)

@@ -108,5 +108,9 @@ def report(keys: Keyspace, items: Collection[Item], timing: Timing, checked: Foo
     outdated = is_outdated(keys, items, timing, keys.time)
     if checked.spans and keys.mixed and not timing.held and keys.time > timing.time:
         expired = (key for _, key in _index(keys, timing.time + 1, keys.time))
-        outdated |= keys.last_expired > timing.time or any(key in checked for key in expired)
+        outdated |= any(key in checked for key in expired)
+        outdated |= keys.last_expired > timing.time and any(
+            keys.expired is None or keys.expired.may_have(start, end, timing.time)
+            for start, end, _ in checked.spans
+        )
     return [any(item._time_used for item in items), outdated]

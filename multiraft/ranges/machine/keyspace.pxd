@@ -9,7 +9,7 @@ cdef class Keyspace:
     cdef public SharedState state
     cdef public bint mixed, counted, switched
     cdef public object rows, group, side, history, _pinned_locks, mark, deleted, time, _births
-    cdef public object next_moment, next_token_expiry, parts, space, count, last_expired, _past
+    cdef public object next_moment, next_token_expiry, parts, space, count, last_expired, expired, _past
 
     cpdef begin(self, mark)
     cpdef advance(self, now)

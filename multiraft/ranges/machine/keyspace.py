@@ -22,6 +22,7 @@ from multiraft.ranges.machine.receipts import Pending
 from multiraft.ranges.model.item import Effect, Item, Pair, StoredFields
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import SLOW, Rejected
+from multiraft.ranges.state.expired import Expired
 from multiraft.ranges.state.parts import NOWHERE, Parts
 from multiraft.ranges.state.rocks import Database
 from multiraft.ranges.state.rows import (
@@ -112,6 +113,7 @@ class Keyspace:
         mark: Of the latest entry. It grows for every key, also through splits and merges.
         deleted: No item was deleted after this mark. In memory only, so it starts at `mark`.
         last_expired: No deleted item expired after this time. In memory only, so it starts at `time`.
+        expired: The keys of the latest such items, once there is one.
         count: Of the items. Unless `counted`, only its changes mean something (counts.py).
         mixed: False while all items are plain values. A put then need not read what it replaces.
         next_moment, next_token_expiry: No item, and no idempotency key, expires earlier. Local hints.
@@ -124,6 +126,7 @@ class Keyspace:
         "count",
         "counted",
         "deleted",
+        "expired",
         "group",
         "history",
         "last_expired",
@@ -152,6 +155,7 @@ class Keyspace:
         self._pinned_locks: tuple[Footprint, ...] = ()
         self.mark = self.deleted = mark
         self.time = self.last_expired = time
+        self.expired: Expired | None = None
         self._past: tuple[array[int], array[int]] | None = None
         """Earlier times, and the last mark of each."""
         self.mixed = self.switched = False
@@ -188,7 +192,7 @@ class Keyspace:
         self.time = now
 
     def forget_past(self) -> None:
-        self._past, self.last_expired = None, self.time
+        self._past, self.expired, self.last_expired = None, None, self.time
 
     def mark_at(self, time: int) -> int:
         """A mark that the range had before its time passed `time`. Replicas can differ in this."""
@@ -307,8 +311,10 @@ class Keyspace:
             state.ordered.discard(row)
             self.count -= 1
             self.deleted = self.mark
-            if self.last_expired < head.expires <= self.time:
-                self.last_expired = head.expires
+            if 0 < head.expires <= self.time:
+                self.expired = self.expired or Expired(state.expired, self.last_expired)
+                self.last_expired = max(self.last_expired, head.expires)
+                self.expired.add(key, self.last_expired)
             if self.history is not None:
                 self.history.record(self.mark, key, None)
 

@@ -7,6 +7,6 @@ cdef class SharedState:
     cdef public dict writes, field_writes, _staged, _heads, _machines
     cdef public list abandoned, _after_write
     cdef public object format, database, cleaner, spaces, ordered, freed, orphans, _failure, _format_lock
-    cdef public object written, unlocked, _staged_lock
+    cdef public object written, unlocked, expired, _staged_lock
 
     cpdef find(self, row)

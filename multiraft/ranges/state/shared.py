@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, Protocol
@@ -22,6 +22,7 @@ from multiraft.errors import StorageFailed
 from multiraft.ranges.model.item import overlay
 from multiraft.ranges.state import received
 from multiraft.ranges.state.cleaner import Cleaner
+from multiraft.ranges.state.expired import Expired
 from multiraft.ranges.state.parts import Parts
 from multiraft.ranges.state.rocks import Database, storage_errors
 from multiraft.ranges.state.rows import (
@@ -120,6 +121,7 @@ class SharedState:
         self.spaces = Spaces(database, cleaner)
         self.writes: Changes = {}
         self.field_writes: dict[bytes, Changes] = {}
+        self.expired = deque[Expired]()
         self.ordered = set[bytes]()
         self.freed = Counter[int]()
         """Bytes deleted, by space."""
