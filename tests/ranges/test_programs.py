@@ -7,7 +7,7 @@ import json
 import marshal
 import os
 import socket
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 from itertools import count
 from random import Random
@@ -381,3 +381,23 @@ async def test_a_scan_has_no_key_that_came_and_expired_since_its_time(
     assert await db.get(b"c") == b"1"
     assert len(times) == {"elsewhere": 1, "unlisted": 3}.get(disturbance, 2)
     assert (times[-1] >= expiries[0]) == (disturbance != "elsewhere")
+
+
+@simulated
+async def test_an_outdated_transaction_with_a_read_only_call_gets_past_a_shared_lock(fleet):
+    async def body(tx):
+        seen.append(await tx.get(b"a"))
+        tx.call(look, b"b")
+        tx.put(b"c", b"1")
+        if len(seen) == 1:
+            await db.put(b"a", b"1")
+            reader = stack.enter_context(local.coordinator._new_attempt(local.sender.proposer.new_id()))
+            reader.shared = True
+            await reader.lock([b"b"])
+
+    db, seen = (await fleet.start(1, [], functions=[*FUNCTIONS.values()]))[0].server, []
+    local = db._local
+    local.sender.proposer.local_machine = lambda _: None  # as on a host without replicas
+    with ExitStack() as stack:
+        await db.transact(body)
+    assert (seen, await db.get(b"c")) == ([None, b"1"], b"1")

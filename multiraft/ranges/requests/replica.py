@@ -34,6 +34,7 @@ from multiraft.ranges.model.commands import (
     decode,
     encode,
     footprint_of,
+    logged_footprint,
     requests_in,
     with_locks,
 )
@@ -97,6 +98,21 @@ def blocking_read(machine: RangeMachine, footprint: Footprint, now: int, age: by
     return intents_in(machine, footprint) or delaying_expiry(
         machine.keys, footprint, now, lambda lock: lock.age == age
     )
+
+
+def _blocking_refusal(keys: Keyspace, body: Body, id_: bytes) -> list[Lock]:
+    """A leader runs no calls of a request whose checks fail, so apply takes its read-only ones for writes.
+
+    It has to wait for those locks too: sent back at once, it would never abort a holder that waits for it.
+    """
+    if not body.checks or keys.pending is None or keys.pending.locks is None or are_built_in(body.calls):
+        return []
+    if locks := keys.pending.blocking_write(logged_footprint(body), id_):
+        try:
+            validate(keys, body.checks)
+        except Rejected:
+            return locks
+    return []
 
 
 def read_now(machine: RangeMachine, body: Sequence[Any], now: int, age: bytes = b"") -> list[object]:
@@ -263,6 +279,8 @@ class Replicas:
             keys = self.machine(group, key, leading=True).keys
             timing = timing_in(entry.body.checks) if type(entry) is Prepare else None
             locks = [] if keys.pending is None else keys.pending.blocking_write(footprint, entry.id)
+            if not locks and type(request) is Body:
+                locks = _blocking_refusal(keys, request, entry.id)
             return locks or delaying_expiry(
                 keys, footprint, entry.now, lambda lock: lock.id == entry.id, timing
             )
