@@ -376,17 +376,20 @@ class Cluster(Joining):
         if self.reconciler.own is not None and self.reconciler.own.number == number:
             raise MembershipRejected("a host cannot remove itself: ask another one")
         try:
-            return await self._forget(self.router.table.hosts[number])
+            while (is_last := await self._forget(number)) is None:  # noqa: ASYNC110 - it comes with the log
+                await trio.sleep(PAUSE_S)
         except MembershipRejected:
             if number in self.router.table.hosts:
                 raise
             return True  # another caller removed it meanwhile
+        return is_last
 
-    async def _forget(self, row: HostRow) -> bool:
-        number, directory = row.number, self.host.group(DIRECTORY)
+    async def _forget(self, number: int) -> bool | None:
+        """None: another change of the directory group is in progress. Without a quorum, raises NoLeader."""
         await self._catch_up()
+        row, directory = self.router.table.hosts[self._number(number)], self.host.group(DIRECTORY)
         if directory.raft.tracker.config.outgoing:  # a joint change, which may be taking its vote
-            return False
+            return None
         left, places = await self.left_on(number), self.router.table.places()
         members = [each for each in present(directory) if places.get(each.address) == number]
         if left:
@@ -400,7 +403,7 @@ class Cluster(Joining):
                 with as_keeper():
                     await directory.change_membership(remove=[member.id], forget_removed=True)
             except MembershipRejected:  # only another change, or removal, can be in a learner's way
-                return False
+                return None
         try:
             await self._tell("forget", number)
         except MembershipRejected:

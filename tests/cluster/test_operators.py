@@ -88,7 +88,7 @@ async def test_a_host_is_removed_while_other_votes_change(fleet):
     await first.node.mark(leaving.address, HostState.GONE)
     await first.node.mark(draining.address, HostState.DRAINING)
     await until_joint(first)
-    await first.node.remove_host(leaving.address)
+    assert await first.node.forget_host(leaving.address), "one request is enough"
     assert len(first.node.hosts) == 6
 
 
