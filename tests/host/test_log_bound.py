@@ -154,12 +154,11 @@ async def test_nothing_is_compacted_that_the_machine_has_not_made_durable(tmp_pa
         machine = group.machine
         assert isinstance(machine, Careful)
         with trio.fail_after(60):  # how many rounds share a snapshot depends on the disk
-            while machine.count < 40 * 37 or machine.syncs <= 5:
+            while machine.count < 40 * 37 or machine.syncs <= 5 or group.status().first_index <= 1000:
                 await group.propose_many([b"x"] * 37)
                 status = group.status()
                 assert status.first_index - 1 <= machine.durable
                 assert status.snapshot_index <= machine.durable
-        await until(lambda: group.status().first_index > 1000)
         while machine.durable == group.status().applied:
             await group.propose(b"never synced")
         written = machine.count
