@@ -100,7 +100,7 @@ async def restore_groups(host: Host, folder: str, *, all_keys: bool = True, is_p
         raise ConfigError("restore", reason + GAPS * is_program)
     if (twice := await run_in_thread(overlapping, files)) is not None:
         raise ConfigError("restore", f"{folder} has the same keys in two groups, {twice[0]} and {twice[1]}")
-    if is_program:  # the database has its staging directory instead
+    if is_program:  # before any group exists, or a crash would hide it; the database has its own record
         await run_in_thread(begin_restore, host.config.data_dir, files, [*host.groups])
     limit = trio.CapacityLimiter(AT_ONCE)
     failed: list[str] = []

@@ -7,7 +7,7 @@ from typing import Final
 
 LISTED_MAX: Final = 1 << 14
 PREFIX_BYTES: Final = 128
-"""So many keys of a host, and so much of each: at most 4 MB."""
+"""So many keys of a host, and so much of each: about 4.4 MB."""
 
 
 class Expired:
