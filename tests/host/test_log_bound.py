@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import threading
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -154,16 +155,38 @@ async def test_nothing_is_compacted_that_the_machine_has_not_made_durable(tmp_pa
         machine = group.machine
         assert isinstance(machine, Careful)
         with trio.fail_after(60):  # how many rounds share a snapshot depends on the disk
-            while machine.count < 40 * 37 or machine.syncs <= 5 or group.status().first_index <= 1000:
+            while machine.count < 40 * 37 or machine.syncs <= 5:
                 await group.propose_many([b"x"] * 37)
                 status = group.status()
                 assert status.first_index - 1 <= machine.durable
                 assert status.snapshot_index <= machine.durable
+        await until(lambda: group.status().first_index > 1000)
         while machine.durable == group.status().applied:
             await group.propose(b"never synced")
         written = machine.count
     async with cluster(tmp_path, 1, machines=lambda g: Careful(g, disk), **settings) as (host,):
         assert await host.group(7).query(None) == written >= 40 * 37
+
+
+@pytest.mark.parametrize("interval", [{"snapshot_interval_entries": 50}, {"snapshot_interval_bytes": 50_000}])
+async def test_an_interval_that_ends_during_a_snapshot_is_compacted_without_further_writes(
+    tmp_path, interval
+):
+    writing, released = threading.Event(), threading.Event()
+
+    class Slow(Counter):
+        def snapshot(self):
+            return (chunk for chunk in super().snapshot() if writing.set() or released.wait(60))
+
+    async with cluster(tmp_path, 1, machines=lambda _: Slow(), snapshot_keep_entries=0, **interval) as (
+        host,
+    ):
+        group = await host.create_group(7)
+        await group.propose_many([bytes(1000)] * 60)
+        await until(writing.is_set)
+        await group.propose_many([bytes(1000)] * 60)
+        released.set()
+        await until(lambda: group.status().first_index > 120)
 
 
 class Choosy(Careful):
