@@ -232,7 +232,8 @@ class MembershipCalls(Replica):
         """Merge another group, with all its acknowledged writes, into this one.
 
         Both must have the same hosts and roles, and all hosts must be reachable. Calls on the other group
-        wait for a few heartbeat intervals, then raise `GroupMerged` or proceed if the merge aborts.
+        wait for a few heartbeat intervals, then raise `GroupMerged` or proceed if the attempt aborts.
+        Without `expected`, aborted attempts are repeated with backoff for up to `leader_wait_s`.
 
         Args:
             right_id: The other group. Its key range, if any, must start where this one ends.
@@ -244,17 +245,25 @@ class MembershipCalls(Replica):
             StateMachineFailed: Either machine failed on this host.
         """
         _check_version(expected)
+        await self._merge(right_id, expected, repeat=expected is None)  # an abort changes the version
+
+    async def _merge(self, right_id: GroupId, expected: Index | None = None, *, repeat: bool) -> None:
         self.check_running()
         if check_group_id(right_id) == self.id:
             raise MembershipRejected("a group cannot merge with itself")
+        config = self.host.config
+        tried_until = trio.current_time() + config.leader_wait_s
+        pause_s = config.heartbeat_ticks * config.tick_interval_s
         try:
             right = self.host.group(right_id)
-            await self._freeze(right, expected)
-            while right.membership.frozen is not None:
+            while True:
+                await self._freeze(right, expected, tried_until)
+                await self._wait_for_thaw(right)
+                pause_s *= 2  # the other group serves its callers meanwhile
+                if not repeat or trio.current_time() + pause_s > tried_until:
+                    break
+                await trio.sleep(pause_s)
                 self.check_running()
-                with trio.move_on_after(self._election_s):  # nothing tells the other one if this one stops
-                    await right.watch_leader()
-            right.check_running()
         except GroupMerged as merged:
             if merged.into != self.id:
                 raise
@@ -267,9 +276,16 @@ class MembershipCalls(Replica):
             self.reads.wait_applied(index, waiter)
             await waiter.wait()
 
-    async def _freeze(self, right: Group, expected: Index | None) -> None:
+    async def _wait_for_thaw(self, right: Group) -> None:
+        """Return if the attempt aborts. Raises: GroupMerged if it succeeds."""
+        while right.membership.frozen is not None:
+            self.check_running()
+            with trio.move_on_after(self._election_s):  # nothing tells the other one if this one stops
+                await right.watch_leader()
+        right.check_running()
+
+    async def _freeze(self, right: Group, expected: Index | None, tried_until: float) -> None:
         """Have the other group frozen for this one."""
-        tried_until = trio.current_time() + self.host.config.leader_wait_s
         while True:
             version = self.membership.version if expected is None else expected
             freeze = Freeze(self.id, self.generation, version, self.membership.present)

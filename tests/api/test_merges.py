@@ -133,6 +133,40 @@ async def test_a_frozen_group_is_not_removed(tmp_path: Path, waited: bool) -> No
         assert await left.query(None) == {"zoe": 1}
 
 
+async def lagging_pair(host, attempts):
+    """Two groups whose first merge `attempts` abort, and the indexes of all freezes."""
+    left, right = await host.create_group(7), await host.create_group(8)
+    await left.read_barrier()
+    await right.propose(change(zoe=1))
+    freezes = set()
+    merges = vars(host._scheduler.splits.merges)
+    merges["_is_everywhere"] = lambda _, index: freezes.add(index) or len(freezes) > attempts
+    return left, right, freezes
+
+
+async def test_an_aborted_merge_is_repeated_and_callers_proceed_in_between(tmp_path):
+    async with open_host(host_config(tmp_path, "a"), lambda _: Accounts()) as host:
+        left, right, freezes = await lagging_pair(host, attempts=3)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(left.merge, 8)
+            await until(lambda: freezes)
+            assert await right.propose(change(zoe=1)) == {"zoe": 2}
+        assert len(freezes) == 4
+        assert await left.query(None) == {"zoe": 2}
+
+
+async def test_the_attempts_at_a_merge_are_bounded(tmp_path):
+    async with open_host(host_config(tmp_path, "a", leader_wait_s=3), lambda _: Accounts()) as host:
+        left, right, freezes = await lagging_pair(host, attempts=100)
+        with pytest.raises(MembershipRejected, match=NOT_TAKEN_IN):
+            await left.merge(8, expected=left.status().version)
+        assert len(freezes) == 1
+        with pytest.raises(MembershipRejected, match=NOT_TAKEN_IN):
+            await left.merge(8)
+        assert len(freezes) <= 1 + 5  # with pauses of 0.1, 0.2, 0.4 and 0.8 s
+        assert await right.propose(change(zoe=1)) == {"zoe": 2}
+
+
 @pytest.mark.parametrize("changed", [7, 8])
 async def test_a_host_that_has_yet_to_hear_of_a_change_merges_all_the_same(
     tmp_path: Path, changed: int
@@ -144,11 +178,8 @@ async def test_a_host_that_has_yet_to_hear_of_a_change_merges_all_the_same(
         with trio.fail_after(PATIENCE_S):
             while late.status().version == leader.status().version:  # it is rarely told that fast
                 await leader.update_member(1, address=hosts[0].address)
-        try:
-            await groups[7][groups[changed].index(late)].merge(8)
-        except MembershipRejected as refused:
-            # On a busy machine the merge itself may take longer than the right group waits.
-            assert refused.reason == NOT_TAKEN_IN  # noqa: PT017 - it need not be refused
+        await groups[7][groups[changed].index(late)].merge(8)
+        assert 8 not in late.host.groups
 
 
 async def test_groups_that_became_neighbours_on_another_host_a_moment_ago_are_merged(tmp_path: Path) -> None:
@@ -162,12 +193,7 @@ async def test_groups_that_became_neighbours_on_another_host_a_moment_ago_are_me
             await hosts[0].group(group).wait_leader()
             await hosts[0].group(group).transfer_leadership(member)
         for host, right in ((hosts[0], 8), (hosts[2], 9)):
-            while right in host.groups:
-                try:
-                    await host.group(7).merge(right)
-                    break
-                except MembershipRejected as refused:
-                    assert refused.reason == NOT_TAKEN_IN  # noqa: PT017 - on a busy machine, as above
+            await host.group(7).merge(right)
         assert hosts[2].group(7).membership.key_range == KeyRange()
 
 

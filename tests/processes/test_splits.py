@@ -21,7 +21,6 @@ from multiraft.cluster.machine.standing import leads, present
 from multiraft.cluster.model.table import GroupRow
 from multiraft.cluster.sizing import splitter
 from multiraft.groups.later import Later
-from multiraft.groups.unions import NOT_TAKEN_IN
 from tests.cluster.test_any_key import Words, clusters, until
 from tests.host.gate import Gated
 from tests.host.helpers import config
@@ -170,17 +169,6 @@ def knows_four(cluster: ProgramCluster) -> bool:
     return len(cluster.router.table.groups) == 4 and cluster.router.table.complete
 
 
-async def united(cluster: ProgramCluster, key: bytes) -> int:
-    """Who is changed at that moment, or does not answer in time, is not taken in, and may be later."""
-    while True:
-        try:
-            return await cluster.merge(key)
-        except MembershipRejected as error:
-            if str(error) != NOT_TAKEN_IN:
-                raise
-        await trio.sleep(0.1)
-
-
 async def test_groups_of_programs_divide_and_unite_wherever_they_are(tmp_path: Path) -> None:
     """Of a cluster that further hosts have joined, and that finds each key all the while."""
     counts = dict.fromkeys("abcxyz", 0)
@@ -207,7 +195,7 @@ async def test_groups_of_programs_divide_and_unite_wherever_they_are(tmp_path: P
                 with pytest.raises(MembershipRejected, match="is the first"):
                     await found[1].merge(b"")
                 for cluster, key in zip(found, (b"m", b"z", b"b"), strict=True):
-                    assert await united(cluster, key) in cluster.host.groups
+                    assert await cluster.merge(key) in cluster.host.groups
                     await trio.sleep(0.3)
                 stop.set()
             for cluster in found:
@@ -241,7 +229,7 @@ async def test_a_scan_misses_nothing_while_groups_unite(tmp_path: Path) -> None:
         with trio.fail_after(60):
             async with trio.open_nursery() as nursery:
                 events = cluster.host.events()
-                nursery.start_soon(united, cluster, b"m")
+                nursery.start_soon(cluster.merge, b"m")
                 async for event in events:
                     if isinstance(event, MembersChanged) and event.group == 2:
                         break  # it is frozen: the other one is about to take it in

@@ -217,7 +217,7 @@ class Uniter:
             began = trio.current_time()
             try:
                 await _align(group, other)
-                await group.merge(other.id)
+                await group._merge(other.id, repeat=False)  # nobody waits for it, so it is postponed
             except HostClosed:
                 raise
             except MultiraftError as error:
