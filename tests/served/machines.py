@@ -68,6 +68,24 @@ class SlowWhenMany(Tally):
         return super().apply(entries)
 
 
+class Answer(list):
+    alive = 0
+
+    def __del__(self):
+        Answer.alive -= 1
+
+
+class Verbose(Tally):
+    """Answers with the number of answers in memory, and as many bytes as were asked for."""
+
+    blocking = True
+
+    def query(self, request):
+        time.sleep(0.05)
+        Answer.alive += 1
+        return Answer([Answer.alive, bytes(request)])
+
+
 def payload(n):
     with open(os.environ.get("NUMBERS", os.devnull), "a") as file:
         file.write(f"{n}\n")

@@ -1,5 +1,6 @@
 """Keys of entries, scans, leaders and factories on one host."""
 
+import gc
 import pickle
 import threading
 from contextlib import asynccontextmanager
@@ -16,7 +17,7 @@ from multiraft import ConfigError, Entry, HostConfig, KeyRange, NotMember, State
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.scans import Parts
 from multiraft.testing import check_machine
-from tests.served.machines import Tally
+from tests.served.machines import Tally, Verbose
 
 
 def config_in(folder):
@@ -135,3 +136,14 @@ async def test_a_host_that_is_not_among_its_peers_starts_no_cluster_of_its_own(t
                 ClusterConfig(host=config_in(tmp_path / "b"), peers=[other.address]), Tally
             ):
                 pass
+
+
+async def test_answers_of_a_blocking_machine_are_freed_without_the_garbage_collector(tmp_path):
+    async with open_host(config_in(tmp_path), Verbose) as host:
+        group = await host.create_group(1)
+        gc.disable()
+        try:
+            alive = [(await group.query(1))[0] for _ in range(10)]
+        finally:
+            gc.enable()
+    assert max(alive) <= 3
