@@ -123,3 +123,16 @@ def test_an_interrupted_restore_goes_on_only_with_its_backup(tmp_path, monkeypat
     assert restored(tmp_path) == [(b"", 2), (b"m", 2)]
     with opened(tmp_path / "restored") as cluster:
         assert cluster.query(b"a", b"a") == 1
+
+
+def test_a_restore_that_made_no_range_is_forgotten(tmp_path, monkeypatch):
+    with opened(tmp_path / "a") as cluster:
+        cluster.propose(b"a", b"")
+        command("backup", tmp_path / "backup", "--host", cluster.host.http_address)
+    with monkeypatch.context() as patch:
+        patch.setattr(Tally, "restore", lambda *_: 1 / 0)
+        with pytest.raises(ConfigError, match="division"):
+            restored(tmp_path)
+    for count in (1, 2):
+        with opened(tmp_path / "restored") as cluster:
+            assert cluster.propose(b"a", b"") == count
