@@ -201,7 +201,7 @@ class Snapshots:
         if group.machine.snapshot_on_demand and group not in self._files_wanted:
             # Now: what is applied meanwhile need not become durable.
             if (stands := self._applied_index(group)) is not None:
-                self._sync(group, partial(self._synced, group, capture, stands))
+                self._sync(group, partial(self._synced, group, capture, stands, group.bytes_since_snapshot))
             return
         self._files_wanted.discard(group)
         file = group.snapshot_file
@@ -438,13 +438,13 @@ class Snapshots:
         self._done(group)
 
     def _synced(
-        self, group: Group, point: Snapshot, stands: Index, _: None, error: BaseException | None
+        self, group: Group, point: Snapshot, stands: Index, size: int, _: None, error: BaseException | None
     ) -> None:
         """A durable machine needs no entry up to `point` any more. On disk it says that it is at `stands`."""
         if error is not None:
             self._failed(group, error)
         elif group.failed is None and group.snapshot_index < point.index >= group.raft.first_index - 1:
-            _count_anew(group)
+            _count_anew(group, keep=max(0, group.bytes_since_snapshot - size))  # applied during the sync
             group.snapshot_index = point.index
             # Of raft's own entries the machine knows nothing. Those at the end stay, as they say at the
             # next start that it lacks no other: `standing_of`. One that passes over proposals may lack
@@ -671,7 +671,7 @@ def restore_machine(
     return standing
 
 
-def _count_anew(group: Group) -> None:
-    """What the group has applied until now counts for no further snapshot."""
-    group.bytes_before_snapshot += group.bytes_since_snapshot
-    group.bytes_since_snapshot = 0
+def _count_anew(group: Group, keep: int = 0) -> None:
+    """What the group has applied until now, but for `keep` bytes, counts for no further snapshot."""
+    group.bytes_before_snapshot += group.bytes_since_snapshot - keep
+    group.bytes_since_snapshot = keep

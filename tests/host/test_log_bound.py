@@ -169,16 +169,22 @@ async def test_nothing_is_compacted_that_the_machine_has_not_made_durable(tmp_pa
 
 
 @pytest.mark.parametrize("interval", [{"snapshot_interval_entries": 50}, {"snapshot_interval_bytes": 50_000}])
-async def test_an_interval_that_ends_during_a_snapshot_is_compacted_without_further_writes(
-    tmp_path, interval
-):
+@pytest.mark.parametrize("durable", [False, True])
+async def test_an_interval_that_ends_during_a_snapshot_needs_no_further_write(tmp_path, interval, durable):
     writing, released = threading.Event(), threading.Event()
 
-    class Slow(Counter):
+    class Slow(Careful):
+        snapshot_on_demand = durable
+
         def snapshot(self):
             return (chunk for chunk in super().snapshot() if writing.set() or released.wait(60))
 
-    async with cluster(tmp_path, 1, machines=lambda _: Slow(), snapshot_keep_entries=0, **interval) as (
+        def sync(self):
+            if durable:
+                writing.set()
+                released.wait(60)
+
+    async with cluster(tmp_path, 1, machines=lambda g: Slow(g, {}), snapshot_keep_entries=0, **interval) as (
         host,
     ):
         group = await host.create_group(7)
