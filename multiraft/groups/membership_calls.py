@@ -41,6 +41,7 @@ from multiraft.groups.unions import (
     MANY_MERGES,
     NOT_DONE_WITH,
     NOT_TAKEN_IN,
+    SILENT,
     TAKES_IN,
     Freeze,
 )
@@ -256,14 +257,15 @@ class MembershipCalls(Replica):
         pause_s = config.heartbeat_ticks * config.tick_interval_s
         try:
             right = self.host.group(right_id)
-            while True:
-                await self._freeze(right, expected, tried_until)
-                await self._wait_for_thaw(right)
-                pause_s *= 2  # the other group serves its callers meanwhile
-                if not repeat or trio.current_time() + pause_s > tried_until:
-                    break
-                await trio.sleep(pause_s)
+            await self._attempt(right, expected, tried_until)
+            while repeat and trio.current_time() + (pause_s := 2 * pause_s) <= tried_until:
+                await trio.sleep(pause_s)  # the other group serves its callers meanwhile
                 self.check_running()
+                try:
+                    await self._attempt(right, expected, tried_until)
+                except MembershipRejected as refused:
+                    if not refused.reason.endswith(SILENT):  # the replica that lagged may come back
+                        raise
         except GroupMerged as merged:
             if merged.into != self.id:
                 raise
@@ -276,8 +278,9 @@ class MembershipCalls(Replica):
             self.reads.wait_applied(index, waiter)
             await waiter.wait()
 
-    async def _wait_for_thaw(self, right: Group) -> None:
-        """Return if the attempt aborts. Raises: GroupMerged if it succeeds."""
+    async def _attempt(self, right: Group, expected: Index | None, tried_until: float) -> None:
+        """Return if the merge aborts. Raises: GroupMerged if it succeeds."""
+        await self._freeze(right, expected, tried_until)
         while right.membership.frozen is not None:
             self.check_running()
             with trio.move_on_after(self._election_s):  # nothing tells the other one if this one stops

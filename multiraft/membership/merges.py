@@ -32,6 +32,7 @@ from multiraft.groups.unions import (
     CHANGED,
     LEFT_IS_BEHIND,
     MANY_MERGES,
+    SILENT,
     Freeze,
     Gone,
     Thaw,
@@ -463,7 +464,7 @@ def _silent(group: Group) -> Verdict | str | None:
         if id_ != group.member_id and not _answers(progress):
             if raft.election_elapsed <= raft.config.heartbeat_ticks and group.hears(id_):
                 return Verdict.WAIT
-            return f"member {id_} of group {group.id} does not answer: a merge needs all replicas"
+            return f"member {id_} of group {group.id} {SILENT}"
     return None
 
 

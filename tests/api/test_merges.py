@@ -22,7 +22,7 @@ from multiraft import (
 )
 from multiraft.cli.ports import free_ports
 from multiraft.groups.later import Later
-from multiraft.groups.unions import NOT_TAKEN_IN
+from multiraft.groups.unions import NOT_TAKEN_IN, SILENT
 from multiraft.types import KeyRange
 from tests.api.programs import (
     PATIENCE_S,
@@ -153,6 +153,18 @@ async def test_an_aborted_merge_is_repeated_and_callers_proceed_in_between(tmp_p
             assert await right.propose(change(zoe=1)) == {"zoe": 2}
         assert len(freezes) == 4
         assert await left.query(None) == {"zoe": 2}
+
+
+async def test_a_merge_outlasts_a_replica_that_lags_and_then_counts_as_silent(tmp_path, monkeypatch):
+    verdicts = [None, f"member 2 {SILENT}", f"member 2 {SILENT}"]
+    monkeypatch.setattr(
+        "multiraft.membership.merges._silent", lambda _: verdicts.pop(0) if verdicts else None
+    )
+    async with open_host(host_config(tmp_path, "a"), lambda _: Accounts()) as host:
+        left, _, _ = await lagging_pair(host, attempts=1)
+        await left.merge(8)
+        assert not verdicts
+        assert await left.query(None) == {"zoe": 1}
 
 
 async def test_the_attempts_at_a_merge_are_bounded(tmp_path):
