@@ -159,7 +159,7 @@ def keys_are_not_checked() -> Iterator[None]:
         return self.machine.apply([attrs.evolve(each, data=cbor2.loads(each.data)[2]) for each in entries])
 
     def query(self: Guarded, request: Any) -> object:
-        return self.machine.query(request[1])
+        return self.machine.query(request[1]) if type(request) is tuple else request.run(self.query)
 
     with replaced(Guarded, "apply", apply), replaced(Guarded, "query", query):
         yield

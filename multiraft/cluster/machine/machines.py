@@ -12,6 +12,7 @@ import cbor2
 import trio
 
 from multiraft import interfaces
+from multiraft.cluster.machine.answers import BudgetedQuery
 from multiraft.cluster.machine.pages import read_page
 from multiraft.cluster.machine.receipts import KeyedEntry, MemoryReceipts, Token, apply_once, find
 from multiraft.cluster.model.table import LIST, GroupRow, HostState, Refusal, Table
@@ -317,6 +318,8 @@ class Guarded(Divisible):
 
     def query(self, request: object) -> object:
         """`request` is a key and what the program asks. After a barrier the range is that of now."""
+        if type(request) is BudgetedQuery:
+            return request.run(self.query)
         if type(request) is SizeQuery:
             return measured(self, request.limit)
         if type(request) is Token:

@@ -9,6 +9,7 @@ from typing import Any, Final, cast
 import cbor2
 import trio
 
+from multiraft.cluster.machine.answers import DEFERRED, BudgetedQuery
 from multiraft.cluster.machine.machines import (
     DIRECTORY,
     FORMAT_KEYED,
@@ -137,19 +138,31 @@ async def propose_in_order(router: Router, key: bytes, data: Sequence[bytes]) ->
     return results
 
 
+async def _answer(group: Group, request: tuple[bytes, object], *, stale: bool = False) -> object:
+    budgeted = BudgetedQuery(request)
+    try:
+        answer = await (group.local_query if stale else group.query)(budgeted)
+    finally:
+        budgeted.release()
+    if answer is not DEFERRED:
+        return answer
+    async with budgeted.turn(group.id):  # it has passed the barrier, so any later state will do
+        return NOT_MINE if group.restoring else await group.local_query(request)
+
+
 async def _query(group: Group, arguments: Any) -> object:
     key, request, stale, *scanning = arguments
     if _is_elsewhere(group, key) or (stale and group.restoring):  # another copy answers, or this one later
         await trio.lowlevel.checkpoint()
         return NOT_MINE
     if stale:
-        return await group.local_query((key, request))
+        return await _answer(group, (key, request), stale=True)
     if not scanning:
-        value = await group.query((key, request))
+        value = await _answer(group, (key, request))
         return NOT_MINE if group.membership.sealed else value
     while True:
         before = stamp(group)
-        value = await group.query((key, request))
+        value = await _answer(group, (key, request))
         # A group that took in its neighbour meanwhile may have answered without the keys of that, and who
         # scans goes on behind them. One that divided may still have answered for both halves.
         if stamp(group) == before:
