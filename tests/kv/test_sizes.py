@@ -206,11 +206,13 @@ async def test_a_host_whose_splits_take_long_makes_fewer(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("eager")
-async def test_a_group_that_is_only_read_divides_where_that_is(tmp_path: Path) -> None:
+async def test_a_group_that_is_only_read_divides_where_that_is(tmp_path: Path, monkeypatch) -> None:
     """What was written last was one key, as a counter is."""
     async with light_keys(tmp_path) as (group, _):
-        for _ in range(40):
-            await group.propose(encode_put(b"counter", b"1"))
+        with monkeypatch.context() as patch:  # on a slow disk, these writes last long enough to be judged
+            patch.setattr(Splitter, "settings", Settings(split_operations=0))
+            for _ in range(40):
+                await group.propose(encode_put(b"counter", b"1"))
         number = 0
         while (keys := group.membership.key_range) is not None and keys.end is None:
             number += 37

@@ -20,7 +20,7 @@ from multiraft.groups.host_state import as_keeper
 from multiraft.kv.serve import open_kv
 from tests.processes.joined import command, processes, until, write
 from tests.processes.launcher import ServeHost
-from tests.processes.test_splits import Shelves, united
+from tests.processes.test_splits import Shelves
 
 pytestmark = pytest.mark.slow
 
@@ -174,7 +174,7 @@ async def test_a_backup_says_what_it_lacks(tmp_path: Path, capsys: pytest.Captur
             with trio.fail_after(60):
                 while 3 in other.host.groups:  # noqa: ASYNC110
                     await trio.sleep(0.05)
-                await united(one, b"p")
+                await one.merge(b"p")
                 while 3 in one.router.table.groups:  # noqa: ASYNC110
                     await trio.sleep(0.05)
             assert await save(one, late, "--per-group") == 1
