@@ -40,12 +40,12 @@ KEYS = [b"k%05d" % number for number in range(6000)]
 
 
 @asynccontextmanager
-async def light_keys(folder: Path) -> AsyncIterator[tuple[Group, Sizes]]:
+async def light_keys(folder: Path, count: int = len(KEYS)) -> AsyncIterator[tuple[Group, Sizes]]:
     """A group of a tenth of the limit, with too many keys to look at all. It is led here from now on."""
     async with open_one(folder, ranges=Ranges()) as (served, client):
         await wait_ready(client)
         group, sizes = served.host.group(1), Sizes()
-        for at in range(0, len(KEYS), 500):
+        for at in range(0, count, 500):
             await group.propose(encode_multi([(key, b"v") for key in KEYS[at : at + 500]]))
         assert isinstance(group.machine, Divisible)
         sizes.begin(group, group.machine)
@@ -208,11 +208,12 @@ async def test_a_host_whose_splits_take_long_makes_fewer(
 @pytest.mark.usefixtures("eager")
 async def test_a_group_that_is_only_read_divides_where_that_is(tmp_path: Path, monkeypatch) -> None:
     """What was written last was one key, as a counter is."""
-    async with light_keys(tmp_path) as (group, _):
-        with monkeypatch.context() as patch:  # on a slow disk, these writes last long enough to be judged
-            patch.setattr(Splitter, "settings", Settings(split_operations=0))
-            for _ in range(40):
-                await group.propose(encode_put(b"counter", b"1"))
+    settings = Splitter.settings  # on a slow disk, the writes would last long enough to be judged
+    monkeypatch.setattr(Splitter, "settings", Settings(split_operations=0))
+    async with light_keys(tmp_path, count=0) as (group, _):  # a batch's keys count as load a second later
+        for _ in range(40):
+            await group.propose(encode_put(b"counter", b"1"))
+        monkeypatch.setattr(Splitter, "settings", settings)
         number = 0
         while (keys := group.membership.key_range) is not None and keys.end is None:
             number += 37
