@@ -3,42 +3,76 @@
 import gc
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
 
 import pytest
 import trio
 
-from multiraft import sync
-from multiraft.cluster import ClusterConfig, open_cluster
+from multiraft import Group, sync
 from multiraft.cluster.machine import answers
+from multiraft.cluster.machine.answers import (
+    BUDGET_BYTES,
+    DEFERRED,
+    SHARE_BYTES,
+    BudgetedQuery,
+    estimated_bytes,
+)
 from tests.processes.launcher import serve_hosts
 from tests.served.hosts import start_all
 from tests.served.machines import Tally, Verbose
-from tests.served.test_range_api import config_in, filled
+from tests.served.test_range_api import filled
 
-SLACK = 3
+SLACK = 6
 """Answers that a worker or trio has yet to let go of."""
+
+
+def is_unused():
+    budget = answers._budget.get()
+    return not (budget.held or budget.held_by or budget.deferred)
 
 
 @pytest.mark.parametrize("stale", [False, True])
 @pytest.mark.parametrize("blocking", [False, True])
-async def test_few_large_answers_exist_at_once_over_all_ranges(tmp_path, monkeypatch, blocking, stale):
-    async def ask(key):
-        count, data = await cluster.query(key, 1000, stale=stale)
-        assert data == bytes(1000)
+async def test_few_large_answers_exist_at_once(tmp_path, monkeypatch, blocking, stale):
+    async def ask():
+        count, data = await cluster.query(b"", SHARE_BYTES, stale=stale)
+        assert len(data) == SHARE_BYTES
         alive.append(count)
 
-    monkeypatch.setattr(answers, "BUDGET_BYTES", 1000)
+    monkeypatch.setattr(answers, "BUDGET_BYTES", SHARE_BYTES)
     monkeypatch.setattr(Verbose, "blocking", blocking)
     gc.collect()
-    alive, keys = [], [bytes([n]) for n in range(1, 13)]
-    config = ClusterConfig(host=config_in(tmp_path), boundaries=keys)
-    async with open_cluster(config, Verbose) as cluster, trio.open_nursery() as nursery:
-        await cluster.propose_many([(key, b"") for key in keys])
-        for key in 2 * keys:
-            nursery.start_soon(ask, key)
-    assert max(alive) <= 1 + answers.TURNS + SLACK
-    assert answers._budget.get().held == 0
+    alive = []
+    async with filled(tmp_path, Verbose) as cluster, trio.open_nursery() as nursery:
+        for _ in range(24):
+            nursery.start_soon(ask)
+    assert max(alive) <= 2 + SLACK
+    assert is_unused()
+
+
+async def test_neither_another_group_nor_the_oldest_query_waits():
+    def ran(queries):
+        return [each.run(bytes) is not DEFERRED for each in queries]
+
+    own = [BudgetedQuery(1, BUDGET_BYTES // 2) for _ in range(6)]
+    others = [BudgetedQuery(2, SHARE_BYTES // 2) for _ in range(3)]
+    assert ran(own) == [True, True, False, False, False, False]
+    assert ran(others) == [True, True, False]
+    for each in (*own[:2], *others):
+        each.release()
+    assert ran(reversed(own[2:])) == [True, True, False, True]
+    for each in own[2:]:
+        each.release()
+    assert is_unused()
+
+
+def test_sizes_are_estimated_without_consuming_an_answer():
+    data = bytes(10_000)
+    for answer in (data * 100, [(b"k", data)] * 100, {"next": None, "rows": [{"id": 1, "data": data}] * 100}):
+        assert estimated_bytes(answer) == pytest.approx(1_000_000, rel=0.05)
+    odd = [rows := iter([1]), [], {1}]
+    odd.append(odd)
+    assert estimated_bytes(odd) < 10_000
+    assert [*rows] == [1]
 
 
 async def test_cancelled_queries_hold_no_budget_and_do_not_begin(tmp_path):
@@ -51,7 +85,7 @@ async def test_cancelled_queries_hold_no_budget_and_do_not_begin(tmp_path):
             asked.append(request)
             began.set()
             assert released.wait(60)
-            return request
+            return bytes(SHARE_BYTES)
 
     async with filled(tmp_path, Held) as cluster:
         async with trio.open_nursery() as nursery:
@@ -60,23 +94,23 @@ async def test_cancelled_queries_hold_no_budget_and_do_not_begin(tmp_path):
             await trio.to_thread.run_sync(began.wait, 60)
             nursery.cancel_scope.cancel()
         released.set()
-        assert await cluster.query(b"", b"last") == b"last"
+        await cluster.query(b"", b"last")
     assert asked == [b"cancelled", b"last"]
-    assert answers._budget.get().held == 0
+    assert is_unused()
 
 
 @pytest.mark.parametrize(("change", "key"), [("split", b"60"), ("merge", b"50")])
 async def test_a_deferred_scan_follows_a_change_of_its_range(tmp_path, monkeypatch, change, key):
-    @asynccontextmanager
-    async def turn(*_):
+    async def again(group, request):
         monkeypatch.undo()
         await getattr(cluster, change)(key)
         await cluster.propose(b"70", b"")
-        yield
+        return await group.local_query(request)
 
     async with filled(tmp_path) as cluster:
         monkeypatch.setattr(answers, "BUDGET_BYTES", 0)
-        monkeypatch.setattr(answers.BudgetedQuery, "turn", turn)
+        monkeypatch.setattr(answers, "SHARE_BYTES", 0)
+        monkeypatch.setattr(Group, "local_query", again)
         assert sum([each.answer async for each in cluster.scan(b"50", None, lambda *span: span)]) == 51
 
 
@@ -85,5 +119,5 @@ def test_a_host_builds_few_large_answers_at_once_for_its_clients(tmp_path):
     with serve_hosts(tmp_path, 1) as hosts:
         addresses = start_all(hosts, "--machines", "tests.served.machines:Verbose")
         with sync.connect_cluster(addresses, attempt_s=60) as cluster, ThreadPoolExecutor(16) as pool:
-            alive = [*pool.map(lambda size: cluster.query(b"", size)[0], [answers.BUDGET_BYTES] * 16)]
+            alive = [*pool.map(lambda size: cluster.query(b"", size)[0], [BUDGET_BYTES] * 16)]
     assert max(alive) <= 2 + SLACK

@@ -1,32 +1,39 @@
 """Limits the memory of answers that applications' machines have built and no task has taken yet.
 
 All queries behind one read barrier run together, and an answer's size is known only once it is built. So a
-query that finds the budget spent is deferred without running, and then takes its turn with few others.
+query that finds the budget and its group's share spent is deferred without running, and submitted again. It
+waits only for answers of its own group, and the oldest deferred query always runs.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Hashable
+from itertools import islice
 from typing import Final
 
 import trio
 
-from multiraft import native
-from multiraft.runtime.shares import Lines
-from multiraft.types import GroupId
-
 BUDGET_BYTES: Final = 16 << 20
-TURNS: Final = 4
-"""Deferred queries that run at once, each of another group."""
+SHARE_BYTES: Final = 1 << 20
+"""What a group may hold whatever the others do."""
+SMALL_BYTES: Final = 4 << 10
+"""Answers up to this size are not counted: their tasks take as much."""
+OBJECT_BYTES: Final = 64
 DEFERRED: Final = object()
 
 
 class _Budget:
     def __init__(self) -> None:
-        self.held, self.lock = 0, threading.Lock()
-        self.lines, self.turns = Lines(), trio.Semaphore(TURNS)
+        self.lock = threading.Lock()
+        self.held = 0
+        self.held_by: dict[Hashable, int] = {}
+        self.deferred: dict[Hashable, dict[BudgetedQuery, None]] = {}
+
+    def add(self, group: Hashable, size: int) -> None:
+        self.held += size
+        if own := self.held_by.pop(group, 0) + size:
+            self.held_by[group] = own
 
 
 _budget = trio.lowlevel.RunVar[_Budget | None]("answers")
@@ -35,39 +42,55 @@ _budget = trio.lowlevel.RunVar[_Budget | None]("answers")
 class BudgetedQuery:
     """A request to a `Guarded` machine. The hosts of one event loop share a budget."""
 
-    __slots__ = ("_budget", "_is_released", "_request", "_size")
+    __slots__ = ("_budget", "_group", "_is_released", "_request", "_size")
 
-    def __init__(self, request: object) -> None:
+    def __init__(self, group: Hashable, request: object) -> None:
         if (budget := _budget.get(None)) is None:
             _budget.set(budget := _Budget())
-        self._budget, self._request = budget, request
+        self._budget, self._group, self._request = budget, group, request
         self._size, self._is_released = 0, False
 
     def run(self, query: Callable[[object], object]) -> object:
         """In the machine's thread. Returns the answer or `DEFERRED`."""
         budget = self._budget
-        if self._is_released or budget.held >= BUDGET_BYTES:
+        if self._is_released or (budget.held >= BUDGET_BYTES and self._must_wait()):
             return DEFERRED
-        size = _size_of(answer := query(self._request))
-        with budget.lock:
-            if not self._is_released:  # its task may have been cancelled meanwhile
-                budget.held += size
-                self._size = size
+        if (size := estimated_bytes(answer := query(self._request))) > SMALL_BYTES:
+            with budget.lock:
+                if not self._is_released:  # its task may have been cancelled meanwhile
+                    self._size = size
+                    budget.add(self._group, size)
         return answer
 
+    def _must_wait(self) -> bool:
+        budget = self._budget
+        with budget.lock:
+            if self._is_released or budget.held_by.get(self._group, 0) < SHARE_BYTES:
+                return self._is_released
+            line = budget.deferred.setdefault(self._group, {})
+            oldest, line[self] = next(iter(line), None), None
+            return oldest is not self
+
     def release(self) -> None:
-        with self._budget.lock:
-            self._budget.held -= self._size
+        budget = self._budget
+        with budget.lock:
             self._is_released = True
+            if self._size:
+                budget.add(self._group, -self._size)
+            if line := budget.deferred.get(self._group):
+                line.pop(self, None)
+                if not line:
+                    del budget.deferred[self._group]
 
-    @asynccontextmanager
-    async def turn(self, group: GroupId) -> AsyncIterator[None]:
-        async with self._budget.lines.enter(group), self._budget.turns:
-            yield
 
-
-def _size_of(answer: object) -> int:
-    try:
-        return len(answer if isinstance(answer, (bytes, str)) else native.dumps(answer))
-    except Exception:  # the router reports what cannot be encoded
-        return 0
+def estimated_bytes(value: object, depth: int = 4) -> int:
+    """From a sample of each collection, which is much cheaper than encoding it once more."""
+    if isinstance(value, (bytes, str, bytearray)):
+        return OBJECT_BYTES + len(value)
+    if not (depth and isinstance(value, (list, tuple, dict, set, frozenset)) and value):
+        return OBJECT_BYTES
+    if isinstance(value, (list, tuple)):
+        sample = [*islice(value, 0, None, len(value) // 8 or 1)]
+    else:
+        sample = [*islice(value.values() if isinstance(value, dict) else value, 32)]
+    return OBJECT_BYTES + sum(estimated_bytes(each, depth - 1) for each in sample) * len(value) // len(sample)

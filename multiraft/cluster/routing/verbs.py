@@ -139,15 +139,15 @@ async def propose_in_order(router: Router, key: bytes, data: Sequence[bytes]) ->
 
 
 async def _answer(group: Group, request: tuple[bytes, object], *, stale: bool = False) -> object:
-    budgeted = BudgetedQuery(request)
+    budgeted = BudgetedQuery(group, request)
     try:
         answer = await (group.local_query if stale else group.query)(budgeted)
+        while answer is DEFERRED:  # it has passed the barrier, so any later state will do
+            await trio.lowlevel.checkpoint()
+            answer = NOT_MINE if group.restoring else await group.local_query(budgeted)
+        return answer
     finally:
         budgeted.release()
-    if answer is not DEFERRED:
-        return answer
-    async with budgeted.turn(group.id):  # it has passed the barrier, so any later state will do
-        return NOT_MINE if group.restoring else await group.local_query(request)
 
 
 async def _query(group: Group, arguments: Any) -> object:
