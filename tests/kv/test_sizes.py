@@ -45,6 +45,11 @@ async def light_keys(folder: Path, count: int = len(KEYS)) -> AsyncIterator[tupl
     async with open_one(folder, ranges=Ranges()) as (served, client):
         await wait_ready(client)
         group, sizes = served.host.group(1), Sizes()
+        with trio.fail_after(30):
+            while not group.machine.keys.switched:  # the command that is in flight at that moment is refused
+                await group.propose(encode_operations(1, [["delete", b"none"]]))
+                await trio.sleep(0.1)
+        group.machine.written.clear()
         for at in range(0, count, 500):
             await group.propose(encode_multi([(key, b"v") for key in KEYS[at : at + 500]]))
         assert isinstance(group.machine, Divisible)
@@ -147,8 +152,7 @@ def eager(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("eager")
 @pytest.mark.parametrize("reads", [False, True])
 async def test_one_hot_hash_is_reported_and_divides_nothing(tmp_path: Path, reads: bool) -> None:
-    async with light_keys(tmp_path) as (group, _):
-        group.machine.written.clear()  # on a slow machine, filling it counts as load
+    async with light_keys(tmp_path, count=0) as (group, _):  # filling it would count as load
         with capture_logs() as logs:
             while not any(each.get("key") == b"k03000x" for each in logs):
                 if reads:
