@@ -83,6 +83,10 @@ class NotHere(HostRefused):
     """The host does not have the group."""
 
 
+class Starting(HostRefused):
+    """The host answers only probes so far."""
+
+
 class NoCluster(HostRefused):
     """The host is in no cluster that hosts join: its groups are placed by hand."""
 
@@ -416,7 +420,7 @@ class Api:
             reason += "; `multiraft remove` deletes its remaining data on this host"
         if body.get("applied") == "maybe":
             reason += "; the change may still have been applied"
-        return HostRefused(f"{self.place}: {reason}")
+        return (Starting if name == "starting" else HostRefused)(f"{self.place}: {reason}")
 
 
 _WHICH_ADDRESS: Final = "use the host's http address, not its listen address"

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 import click
 from click.core import ParameterSource
 
-from multiraft.cli.admin import Api, HostRefused, HostUnreachable, asks_host, timeout_option
+from multiraft.cli.admin import Api, HostRefused, HostUnreachable, Starting, asks_host, timeout_option
 from multiraft.cli.cluster_commands import POLL_S, TIMEOUT_S, cluster_of, drained, left, named
 from multiraft.cli.exits import DONE, FAILED
 from multiraft.cli.output import how_far, print_json, print_table, progress
@@ -28,7 +28,7 @@ AT_ONCE: Final = 16
 """Groups that are changed at a time."""
 HEARD_POLL_S: Final = 0.05
 """How often a host is asked whether it has heard of a change that was made through another one."""
-STARTS_S: Final = 10.0
+STARTS_S: Final = 30.0
 """How long a new host may take to answer, and to join."""
 FAILURES_SHOWN: Final = 10
 
@@ -226,7 +226,7 @@ def replace(leaving: str, successor: str, timeout_s: float, api: Api, as_json: b
       multiraft host replace 10.0.0.2:7001 --with 10.0.0.4:8001 --host 10.0.0.1:8001
     """
     new = api.at(successor)
-    joining = _in_time(lambda: new.get("status", "address", limit=0)["address"], HostUnreachable)
+    joining = _in_time(lambda: new.get("status", "address", limit=0)["address"], HostUnreachable, Starting)
     found = cluster_of(api)
     if found is not None:
         _in_time(lambda: _check_joined(cluster_of(api) or found, joining), HostRefused)
@@ -277,7 +277,7 @@ def replace(leaving: str, successor: str, timeout_s: float, api: Api, as_json: b
     return for_all(api, give, as_json, nothing=_nobody_at(leaving))
 
 
-def _in_time(ask: Callable[[], Answer], early: type[MultiraftError]) -> Answer:
+def _in_time(ask: Callable[[], Answer], *early: type[MultiraftError]) -> Answer:
     """What `ask` returns, once it raises no `early`: a host that was just started needs some seconds."""
     until, said = time.monotonic() + STARTS_S, False
     while True:

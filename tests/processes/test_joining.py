@@ -505,3 +505,19 @@ async def told(served: Served, what: str, body: dict[str, object]) -> bool:
 async def is_empty(served: Served) -> bool:
     await trio.lowlevel.checkpoint()
     return not {1, 2} & {*served.host.groups}
+
+
+@pytest.mark.waits
+async def test_replace_waits_for_a_new_host_that_is_still_joining(tmp_path):
+    async with processes(tmp_path, 2) as ((old, new), client):
+        new.start("--join", old.address)
+        await until(partial(client.get, f"http://{new.http}/ready"))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(
+                command, "host", "replace", old.address, "--with", new.http, "--host", new.http
+            )
+            for _ in range(2):  # each is refused after as long as the command's first request
+                assert (await client.get(f"http://{new.http}/admin/status")).json()["error"] == "starting"
+            old.start("--groups", "1")
+        hosts = (await client.get(f"http://{new.http}/admin/cluster")).json()["hosts"]
+        assert [each["address"] for each in hosts] == [new.address]
