@@ -366,7 +366,8 @@ def log_is_cut_before_the_machine_is_synced() -> Iterator[None]:
     def captured(self: Snapshots, work: Work) -> None:
         if work.group.machine.snapshot_on_demand and work.group not in self._files_wanted:
             assert work.capture is not None
-            self._synced(work.group, work.capture, work.group.machine.applied_index, None, None)
+            stands, size = work.group.machine.applied_index, work.group.bytes_since_snapshot
+            self._synced(work.group, work.capture, stands, size, None, None)
         else:
             real(self, work)
 
