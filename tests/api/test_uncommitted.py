@@ -8,6 +8,7 @@ import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -166,6 +167,9 @@ async def test_whatever_happens_to_proposals_their_room_is_there_again(tmp_path:
         removed = await create_on(hosts, 8)
         number = 0
 
+        def is_led(replicas):
+            return all(each.leader for each in replicas) and len({each.leader.id for each in replicas}) == 1
+
         async def write(group: Group, patience_s: float) -> None:
             nonlocal number
             while True:
@@ -182,11 +186,12 @@ async def test_whatever_happens_to_proposals_their_room_is_there_again(tmp_path:
                 nursery.start_soon(write, group, 0.002)
             for _ in range(6):
                 await trio.sleep(0.1)
+                await until(partial(is_led, groups))
                 follower = follower_of(groups)
                 with contextlib.suppress(TransferFailed), trio.fail_after(PATIENCE_S):
                     await follower.transfer_leadership(follower.member_id)
                 await until(lambda: len([each for each in groups if each.status().role == "leader"]) == 1)
-            await until(lambda: any(each.status().role == "leader" for each in removed))
+            await until(partial(is_led, removed))
             # Chosen together: once the leader's host has let go of the group, nobody may lead it.
             gone = [leader_of(removed), follower_of(removed)]
             for group in gone:
@@ -194,6 +199,7 @@ async def test_whatever_happens_to_proposals_their_room_is_there_again(tmp_path:
             await trio.sleep(0.2)
             nursery.cancel_scope.cancel()
         assert number > 100
+        await until(partial(is_led, groups))
         await leader_of(groups).propose(b"last")
         for group in groups:
             await group.read_barrier()
