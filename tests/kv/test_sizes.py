@@ -51,7 +51,7 @@ async def light_keys(folder: Path, count: int = len(KEYS)) -> AsyncIterator[tupl
                 await trio.sleep(0.1)
         group.machine.written.clear()
         for at in range(0, count, 500):
-            await group.propose(encode_multi([(key, b"v") for key in KEYS[at : at + 500]]))
+            await group.propose(encode_multi([(key, b"v") for key in KEYS[:count][at : at + 500]]))
         assert isinstance(group.machine, Divisible)
         sizes.begin(group, group.machine)
         with trio.fail_after(30):
@@ -152,7 +152,7 @@ def eager(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("eager")
 @pytest.mark.parametrize("reads", [False, True])
 async def test_one_hot_hash_is_reported_and_divides_nothing(tmp_path: Path, reads: bool) -> None:
-    async with light_keys(tmp_path, count=0) as (group, _):  # filling it would count as load
+    async with light_keys(tmp_path, count=10) as (group, _):  # more keys would count as load
         with capture_logs() as logs:
             while not any(each.get("key") == b"k03000x" for each in logs):
                 if reads:

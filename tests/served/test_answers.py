@@ -3,6 +3,7 @@
 import gc
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import date
 
 import pytest
 import trio
@@ -59,15 +60,33 @@ async def test_neither_another_group_nor_the_oldest_query_waits():
     assert ran(others) == [True, True, False]
     for each in (*own[:2], *others):
         each.release()
-    assert ran(reversed(own[2:])) == [True, True, False, True]
+    async with own[2].retrying(), own[3].retrying():
+        assert ran(reversed(own[2:])) == [True, True, False, True]
     for each in own[2:]:
         each.release()
     assert is_unused()
 
 
+async def test_retries_grow_linearly_with_the_queries(tmp_path, monkeypatch):
+    page, attempts, run = bytes(SHARE_BYTES), [], BudgetedQuery.run
+    monkeypatch.setattr(Verbose, "query", lambda *_: page)
+    monkeypatch.setattr(BudgetedQuery, "run", lambda *given: attempts.append(None) or run(*given))
+    async with filled(tmp_path, Verbose) as cluster, trio.open_nursery() as nursery:
+        for _ in range(2000):
+            nursery.start_soon(cluster.query, b"", None)
+    assert 2000 < len(attempts) < 20 * 2000
+    assert is_unused()
+
+
 def test_sizes_are_estimated_without_consuming_an_answer():
-    data = bytes(10_000)
-    for answer in (data * 100, [(b"k", data)] * 100, {"next": None, "rows": [{"id": 1, "data": data}] * 100}):
+    data = [bytes(10_000) for _ in range(100)]
+    for answer in (
+        b"".join(data),
+        [each for value in data for each in (b"key", value)],
+        {b"%d" % n + key: n for n, key in enumerate(data)},
+        {"r": [{"series": [{"points": data}]}]},
+        {"next": None, "rows": [{"day": date.min, "data": each} for each in data]},
+    ):
         assert estimated_bytes(answer) == pytest.approx(1_000_000, rel=0.05)
     odd = [rows := iter([1]), [], {1}]
     odd.append(odd)

@@ -7,18 +7,24 @@ waits only for answers of its own group, and the oldest deferred query always ru
 
 from __future__ import annotations
 
+import marshal
 import threading
-from collections.abc import Callable, Hashable
+from collections.abc import AsyncIterator, Callable, Hashable
+from contextlib import asynccontextmanager
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 import trio
+
+from multiraft.runtime.shares import Lines
 
 BUDGET_BYTES: Final = 16 << 20
 SHARE_BYTES: Final = 1 << 20
 """What a group may hold whatever the others do."""
 SMALL_BYTES: Final = 4 << 10
 """Answers up to this size are not counted: their tasks take as much."""
+RETRYING_MAX: Final = 64
+"""Deferred queries of one group that are submitted again together. The others wait in order."""
 OBJECT_BYTES: Final = 64
 DEFERRED: Final = object()
 
@@ -28,7 +34,8 @@ class _Budget:
         self.lock = threading.Lock()
         self.held = 0
         self.held_by: dict[Hashable, int] = {}
-        self.deferred: dict[Hashable, dict[BudgetedQuery, None]] = {}
+        self.deferred: dict[Hashable, list[BudgetedQuery]] = {}
+        self.lines = Lines(RETRYING_MAX)
 
     def add(self, group: Hashable, size: int) -> None:
         self.held += size
@@ -65,32 +72,37 @@ class BudgetedQuery:
     def _must_wait(self) -> bool:
         budget = self._budget
         with budget.lock:
-            if self._is_released or budget.held_by.get(self._group, 0) < SHARE_BYTES:
-                return self._is_released
-            line = budget.deferred.setdefault(self._group, {})
-            oldest, line[self] = next(iter(line), None), None
-            return oldest is not self
+            is_oldest = self in budget.deferred.get(self._group, [])[:1]
+            return budget.held_by.get(self._group, 0) >= SHARE_BYTES and not is_oldest
 
-    def release(self) -> None:
+    @asynccontextmanager
+    async def retrying(self) -> AsyncIterator[None]:
         budget = self._budget
-        with budget.lock:
-            self._is_released = True
-            if self._size:
-                budget.add(self._group, -self._size)
-            if line := budget.deferred.get(self._group):
-                line.pop(self, None)
+        async with budget.lines.enter(self._group):
+            (line := budget.deferred.setdefault(self._group, [])).append(self)
+            try:
+                yield
+            finally:
+                line.remove(self)
                 if not line:
                     del budget.deferred[self._group]
 
+    def release(self) -> None:
+        with self._budget.lock:
+            self._is_released = True
+            if self._size:
+                self._budget.add(self._group, -self._size)
 
-def estimated_bytes(value: object, depth: int = 4) -> int:
-    """From a sample of each collection, which is much cheaper than encoding it once more."""
-    if isinstance(value, (bytes, str, bytearray)):
-        return OBJECT_BYTES + len(value)
-    if not (depth and isinstance(value, (list, tuple, dict, set, frozenset)) and value):
-        return OBJECT_BYTES
-    if isinstance(value, (list, tuple)):
-        sample = [*islice(value, 0, None, len(value) // 8 or 1)]
-    else:
-        sample = [*islice(value.values() if isinstance(value, dict) else value, 32)]
-    return OBJECT_BYTES + sum(estimated_bytes(each, depth - 1) for each in sample) * len(value) // len(sample)
+
+def estimated_bytes(value: Any, depth: int = 4) -> int:
+    """`marshal` is faster than CBOR and consumes no iterator. What it refuses is sampled."""
+    if isinstance(value, (bytes, str)):
+        return len(value)
+    try:
+        return len(marshal.dumps(value))
+    except ValueError:
+        if not (depth and isinstance(value, (list, tuple, dict, set, frozenset)) and value):
+            return OBJECT_BYTES
+    items = value.values() if isinstance(value, dict) else value
+    sample = [*islice(items, 0, None, len(value) // 4 | 1)]  # odd, for lists that alternate keys and values
+    return sum(estimated_bytes(each, depth - 1) for each in sample) * len(value) // len(sample)

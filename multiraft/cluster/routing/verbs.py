@@ -142,9 +142,11 @@ async def _answer(group: Group, request: tuple[bytes, object], *, stale: bool = 
     budgeted = BudgetedQuery(group, request)
     try:
         answer = await (group.local_query if stale else group.query)(budgeted)
-        while answer is DEFERRED:  # it has passed the barrier, so any later state will do
-            await trio.lowlevel.checkpoint()
-            answer = NOT_MINE if group.restoring else await group.local_query(budgeted)
+        if answer is DEFERRED:
+            async with budgeted.retrying():
+                while answer is DEFERRED:  # it has passed the barrier, so any later state will do
+                    await trio.lowlevel.checkpoint()
+                    answer = NOT_MINE if group.restoring else await group.local_query(budgeted)
         return answer
     finally:
         budgeted.release()
