@@ -510,7 +510,7 @@ async def test_proposals_that_an_aborted_merge_put_back_appear_once(fleet, monke
             nursery.start_soon(a.node.propose, b"m", b"m:%d" % number)
             await trio.sleep(0.001)
     assert await take(a.node.entries(b"m"), 20) == live == await a.node.query(b"m", b"m")
-    freeze, thaw = right.tail.marks
+    freeze, thaw, *_ = right.tail.marks  # of the first attempt
     assert thaw > freeze + 1
 
 
