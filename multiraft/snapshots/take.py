@@ -105,8 +105,8 @@ class Snapshots:
         self._queue: dict[Group, None] = {}
         self._writing: dict[Group, float] = {}
         """Groups that are captured or written, and since when, in seconds of ticks."""
-        self._look_again: set[Group] = set()
-        """Those of them that may have applied another interval meanwhile."""
+        self._look_again: dict[Group, Index] = {}
+        """Those of them that may have applied another interval meanwhile, and their last snapshot's index."""
         self._told: dict[Group, list[Waiter]] = {}
         """Waiters for the file that is being written."""
         self._files_wanted: set[Group] = set()
@@ -129,7 +129,7 @@ class Snapshots:
         Intervals that the application changed are followed exactly. A durable machine writes no file.
         """
         if group in self._writing:
-            self._look_again.add(group)
+            self._look_again[group] = group.snapshot_index
             return
         file = group.snapshot_file
         entries, written = group.applied - group.snapshot_index, group.bytes_since_snapshot
@@ -362,7 +362,7 @@ class Snapshots:
         self._pinned.pop(group, None)
         self._transferred.pop(group, None)
         self._reserves.pop(group, None)
-        self._look_again.discard(group)
+        self._look_again.pop(group, None)
         self._queue.pop(group, None)
 
     def install(self, group: Group, file: SnapshotFile, done: Callable[[], None]) -> None:
@@ -457,13 +457,12 @@ class Snapshots:
         self._writing.pop(group, None)
         if group.failed is None and (group.capture_waiters or group in self._files_wanted):
             self._queue[group] = None
-        if group in self._look_again:
-            self._look_again.remove(group)
-            if (
-                group.applied >= group.snapshot_index + group.snapshot_interval_entries
-                or group.bytes_since_snapshot >= group.snapshot_interval_bytes
-            ):
-                self.interval_ended(group)  # it may be idle from now on
+        # Only after progress: a snapshot that failed or was not needed would repeat without end.
+        if self._look_again.pop(group, group.snapshot_index) < group.snapshot_index and (
+            group.applied >= group.snapshot_index + group.snapshot_interval_entries
+            or group.bytes_since_snapshot >= group.snapshot_interval_bytes
+        ):
+            self.interval_ended(group)  # it may be idle from now on
         self.start()
 
     def _failed(self, group: Group, error: BaseException) -> MultiraftError:
