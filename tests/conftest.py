@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import gc
+import lzma
+import re
 from itertools import islice
 
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
+from multiraft.cli.ports import reserve
 from multiraft.logs import _line
 from tests import tiers
 from tests.unexpected import nothing_unexpected
@@ -38,6 +41,14 @@ def pytest_configure() -> None:
         logger_factory=structlog.stdlib.LoggerFactory(),
         wrapper_class=structlog.stdlib.BoundLogger,
     )
+
+
+def pytest_sessionstart(session):
+    """Hosts from recorded directories dial the addresses in them, so no other test may get those ports."""
+    if not hasattr(session.config, "workerinput"):
+        for archive in tiers.TESTS.glob("formats/**/*.tar.xz"):
+            for port in {*re.findall(rb"127\.0\.0\.1:(\d{5})", lzma.decompress(archive.read_bytes()))}:
+                reserve(int(port))
 
 
 def pytest_collection_finish() -> None:
