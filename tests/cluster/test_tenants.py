@@ -491,13 +491,13 @@ async def test_proposals_that_an_aborted_merge_put_back_appear_once(fleet, monke
     monkeypatch.setattr(Merges, "_hold", lambda *_: None)  # so proposals follow the freeze
     monkeypatch.setattr(Merges, "_is_everywhere", lambda *_: False)
     a, *_ = await start(fleet, 3)
-    await a.node.create_range(b"a", b"m")
+    left = a.node.host.group(await a.node.create_range(b"a", b"m"))
     right = a.node.host.group(await a.node.create_range(b"m", b"z"))
     await trio.sleep(2)
 
     async def merge():
         with pytest.raises(MembershipRejected):
-            await a.node.merge(b"m")
+            await left.merge(right.id, expected=left.membership.version)  # a single attempt
 
     async def follow():
         live.extend(await take(a.node.entries(b"m"), 20))
@@ -510,7 +510,7 @@ async def test_proposals_that_an_aborted_merge_put_back_appear_once(fleet, monke
             nursery.start_soon(a.node.propose, b"m", b"m:%d" % number)
             await trio.sleep(0.001)
     assert await take(a.node.entries(b"m"), 20) == live == await a.node.query(b"m", b"m")
-    freeze, thaw, *_ = right.tail.marks  # of the first attempt
+    freeze, thaw = right.tail.marks
     assert thaw > freeze + 1
 
 

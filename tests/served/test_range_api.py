@@ -141,6 +141,7 @@ async def test_a_host_that_is_not_among_its_peers_starts_no_cluster_of_its_own(t
 async def test_answers_of_a_blocking_machine_are_freed_without_the_garbage_collector(tmp_path):
     async with open_host(config_in(tmp_path), Verbose) as host:
         group = await host.create_group(1)
+        gc.collect()  # the answers of earlier tests
         gc.disable()
         try:
             alive = [(await group.query(1))[0] for _ in range(10)]
