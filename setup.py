@@ -33,10 +33,13 @@ SUFFIX = sysconfig.get_config_var("EXT_SUFFIX")
 DIRECTIVES = {"language_level": 3, "annotation_typing": False, "overflowcheck": True, "nonecheck": True}
 # Modules whose objects go through `copy`. The others are spared the code for pickling.
 COPIED = ("multiraft.raft.", "multiraft.messages", "multiraft.ranges.machine.keyspace")
+# Errors since GCC 14. Older compilers must refuse the same code, or it would pass CI.
+C_ERRORS = ("incompatible-pointer-types", "int-conversion", "implicit-function-declaration", "implicit-int")
 COMPILER = [
     *shlex.split(os.environ.get("CC") or "cc"),
     *(["-bundle", "-undefined", "dynamic_lookup"] if sys.platform == "darwin" else ["-shared", "-fno-plt"]),
-    *("-O1", "-fPIC", "-fwrapv", "-pthread", "-w", "-DNDEBUG"),
+    *("-O1", "-fPIC", "-fwrapv", "-pthread", "-DNDEBUG"),
+    *(f"-Werror={each}" for each in C_ERRORS),
     *shlex.split(f"{os.environ.get('ARCHFLAGS', '')} {os.environ.get('CFLAGS', '')}"),
 ]
 
@@ -112,6 +115,19 @@ def build_module(name: str, c_file: Path, target: Path) -> None:
     shutil.copy(cached, target / (name + SUFFIX))
 
 
+def remove_binaries(target: Path) -> None:
+    for each in target.glob(f"*{SUFFIX}"):
+        each.unlink()
+
+
+def summary(error: Exception) -> str:
+    """Return the first error of a compiler's output as one short line, without directories or colours."""
+    text = str(error) if isinstance(error, BuildFailed) else f"{type(error).__name__}: {error}"
+    lines = re.sub(r"\x1b\[[\d;]*[mK]", "", text).splitlines()
+    line = next((each for each in lines if "error:" in each.lower()), lines[0])
+    return re.sub(r"^\S*/", "", line)[:200]
+
+
 def announce(text: str) -> None:
     print(text, file=sys.stderr)
     if not sys.stderr.isatty():  # pip hides the output of a build that succeeds
@@ -128,16 +144,20 @@ class BuildBinaries(build_ext):
         # Removed first and written last, so that an interrupted build is never loaded.
         manifest = target / f"manifest{SUFFIX}.txt"
         manifest.unlink(missing_ok=True)
-        for old in target.glob(f"*{SUFFIX}"):
-            old.unlink()  # overwriting would crash a process that has it mapped
-        if reason := missing_tool():
+        remove_binaries(target)  # overwriting would crash a process that has one mapped
+        if not (reason := missing_tool()):
+            try:
+                text = self.build_all(target)
+            except Exception as error:  # Cython's own failures have no common class
+                print(error, file=sys.stderr)
+                reason = f"compiling failed at installation: {summary(error)}"
+                remove_binaries(target)
+        if reason:
             if WANTED == "compiled":
                 sys.exit(f"multiraft cannot be compiled: {reason}")
             announce(f"multiraft will run as pure Python, which is slower: {reason}")
             text = f"# {reason}"
-        else:
-            text = self.build_all(target)
-        manifest.with_suffix(".new").write_text(text)
+        manifest.with_suffix(".new").write_text(text, "utf-8")
         manifest.with_suffix(".new").replace(manifest)
 
     def build_all(self, target: Path) -> str:
@@ -151,10 +171,7 @@ class BuildBinaries(build_ext):
         with tempfile.TemporaryDirectory(dir=CACHE) as scratch, ThreadPoolExecutor(jobs) as pool:
             c_files = translate(named, scratch, jobs)
             largest_first = sorted(c_files, key=lambda name: -c_files[name].stat().st_size)
-            try:
-                list(pool.map(lambda name: build_module(name, c_files[name], target), largest_first))
-            except BuildFailed as error:
-                sys.exit(f"{error}\nCompiling failed. MULTIRAFT_BUILD=python installs it uncompiled.")
+            list(pool.map(lambda name: build_module(name, c_files[name], target), largest_first))
         return "".join(lines)
 
     def get_outputs(self) -> list[str]:

@@ -62,8 +62,21 @@ def test_an_edited_source_never_runs_as_a_stale_binary(project):
 
     source.with_suffix(".pxd").write_text("cpdef int question()\n")
     assert python(project, "-c", PROBE).startswith("2 pure Python: multiraft/sample.pxd")
-    assert "FAILED" in build(project)
-    assert python(project, "-c", PROBE).startswith("2 pure Python")
+    assert "FAILED" not in build(project)
+    assert python(project, "-c", PROBE).startswith("2 pure Python: compiling failed")
+
+
+@pytest.mark.compiled
+def test_an_incompatible_pointer_fails_every_compiler_and_the_build_falls_back(project):
+    (project / "multiraft/sample.pyx").write_text(
+        'cdef extern from "stdlib.h":\n    int atoi(double *)\n'
+        "cpdef int answer():\n    cdef double zero = 0\n    return atoi(&zero)\n"
+    )
+    assert "FAILED" in build(project, MULTIRAFT_BUILD="compiled")
+    assert "FAILED" not in build(project)
+    (said,) = python(project, "-c", PROBE).splitlines()
+    assert said.startswith("1 pure Python: compiling failed at installation: sample.c:")
+    assert "incompatible pointer" in said
 
 
 @pytest.mark.compiled

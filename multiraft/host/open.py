@@ -18,7 +18,7 @@ import attrs
 import trio
 
 from multiraft.agreement import HostSettings
-from multiraft.compiled import COMPILED
+from multiraft.compiled import BUILD, COMPILED
 from multiraft.config import HostConfig, normalize_address
 from multiraft.environment import Environment
 from multiraft.errors import (
@@ -328,6 +328,7 @@ class _Opening:
             address=address,
             groups=len(scheduler.groups),
             epoch=identity.epoch,
+            build=BUILD,
         )
         for group in scheduler.groups.values():
             if group.failed is not None:

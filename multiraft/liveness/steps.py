@@ -124,11 +124,11 @@ class Steps:
 
     def release(self, group: Group, responses: list[Message]) -> None:
         """What the responses promise is on disk: send them, and tell the core its own."""
-        own, route = group.member_id, self._sender.route
+        own = group.member_id
         raft = group.raft
         for message in responses:
             if message.to != own:
-                route(group, message)
+                self._sender.route(group, message)
             else:
                 self._step_raft(group, message)
         # What a log that is replayed has on disk now is not ready, and yet may be wanted (committed.py).

@@ -19,6 +19,7 @@ from multiraft import (
     StorageFailed,
     open_host,
 )
+from multiraft.compiled import BUILD
 from multiraft.types import GroupId
 from tests.host.helpers import cluster, config, create, journals, until
 from tests.host.machines import Journal
@@ -262,4 +263,4 @@ async def test_an_open_host_names_its_folder_and_says_when_that_is_new(tmp_path:
                 pass
         assert [line["event"] for line in logs if line["log_level"] == "warning"] == events
         (opened,) = [line for line in logs if line["event"] == "host open"]
-        assert opened["data_dir"] == str(tmp_path / "a")
+        assert (opened["data_dir"], opened["build"]) == (str(tmp_path / "a"), BUILD)
