@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -81,15 +82,18 @@ def next_change(
     numbers, voteless = table.numbers(members), table.voteless()
     leaving = {id_ for id_, host in numbers.items() if host in voteless}
     voters = [each.id for each in members if each.role is Role.VOTER]
-    hosts = {number: HostView(host.zone, host.machine) for number, host in table.hosts.items()}
+    sites = {
+        id_: HostView(table.hosts[host].zone, table.hosts[host].machine) for id_, host in numbers.items()
+    }
+    staying = [id_ for id_ in sites if id_ not in leaving]
+    kept = [id_ for id_ in staying if id_ in voters and id_ not in silent]
+    others = [id_ for id_ in staying if id_ in ready and id_ not in voters]
+    most = min(_most_voters(sites, staying), _most_voters(sites, [*kept, *others]))
     # The best places first: a later correction would have one more host dial all others.
-    chosen = [id_ for id_ in voters if id_ in numbers and id_ not in silent | leaving]
-    others = [id_ for id_ in numbers if id_ in ready and id_ not in {*voters, *leaving}]
-    while others and len(chosen) < VOTERS_MAX:
-        chosen.append(min(others, key=lambda new: crowding(hosts, [numbers[id_] for id_ in (*chosen, new)])))
-        others.remove(chosen[-1])
+    size = min(most, voters_for(len(staying)))
+    chosen = _spread(sites, size, [id_ for id_ in kept if id_ == leader], kept, others)
     ranked = sorted(members, key=lambda each: chosen.index(each.id) if each.id in chosen else len(chosen))
-    step = directory_step(ranked, ready, silent, leaving, leader)
+    step = directory_step(ranked, ready, silent, leaving, leader, most)
     if step is not None or not all(id_ in ready and id_ in numbers for id_ in voters):
         return step  # with a voter silent, a better place for another is not worth the risk
     learners = [
@@ -97,10 +101,49 @@ def next_change(
         for id_, host in numbers.items()
         if id_ in ready and id_ not in voters and table.hosts[host].state is HostState.UP
     ]
-    least = crowding(hosts, [numbers[id_] for id_ in voters])
+    least = _exposure(sites, voters, len(voters))
     for old in (id_ for id_ in voters if id_ != leader):
         for new in learners:
-            after = crowding(hosts, [numbers[new if id_ == old else id_] for id_ in voters])
+            after = _exposure(sites, [new if id_ == old else id_ for id_ in voters], len(voters))
             if after < least:
                 least, step = after, Step(promote=(new,), demote=(old,))
     return step
+
+
+class _Exposure(NamedTuple):
+    """How much voters depend on one failure domain. Less is better."""
+
+    machine: int
+    """Votes that machines have beyond those that the group can lose."""
+    zone: int
+    """The same for zones."""
+    crowding: int
+
+
+def _exposure(sites: Mapping[MemberId, HostView], chosen: Sequence[MemberId], size: int) -> _Exposure:
+    """Of these members, as a part of `size` voters."""
+
+    def excess(domains: list[str]) -> int:
+        return sum(max(0, votes - size // 2) for votes in Counter(domains).values())
+
+    machines, zones = [sites[id_].machine for id_ in chosen], [sites[id_].zone for id_ in chosen]
+    return _Exposure(excess(machines), excess(zones), crowding(sites, chosen))
+
+
+def _spread(sites: Mapping[MemberId, HostView], size: int, *pools: Sequence[MemberId]) -> list[MemberId]:
+    """Up to `size` members that are far apart. Each pool is used up before the next."""
+    chosen: list[MemberId] = []
+    for pool in pools:
+        while len(chosen) < size and (left := [id_ for id_ in pool if id_ not in chosen]):
+            chosen.append(min(left, key=lambda new: _exposure(sites, [*chosen, new], size)))
+    return chosen
+
+
+def _most_voters(sites: Mapping[MemberId, HostView], candidates: Sequence[MemberId]) -> int:
+    """Five, unless only three would survive the loss of any one machine, or zone."""
+
+    def is_fatal(size: int) -> tuple[bool, bool]:
+        found = _exposure(sites, _spread(sites, size, candidates), size)
+        return found.machine > 0, found.zone > 0
+
+    return min((VOTERS_MAX, 3), key=is_fatal)

@@ -97,30 +97,27 @@ def directory_step(
     silent: Set[MemberId],
     leaving: Set[MemberId] = frozenset(),
     leader: MemberId = 0,
+    most: int = VOTERS_MAX,
 ) -> Step | None:
     """The directory is on every host; a few of them vote: 3 from three hosts on, 5 from five.
 
     Args:
-        members: As `next_step`.
+        members: As `next_step`. Earlier ones are preferred.
         ready: As `next_step`.
         silent: Members that have not answered for long. Another one takes the vote of such a voter.
         leaving: Members on hosts that are drained, or gone. They lose their votes in any case.
         leader: Who keeps its vote, unless it is leaving.
+        most: How many may vote.
     """
     voters = [each.id for each in members if each.role is Role.VOTER]
     staying = [each for each in members if each.id not in leaving]
-    learners = [each.id for each in staying if each.role is not Role.VOTER and each.id in ready]
-    lost = [each for each in voters if each in silent or each in leaving]
-    wanted = min(voters_for(len(staying)), VOTERS_MAX)
-    replaced = min(len(lost), len(learners))
-    more = max(0, min(wanted - len(voters), len(learners) - replaced))
-    if (len(voters) + more) % 2 == 0:
-        more = max(0, more - 1)  # an even number of voters can lose no more of them than one voter less
-    demoted = [*lost[:replaced], *(each for each in lost[replaced:] if each in leaving)]
-    after = [each for each in (*voters, *learners[: replaced + more]) if each not in demoted]
-    if len(demoted) > replaced and len(after) % 2 == 0:
-        spare = [each for each in after if each != leader]
-        demoted += spare[-1:]
-        after = [each for each in after if each not in demoted]
-    step = Step(promote=tuple(learners[: replaced + more]), demote=tuple(demoted))
+    kept = [each for each in voters if each not in silent and each not in leaving]
+    kept.sort(key=lambda each: (each != leader, each not in ready))
+    able = [*kept, *(each.id for each in staying if each.role is not Role.VOTER and each.id in ready)]
+    # A silent voter stays until another member can take its place.
+    absent = [each for each in voters if each in silent and each not in leaving]
+    candidates = [*able, *absent][: min(most, max(len(able), len(voters)))]
+    after = candidates if len(candidates) == len(voters) == 2 else candidates[: voters_for(len(candidates))]
+    demoted = sorted((each for each in voters if each not in after), key=lambda each: each not in leaving)
+    step = Step(promote=tuple(each for each in after if each not in voters), demote=tuple(demoted))
     return step if step != Step() and 2 * len(ready & {*after}) > len(after) else None
