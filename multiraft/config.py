@@ -101,11 +101,20 @@ def dialable(text: str, field: str) -> str:
     return address
 
 
+def has_dns_name(address: str) -> bool:
+    """Whether the host part of a normalized `host:port` has to be resolved."""
+    return not _is_ip(address.rpartition(":")[0])
+
+
+def _is_ip(name: str) -> bool:
+    # Resolvers take whatever ends in a number for an IPv4 address.
+    return name.startswith("[") or bool(_NUMBER.fullmatch(name.rstrip(".").rpartition(".")[2]))
+
+
 def _check_name(text: str, name: str, field: str) -> None:
     if not name.isascii():
         raise ConfigError(field, f"{text!r}: write the name in ASCII, as the resolver has it (xn--...)")
-    # Resolvers take whatever ends in a number for an IPv4 address.
-    if name.startswith("[") or _NUMBER.fullmatch(name.rstrip(".").rpartition(".")[2]):
+    if _is_ip(name):
         _check_ip(text, name.strip("[]"), field)
     elif any(label.startswith("-") or label.endswith("-") for label in name.rstrip(".").split(".")):
         raise ConfigError(field, f"{text!r}: no part of a name begins or ends with a hyphen")

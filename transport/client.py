@@ -15,6 +15,7 @@ import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import attrs
@@ -87,12 +88,16 @@ class Dialed:
         self.transport: httpx.AsyncHTTPTransport | None = None
         self.connection: httpcore.AsyncNetworkStream | None = None
         """Secured, where there is TLS."""
+        self.ip = ""
+        """Of the other end."""
         self.stream = 0
         """The number of the request's stream, once its body is asked for."""
 
     async def __call__(self, step: str, told: Mapping[str, Any]) -> None:
         if step in ("connection.connect_tcp.complete", "connection.start_tls.complete"):
             self.connection = told["return_value"]
+            with suppress(OSError):  # it is broken already
+                self.ip = self.ip or told["return_value"].get_extra_info("server_addr")[0]
         elif step == "http2.send_connection_init.complete" and self.transport is not None:
             _need_one_stream(self.transport)
         elif step == "http2.send_request_body.started":
@@ -125,6 +130,8 @@ class Dialer:
     hello: Hello
     bounds: Bounds
     ssl_context: ssl.SSLContext | None = None
+    wrong_host: Callable[[str, Hello], str | None] = lambda _address, _found: None
+    """See `KnownStarts.wrong_host`."""
 
     def transport(self) -> httpx.AsyncHTTPTransport:
         """One connection; HTTP/2 by prior knowledge, or by ALPN with TLS."""
@@ -253,7 +260,10 @@ class ClientSession:
                 await self._open.wait()
                 self._scope.deadline = float("inf")
                 assert self._accepted is not None
-                on_open(self._accepted.hello)
+                if reason := self._dialer.wrong_host(self._address, self._accepted.hello):
+                    self.end(reason)  # the right host has dialed this one meanwhile
+                else:
+                    on_open(self._accepted.hello)
         if self._ended is None:  # only the deadline cancels without a reason
             if self._greeted.connection is None:
                 return Ended(self._unreachable())
@@ -343,6 +353,10 @@ class ClientSession:
             reason = handshake.mismatch(self._dialer.hello, event.hello)
             if reason is not None:
                 self.end(reason, retry=False)
+                return
+            # Before the stream opens: that would replace the lane that we have to this host by its own name.
+            if reason := self._dialer.wrong_host(self._address, event.hello):
+                self.end(reason)
                 return
             self._accepted = event
             self._scope.deadline = trio.current_time() + self._limit_s

@@ -54,6 +54,7 @@ class HttpTransport:
         self._snapshots = SnapshotSender(dialer, small, nursery)
         SnapshotReceiver(server, small)
         server.met = self._meet
+        nursery.start_soon(self._check_names)
 
     def send(self, address: str, lane: Lane, items: Sequence[Envelope]) -> bool:
         """Queue one frame for the host at `address`; the first call starts dialing.
@@ -81,6 +82,12 @@ class HttpTransport:
         for lane in Lane:
             if (link := self._links.get((address, lane))) is not None:
                 link.meet()
+
+    async def _check_names(self) -> None:
+        while True:
+            await trio.sleep(self._dialer.bounds.retry_refused_s)
+            for link in [*self._links.values()]:
+                await link.check_name()
 
     def stop_meeting(self) -> list[str]:
         """From now on, let in only hosts that this one dials. Returns those that are in already."""
@@ -188,9 +195,7 @@ async def open_transport(
     certificates = None if tls is None else await run_in_thread(CertificateWatch, tls)
     listeners = await listen_on(where, stall_timeout_s=bounds.stall_timeout_s)
     real_port = int(port) or listeners[0].socket.getsockname()[1]
-    dialer = Dialer(
-        attrs.evolve(hello, address=f"{host}:{real_port}"), bounds, tls.client if tls is not None else None
-    )
+    hello = attrs.evolve(hello, address=f"{host}:{real_port}")
     ours: BaseException | None = None
     failure: BaseException | None = None
     try:
@@ -199,7 +204,8 @@ async def open_transport(
             def crash(error: Exception) -> None:
                 nursery.start_soon(_raise, error)
 
-            server = Server(dialer.hello, receiver, bounds, crash, starts or KnownStarts())
+            server = Server(hello, receiver, bounds, crash, starts or KnownStarts())
+            dialer = Dialer(hello, bounds, tls.client if tls is not None else None, server.wrong_host)
             http = HttpServer(
                 server.app,
                 listeners,

@@ -8,6 +8,7 @@ again and again.
 from __future__ import annotations
 
 import math
+import socket
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Final
 
@@ -15,6 +16,7 @@ import attrs
 import httpx
 import trio
 
+from multiraft.config import has_dns_name
 from multiraft.interfaces import Random, Receiver
 from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane, entry_bytes
@@ -108,10 +110,13 @@ class Link:
         self._pace = pacing
         self._hello: Hello | None = None
         """Who answered there last."""
+        self._ip = ""
+        """At which IP address it did."""
         self._over = trio.Event()
         """The session that is open, or was last, has ended."""
         self._shares: Link | None = None
         """Another link to the same host, whose session this one uses."""
+        self._sharing = trio.CancelScope()
         self._scope = trio.CancelScope()
         self._session: ClientSession | None = None
         self._outbox: Outbox | None = None
@@ -218,6 +223,37 @@ class Link:
         them, nor who leads its groups, for up to `retry_max_s`.
         """
         self._met.set()
+        if self._hello is not None and (reason := self._dialer.wrong_host(self.address, self._hello)):
+            self._hang_up(reason)
+
+    async def check_name(self) -> None:
+        """Dial again if the host here goes by another name, and this one no longer resolves to it.
+
+        Two hosts that have never met cannot tell a stale DNS record from an alias until it changes.
+        """
+        hello = self._hello
+        if (
+            hello is None
+            or not self.version
+            or hello.address == self.address
+            or not has_dns_name(self.address)
+        ):
+            return
+        try:
+            found = await trio.socket.getaddrinfo(self.address.rpartition(":")[0], 0, type=socket.SOCK_STREAM)
+        except OSError:
+            return  # a link that works outlasts a failure of DNS
+        if hello is self._hello and self._ip not in {each[4][0] for each in found}:
+            self._hang_up(f"{self.address} no longer resolves to {self._ip}")
+
+    def _hang_up(self, reason: str) -> None:
+        """Send nothing more to the host that answered last."""
+        self._shares = self._hello = None
+        self._sharing.cancel()
+        if self._outbox is not None and self._session is not None:
+            self._dropped += len(self._outbox)
+            self._outbox = None
+            self._session.end(reason)
 
     def _successor(self) -> Link | None:
         """The link of this host that took this one's place. None: it was an earlier start, or is not open
@@ -236,7 +272,8 @@ class Link:
         if self.lane is not Lane.LIVENESS or self.address == other._hello.address:
             self._receiver.peer_up(attrs.evolve(other._hello, address=self.address), self.lane)
         try:
-            await other._over.wait()
+            with trio.CancelScope() as self._sharing:
+                await other._over.wait()
         finally:
             self._shares = None
         self._down(Ended(f"the lane to the same host at {other.address} has ended"), was_up=True)
@@ -316,7 +353,8 @@ class Link:
         self._sessions += 1
         self._opened_at = trio.current_time()
         self._hello, self._over = hello, trio.Event()
-        self._found = True
+        assert self._session is not None
+        self._ip, self._found = self._session.dialed.ip, True
         self._version = self._dialer.hello.common_version(hello) or 0
         self.refusal = ""
         logger.info("peer connection opened", peer=self.address, lane=self.lane.name, host_id=hello.host_id)

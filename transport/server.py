@@ -187,7 +187,8 @@ class Server:
     ) -> Answer:
         """Register the session and answer with its events. `close` is called once at its end."""
         self._sessions[session.token] = session
-        self._by_key[session.key] = session
+        if session.key[0] != "lane" or session.key not in self._by_key:  # else see `take_over`
+            self._by_key[session.key] = session
         hello = attrs.evolve(self.hello, time_ms=int(time.time() * 1000))
         session.tell(Accepted(hello, session.token, session.offset))
 
@@ -200,6 +201,24 @@ class Server:
             session.closed.set()
 
         return Answer(200, handshake.CONTENT_TYPE, _Events(session, forget))
+
+    def take_over(self, session: ServerSession) -> None:
+        """A lane's stream has arrived, and replaces the host's earlier one.
+
+        Its hello alone does not: the client may find that it has reached the wrong host, and hang up.
+        """
+        older = self._by_key.setdefault(session.key, session)
+        if older.hello.epoch > session.hello.epoch:
+            session.end(handshake.REPLACED)
+        elif older is not session:
+            older.end(handshake.REPLACED)
+            self._by_key[session.key] = session
+
+    def wrong_host(self, address: str, found: Hello) -> str | None:
+        """See `KnownStarts.wrong_host`."""
+        return self._starts.wrong_host(
+            address, found, lambda id_: any(("lane", id_, lane) in self._by_key for lane in Lane)
+        )
 
     def session_for(self, key: tuple[object, ...]) -> ServerSession | None:
         """The open session with that key."""
@@ -281,13 +300,15 @@ class Server:
             return self.refuse(503, f"{self.hello.address} is closing")
         key = ("lane", hello.host_id, lane)
         older = self._by_key.get(key)
-        if older is not None:
-            if hello.epoch < older.hello.epoch:
-                return self.refuse(409, f"epoch {hello.epoch} of {hello.address} is over")
-            older.end(handshake.REPLACED)
+        if older is not None and hello.epoch < older.hello.epoch:
+            return self.refuse(409, f"epoch {hello.epoch} of {hello.address} is over")
         session = ServerSession(key, hello, _LaneReader(self, lane))
+        answer = self.open_session(session, _nothing)
+        if older is not None and hello.epoch > older.hello.epoch:
+            self.take_over(session)
+        # Before its first request is read: the reply must not take a link that leads to another host.
         self.met(hello.address)
-        return self.open_session(session, _nothing)
+        return answer
 
     async def _take_stream(self, body: Body, token: str) -> Answer:
         session = self._sessions.get(token)
@@ -316,6 +337,7 @@ class _LaneReader:
         self._crashed = False
 
     async def __call__(self, session: ServerSession, body: Body) -> None:
+        self._server.take_over(session)
         lane = LaneBody(body, partial(self._take, session))
         try:
             async for chunk in lane:

@@ -55,8 +55,7 @@ class SmallSnapshots:
         self._server = server
         self._lanes = lanes
         self._nursery = nursery
-        self._number = server.hello.epoch << 40
-        """Of the last one. It is higher than any of an earlier start, of which answers may still come."""
+        self._number = server.hello.first_number()
         self._sent: dict[int, trio.Event] = {}
         self._taken: set[int] = set()
         self.coming: set[tuple[object, ...]] = set()

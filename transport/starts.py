@@ -19,6 +19,7 @@ from typing import Any, Final
 import attrs
 import trio
 
+from multiraft.config import has_dns_name
 from multiraft.errors import StorageFailed
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
@@ -120,19 +121,35 @@ class KnownStarts:
         """Why this start must not be heard; None: it is the newest one, or goes on from that."""
         known = self._newest.get(hello.host_id)
         if known is not None and hello.starts and known.starts:
-            later = hello.epoch - known.epoch
+            later, place = hello.epoch - known.epoch, known.address or "its host"
             if later < 0:
-                return f"{_folder(hello)} is older than the one that {known.address} runs on or ran on last"
+                return f"{_folder(hello)} is older than the one that {place} runs on or ran on last"
             if later < len(hello.starts) and hello.starts[later] != known.starts[0]:
-                return (
-                    f"{_folder(hello)} and that of {known.address} are copies of one directory that have "
-                    "diverged"
-                )
+                return f"{_folder(hello)} and that of {place} are copies of one directory that have diverged"
+        for owner in [each for each in self._newest.values() if each.address == hello.address]:
+            self._newest[owner.host_id] = attrs.evolve(owner, address="")  # an address has one owner
         self._newest[hello.host_id] = hello
         self._newest.move_to_end(hello.host_id)
         if len(self._newest) > HOSTS_MAX:
             self._newest.popitem(last=False)
         return None
+
+    def wrong_host(self, address: str, found: Hello, is_connected: Callable[[int], bool]) -> str | None:
+        """Why `found`, which answered at `address`, is not the host that was meant. None: it may be.
+
+        A host may be dialed by an alias, but not by the address that another host advertises. A DNS name
+        stays with a host that is down, as its record may be stale. An IP address does not.
+        """
+        owner = None if found.address == address else self._owner(address)
+        if owner is None or owner.host_id == found.host_id:
+            return None
+        if not (has_dns_name(address) or is_connected(owner.host_id)):
+            return None
+        return f"{address} leads to another host, {found.address}: DNS or a proxy may be out of date"
+
+    def _owner(self, address: str) -> Hello | None:
+        """The host that advertised it last."""
+        return next((each for each in reversed(self._newest.values()) if each.address == address), None)
 
 
 def _folder(hello: Hello) -> str:

@@ -33,6 +33,7 @@ from multiraft.groups.proposals import Waiter
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.call_frames import CallFrames
 from multiraft.host.farewell import Farewell
+from multiraft.host.upper import UpperLayers
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.runtime.shares import Lines, Places, Windows
@@ -137,6 +138,7 @@ class Calls:
         nursery: trio.Nursery,
     ) -> None:
         self.own = own
+        self.upper = UpperLayers()
         self._scheduler = scheduler
         self._questions = questions = scheduler.questions
         self._pending = scheduler.pending_calls
@@ -149,9 +151,7 @@ class Calls:
         self._work_places = Places(CALLS_MAX, CALLS_MAX // RESERVE_PART)
         """Divided here too: a caller that gives up frees its own place, but not this one."""
         self._windows = Windows(WINDOW_BYTES)
-        self._number = own.epoch << 40
-        """The number of the last call. It is higher than any of an earlier start, whose answers may still
-        come."""
+        self._number = own.first_number()
         self._calls: dict[int, _Call] = {}
         self._looking = False
         """A task looks after them."""
@@ -208,7 +208,7 @@ class Calls:
                 return await self._call_own(name, body)
             if is_held_up and self.is_silent(address):
                 raise HostUnreachable(f"the host at {address} stopped responding to earlier calls")
-            self.farewell.check(address)
+            self._check_callee(address, name)
             await self._send(address, CALL, [call.number, name, body], owner)
             self._has_left(call)
             return cast("bytes", await waiter.wait())
@@ -222,6 +222,8 @@ class Calls:
         if scheduler.closing or scheduler.failure is not None or address in self._sending:
             return None
         if len(body) > ENTRY_BYTES_MAX or address == self.own.address or self.farewell.closes(address):
+            return None
+        if self.upper.is_barred(self._questions.link(address), name):
             return None
         owner = self._owner(name, body)
         share = self._places.try_take(owner)
@@ -244,6 +246,14 @@ class Calls:
             self.ended(call)
             return None
         return later
+
+    def _check_callee(self, address: str, name: str) -> None:
+        """Just before a call leaves, as the link may lead to another host after any wait."""
+        self.farewell.check(address)
+        if self.upper.is_barred(self._questions.link(address), name):
+            raise HostUnreachable(
+                f"the host at {address} has a data directory that the cluster does not know"
+            )
 
     def _owner(self, name: str, body: bytes) -> Hashable:
         owner = self._owners.get(name)
@@ -332,18 +342,20 @@ class Calls:
             # Calls are tried one at a time, as each try encodes the whole body. Their owners take turns.
             with trio.move_on_after(REACH_S):
                 async with self._lines.enter((address, owner)), self._lines.enter((address,)):
-                    await self._send_in_turn(address, topic, body, doubts_at)
+                    await self._send_in_turn(address, topic, row, body, doubts_at)
                     return
         finally:
             if left := self._sending.pop(address) - 1:
                 self._sending[address] = left
         raise HostUnreachable(f"no call to the host at {address} could leave within {REACH_S:g} s")
 
-    async def _send_in_turn(self, address: str, topic: str, body: bytes, doubts_at: float) -> None:
+    async def _send_in_turn(
+        self, address: str, topic: str, row: list[Any], body: bytes, doubts_at: float
+    ) -> None:
         """From `doubts_at` on, a call waits for no link to a host that is silent by hearsay."""
         while True:
             if topic == CALL:
-                self.farewell.check(address)
+                self._check_callee(address, name=row[1])
             if self._say(address, topic, body):
                 return
             link = self._questions.link(address)

@@ -106,6 +106,7 @@ class Host(RecoveryCalls):
         self._young = young
         self._transactions: Callable[[], Mapping[str, float]] = dict
         self._calls = calls
+        calls.upper = self.upper
         self.checks = Checks(scheduler, calls, importer)
         self._health = HealthCheck(scheduler, scheduler.questions, transport.address)
         self._readiness = Readiness(scheduler, scheduler.questions)

@@ -14,6 +14,7 @@ from multiraft.status import StoppedReplica
 from multiraft.types import GroupId, KeyRange
 
 if TYPE_CHECKING:
+    from multiraft.peers.peer import Peer
     from multiraft.transport.tls import CertificateWatch
 
 T = TypeVar("T")
@@ -24,6 +25,7 @@ Vacant = Callable[[GroupId], Awaitable[Sequence[KeyRange]]]
 StoppedElsewhere = Callable[[], Sequence[StoppedReplica]]
 MissingFunctions = Callable[[], Mapping[str, tuple[str, ...]]]
 IsExcused = Callable[[GroupId], bool]
+IsBarred = Callable[["Peer", str], bool]
 Rebuilds = Callable[[], Mapping[GroupId, Sequence[str]]]
 
 
@@ -35,6 +37,8 @@ class UpperLayers:
     http_certificates: CertificateWatch | None = None
     config_warnings: tuple[str, ...] = ()
     why_closed: WhyClosed | None = None
+    is_barred: IsBarred = lambda _link, _name: False
+    """Whether the call of this name must not go to the host that answers on a link."""
     dismissed: str | None = None
     keys_taken: KeysTaken | None = None
     replaced: Replaced | None = None
@@ -59,8 +63,8 @@ class UpperLayers:
         self.http_address, self.http_certificates = address, certificates
         self.config_warnings, self.why_closed = warnings, why_closed
 
-    def attach_node(self, why_closed: WhyClosed) -> None:
-        self.why_closed = why_closed
+    def attach_node(self, why_closed: WhyClosed, is_barred: IsBarred) -> None:
+        self.why_closed, self.is_barred = why_closed, is_barred
 
     def attach_router(self, keys_taken: KeysTaken, replaced: Replaced, vacant: Vacant) -> None:
         self.keys_taken, self.replaced, self.vacant = keys_taken, replaced, vacant

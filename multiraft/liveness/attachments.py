@@ -35,7 +35,9 @@ class Attachments:
     def __init__(self, host: HostState, own: Hello, sender: Sender) -> None:
         self._host = host
         self._sender = sender
-        self._halves = itertools.count((own.epoch << EPOCH_SHIFT) + 1)
+        # Hosts start at different points, so that a pulse for this address's last owner opens no session.
+        offset = own.first_number() % (1 << EPOCH_SHIFT - 2)
+        self._halves = itertools.count((own.epoch << EPOCH_SHIFT) + offset + 1)
         self.queued: list[Session] = []
         """Sessions that may have something to send at the end of the pass."""
 

@@ -66,7 +66,7 @@ class Joining:
         self._sender = sender
         self._greetings = greetings
         self._address = own.address
-        self._number = own.epoch << 40
+        self._number = own.first_number()
         self._asked: dict[int, Waiter] = {}
         self._adding: set[tuple[Group, MemberId]] = set()
         """Members that are being added for other hosts, which ask more than once."""

@@ -31,12 +31,10 @@ Hear = Callable[[Hello, bytes], None]
 class Questions:
     """Both sides of questions: what this host asks, and what it answers."""
 
-    def __init__(self, host: HostState, sender: Sender, epoch: int) -> None:
+    def __init__(self, host: HostState, sender: Sender, own: Hello) -> None:
         self._host = host
         self._sender = sender
-        self._number = epoch << 40
-        """The number of the last question. It is higher than any of an earlier start, whose answers may still
-        come."""
+        self._number = own.first_number()
         self._asked: dict[int, Waiter] = {}
         self.responds: dict[str, Respond] = {}
         """Who answers, by topic. Questions about other topics get no answer."""

@@ -12,12 +12,19 @@ from tests.sim.clock_steps import ClockSteps
 from tests.sim.copies import Copies
 from tests.sim.crash_loops import CrashLoops
 from tests.sim.resends import Resends
+from tests.sim.stale_names import StaleNames
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
     from tests.sim.host import SimHost
 
-SCHEDULED = {"clock_steps": ClockSteps, "crash_loops": CrashLoops, "copies": Copies, "resends": Resends}
+SCHEDULED = {
+    "clock_steps": ClockSteps,
+    "crash_loops": CrashLoops,
+    "copies": Copies,
+    "resends": Resends,
+    "stale_names": StaleNames,
+}
 """Faults that keep their own schedule."""
 
 

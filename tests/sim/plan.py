@@ -168,7 +168,8 @@ class Plan:
 
 def draw_host_faults(seed: int) -> tuple[str, ...]:
     source = random.Random(f"{seed}/host faults")
-    return tuple(kind for kind in HOST_FAULTS if source.random() < 0.35)
+    kinds = HOST_FAULTS if seed < PLAIN_SEEDS else (*HOST_FAULTS, "stale_names")
+    return tuple(kind for kind in kinds if source.random() < 0.35)
 
 
 def draw_plan_with_lost_disk(seed: int) -> Plan:

@@ -40,6 +40,12 @@ def test_no_rule_is_broken(seed: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2))
+def test_hosts_restart_on_swapped_and_reused_addresses(seed):
+    run_fleet(Fleet(attrs.evolve(draw_fleet_plan(seed), faults=("stale_names",))))
+
+
+@pytest.mark.slow
 def test_groups_unite_while_they_are_moved_and_hosts_die() -> None:
     """Not in each run: where hosts come and go all the time, some may never all be there."""
     merged = 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +22,7 @@ from multiraft.cluster.cluster import Cluster
 from multiraft.cluster.machine.standing import is_blank, key_range
 from multiraft.cluster.model.config import ClusterConfig
 from multiraft.cluster.model.partition import FIRST_GROUP
+from multiraft.cluster.routing.strangers import is_barred
 from multiraft.errors import (
     ConfigError,
     NoLeader,
@@ -108,7 +110,7 @@ class Node:
         """Create, join or rejoin the cluster, and run its background tasks until the block ends."""
         host, cluster, config, peers = self._host, self.cluster, self._config, self._peers
         check_kept(host)
-        host.upper.attach_node(self.unhealthy)
+        host.upper.attach_node(self.unhealthy, partial(is_barred, cluster.router))
         restarted = cluster.router.has_table
         join = () if isinstance(config.join, bool) else config.join
         needs_table = not isinstance(config.join, bool)

@@ -53,6 +53,8 @@ class LinkState:
     name: str
     hosts: dict[str, Process]
     """Who is at which address now."""
+    stale: dict[str, Process]
+    """See `Network.misdirect`."""
     wanted: bool = False
     """The source has asked for it."""
     up: bool = False
@@ -67,7 +69,7 @@ class LinkState:
 
     @property
     def target(self) -> Process | None:
-        return self.hosts.get(self.address)
+        return self.stale.get(self.address) or self.hosts.get(self.address)
 
 
 class Network:
@@ -82,6 +84,7 @@ class Network:
         self._check_sent = check_sent
         self._hosts: dict[str, Process] = {}
         """By address."""
+        self._stale: dict[str, Process] = {}
         self._links: dict[tuple[str, str, Lane], LinkState] = {}
         """By the source's name, and the address that it dials."""
         self._blocked: set[tuple[str, str]] = set()
@@ -106,7 +109,7 @@ class Network:
         link = self._links.get((source.name, address, lane))
         if link is None:
             name = f"{source.name}>{address.removesuffix(':1')}.{lane.name[0]}"
-            link = LinkState(source, address, lane, name, self._hosts)
+            link = LinkState(source, address, lane, name, self._hosts, self._stale)
             self._links[source.name, address, lane] = link
         return link
 
@@ -181,6 +184,16 @@ class Network:
             if not link.up:
                 self._dial(link)
 
+    def misdirect(self, stale: dict[str, Process]) -> None:
+        """These addresses, and no others, lead to hosts that do not advertise them, as with stale DNS."""
+        changed = stale.keys() | self._stale.keys()
+        self._stale.clear()
+        self._stale.update(stale)
+        for link in self._links.values():
+            if link.address in changed:
+                self._break(link, "the address leads elsewhere")
+                self._dial(link)
+
     def break_some(self, count: int) -> None:
         up = [link for link in self._links.values() if link.up]
         for link in self._random.sample(up, min(count, len(up))):
@@ -190,6 +203,7 @@ class Network:
         """The network is whole, orderly and quick from now on."""
         self.lossy = False
         self.calm = True
+        self.misdirect({})
         self.unblock_all()
         for link in self._links.values():
             if self._plan.lossy:
@@ -321,9 +335,21 @@ class Network:
             return
         if mismatch(source.hello, target.hello) is not None or self._is_copy(source, target):
             return  # and it stays so
+        if reason := self._wrong_host(link):
+            source.receiver.peer_down(link.address, link.lane, reason)
+            return
+        for lane in Lane:
+            back = self._links.get((target.name, source.address, lane))
+            if back is not None and (reason := self._wrong_host(back)):
+                self._break(back, reason)
         link.up = link.found = True
         self._world.log(link.name, "up")
-        source.receiver.peer_up(target.hello, link.lane)
+        source.receiver.peer_up(attrs.evolve(target.hello, address=link.address), link.lane)
+
+    def _wrong_host(self, link: LinkState) -> str | None:
+        found = self._stale.get(link.address)
+        starts = self._starts.get((link.source.name, link.source.hello.host_id))
+        return starts and found and starts.wrong_host(link.address, found.hello, lambda _: True)
 
     def _tell_of_end(self, link: LinkState) -> None:
         """The machine is there, and no process of the host."""
@@ -355,7 +381,7 @@ class Network:
     def send_snapshot(
         self, source: Process, address: str, offer: SnapshotOffer, chunks: Chunks, done: Done
     ) -> None:
-        target = self._hosts.get(address)
+        target = self._stale.get(address) or self._hosts.get(address)
         if target is None:
             self._world.after(
                 0.001, lambda: source.when_running(lambda: done(TransferBroken("nobody there")))
