@@ -88,7 +88,7 @@ def point_of(
 
     Raises:
         SnapshotInvalid: The file's members cannot be read, or the new member is one of them.
-        MembershipRejected: Another group has some of its keys, or it starts at a vacant one.
+        MembershipRejected: Another group has some of its keys, or some are vacant.
     """
     try:
         before = Membership.decode(source.data)
@@ -103,10 +103,10 @@ def point_of(
             f"group {rival} of this cluster has keys that are in {path}: both would answer for them. Restore "
             "the file on a host that is in no cluster"
         )
-    if own is not None and any(own.start in keys for keys in vacant):
+    if own is not None and any(own.meets(keys) for keys in vacant):
         raise MembershipRejected(
-            f"this cluster has no range for the keys in {path}, and would delete the group. Restore "
-            "a backup of it in a new cluster"
+            f"this cluster has no range for the keys in {path}, or for some of them. Restore a later "
+            "file, or a backup in a new cluster"
         )
     after = Forced(member, address).after(before, source.index)
     return Snapshot(source.index, source.term, after.conf_state(), after.encode())

@@ -223,6 +223,7 @@ class RecoveryCalls(GroupCalls):
         Raises:
             GroupExists: The id is in use here.
             MembershipRejected: The file's keys overlap a range of this host's cluster, or are vacant there.
+            NoLeader: The cluster's directory group cannot confirm who owns those keys.
             SnapshotInvalid: The file is missing, damaged or not a snapshot.
             StateMachineFailed: The machine raised, or has leftover state. No group was created.
             ConfigError: The id, path or a limit is invalid.

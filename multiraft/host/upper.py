@@ -43,7 +43,7 @@ class UpperLayers:
     keys_taken: KeysTaken | None = None
     replaced: Replaced | None = None
     vacant: Vacant | None = None
-    """Keys at which a restored group of this id cannot start."""
+    """Keys that a restored group must not have."""
     database_statistics: Callable[[], Mapping[str, Any]] = dict
     """Further fields of `HostStatistics`."""
     stopped_elsewhere: StoppedElsewhere = tuple

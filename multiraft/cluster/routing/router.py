@@ -110,12 +110,25 @@ class Router(Routes):
         return None if row is None else TAGS + row.stamp[0] % TAGS
 
     async def _vacant(self, group: GroupId) -> Sequence[KeyRange]:
-        """Where the directory would take this group for a part of a dropped range, and have it deleted."""
-        if group not in self.table.groups and self.table.allocation.vacant:
-            with trio.move_on_after(WHERE_S_MAX), suppress(MultiraftError):
-                await self.host.group(DIRECTORY).read_barrier()  # the table here may lack the group
-                return () if group in self.table.groups else tuple(self.table.allocation.vacant)
-        return ()
+        """Keys without a range. Dropping a group that had some would delete the ranges created there."""
+        directory = self.host.groups.get(DIRECTORY)
+        # Where no range was ever created or dropped, ranges can be recovered before the directory group.
+        if directory is not None and self.has_table and (self.table.allocation or directory.leader):
+            await self.confirm_table(
+                f"Group {group} was not restored. If the quorum is permanently lost, first run `multiraft "
+                f"recover force-new {DIRECTORY}`"
+            )
+        return tuple(self.table.allocation.vacant)
+
+    async def confirm_table(self, advice: str) -> None:
+        """Bring the table up to date. Raises: NoLeader, HostClosed."""
+        try:
+            await self.host.group(DIRECTORY).read_barrier()
+        except HostClosed:
+            raise
+        except MultiraftError as error:
+            reason = f"the directory group does not confirm the routing table of {self.host.address}: {error}"
+            raise NoLeader(f"{reason}. {advice}") from None
 
     @property
     def settings(self) -> Settings:
