@@ -27,6 +27,8 @@ MANIFEST: Final = "manifest.json"
 MANIFEST_FORMAT: Final = 1
 STAGING: Final = "restoring"
 """In a data directory, until a restore has finished. An increment is merged with its bases there."""
+RECEIPTS_MARK: Final = b"\x00multiraft receipts\x00\x9d\x41\xe7\x01"
+"""Begins each snapshot chunk with receipts. These come before the machine's own chunks."""
 CLIENT_CALL: Final = "backup-client"
 """The call by which the admin API hands a backup's requests to the database on its host."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from itertools import dropwhile
 
 from multiraft.errors import SnapshotInvalid
 from multiraft.interfaces import Files, SnapshotFile
@@ -25,13 +26,14 @@ class Importer:
         self._store = store
 
     def write(
-        self, path: str, group: int, generation: int, point: Callable[[Snapshot], Snapshot]
+        self, path: str, group: int, generation: int, point: Callable[[Snapshot], Snapshot], skip: bytes = b""
     ) -> SnapshotFile:
         """Copy the state in `path` to a file of `group`, which is durable when this returns.
 
         Every byte of the source is verified, the last one before the copy gets its name. `point` says
         what the copy's head tells in place of the source's. The source may even be a file of that
-        name left by a former group: it is read to its end before it is replaced.
+        name left by a former group: it is read to its end before it is replaced. Leading chunks that
+        begin with `skip` are left out.
 
         Raises:
             SnapshotInvalid: The source is missing, does not read, or is damaged; nothing is left.
@@ -42,8 +44,9 @@ class Importer:
         except OSError as error:
             raise SnapshotInvalid(f"{path}: {error}") from error
         snapshot = point(source.snapshot)
+        chunks = dropwhile(lambda chunk: skip and chunk[: len(skip)] == skip, self._chunks(path))
         try:
-            return self._store.write(group, generation, snapshot, self._chunks(path))
+            return self._store.write(group, generation, snapshot, chunks)
         except OSError as error:
             raise storage_error(error, f"writing a snapshot of group {group}") from error
 

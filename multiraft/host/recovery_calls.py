@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
+from multiraft.backup import RECEIPTS_MARK
 from multiraft.config import HostConfig
 from multiraft.errors import ConfigError, GroupFailed, GroupNotFound, NotMember, StateMachineFailed
 from multiraft.groups.forced import point_of
@@ -243,7 +244,9 @@ class RecoveryCalls(GroupCalls):
         )
         taken = {} if self.keys_taken is None else await self.keys_taken(group_id)
         point = partial(point_of, path=path, member=own, address=self.address, taken=taken, vacant=vacant)
-        write = partial(self._importer.write, path, group_id, generation, point)
+        # Only a cluster keeps a range's receipts from its machine, which would take them for its state.
+        skip = b"" if getattr(self._recovery.env.machines, "of_cluster", False) else RECEIPTS_MARK
+        write = partial(self._importer.write, path, group_id, generation, point, skip)
         self._scheduler.check_call()  # again after the waits: a stopped scheduler wakes no waiter
         waiter = TaskWaiter()
         self._recovery.restore(group_id, meta, write, waiter)

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import attrs
 import cbor2
 
+from multiraft.backup import RECEIPTS_MARK as MARK
 from multiraft.cbor import sort_sets
 from multiraft.errors import IdempotencyError
 from multiraft.groups.contract import PromiseBroken, results_of
@@ -23,8 +24,6 @@ from multiraft.interfaces import StateMachine
 from multiraft.types import Entry, Index, KeyRange, Receipt
 
 HASH_BYTES: Final = 16
-MARK: Final = b"\x00multiraft receipts\x00\x9d\x41\xe7\x01"
-"""Begins each snapshot chunk with receipts. These come before the machine's own chunks."""
 CHUNK_BYTES: Final = 256 << 10
 
 

@@ -59,9 +59,9 @@ class ConvertingImporter(Importer):
     """An `Importer` that also accepts files exported by the first release."""
 
     def write(
-        self, path: str, group: int, generation: int, point: Callable[[Snapshot], Snapshot]
+        self, path: str, group: int, generation: int, point: Callable[[Snapshot], Snapshot], skip: bytes = b""
     ) -> SnapshotFile:
-        return super().write(path, group, generation, lambda source: point(convert_point(source)))
+        return super().write(path, group, generation, lambda source: point(convert_point(source)), skip)
 
     def _chunks(self, path: str) -> Iterator[bytes]:
         return _converted(partial(super()._chunks, path))
