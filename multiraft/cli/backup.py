@@ -14,6 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, BinaryIO
 
+import cbor2
 import click
 
 from multiraft.backup import (
@@ -31,7 +32,7 @@ from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host,
 from multiraft.cli.exits import DONE, FAILED, INCOMPLETE
 from multiraft.cli.host import for_each
 from multiraft.cli.output import print_json, progress
-from multiraft.cli.range_backup import RangeBackup
+from multiraft.cli.range_backup import RangeBackup, extended, label_in
 from multiraft.counts import count
 from multiraft.errors import ConfigError, SnapshotInvalid
 from multiraft.host.saved import (
@@ -44,6 +45,7 @@ from multiraft.host.saved import (
     saved_heads,
     why_incomplete,
 )
+from multiraft.label import FILE, MACHINES, Label, read_label, write_label
 from multiraft.runtime import system
 from multiraft.types import DIRECTORY
 
@@ -85,7 +87,7 @@ def backup(
 
     Groups outside a cluster, and clusters with hosts of an earlier release, are saved as with --per-group:
     run the command on each host's machine in turn, with the same FOLDER. The exit status is 3 while groups of
-    other hosts are missing.
+    other hosts are missing, or may be.
 
     \b
       multiraft backup /backup/monday --host 10.0.0.1:8001
@@ -210,11 +212,29 @@ def _locked(folder: Path, mode: int) -> Iterator[None]:
         os.close(descriptor)
 
 
+def _check_label(folder: Path, label: Label | None) -> None:
+    found = read_label(folder) if range_files(folder) else None
+    if label and found and (label.other_layer(found, is_backup=True) or label.other_application(found)):
+        raise HostRefused(f"{folder} already has a backup of another application. Use another directory")
+
+
+def _save_label(folder: Path, label: Label | None) -> None:
+    """Before the snapshots, or they could be restored without it. An unnamed database's files say enough."""
+    try:
+        if not range_files(folder):
+            (folder / FILE).unlink(missing_ok=True)
+        if label is not None and (label.layer == MACHINES or label.application):
+            write_label(folder, extended(label, read_label(folder) or label))
+    except OSError as error:
+        raise HostRefused(f"cannot write the backup to {folder}: {error}") from None
+
+
 def _save_ranges(folder: Path, ranges: RangeBackup, as_json: bool) -> int | None:
     """Returns None for a directory with files that no index lists, which `_save_groups` knows."""
     with _locked(folder, fcntl.LOCK_EX):
         if range_files(folder) and read_index(folder) is None:
             return None
+        _check_label(folder, ranges.label)
         if saved := complete_groups(folder):
             if not saved.keys() & ranges.starts.values():
                 raise HostRefused(f"{folder} already has a backup of other groups. Use another directory")
@@ -230,6 +250,7 @@ def _save_ranges(folder: Path, ranges: RangeBackup, as_json: bool) -> int | None
                 failed = {ranges.starts.get(key, 0): reason for key, reason in ranges.failed.items()}
                 if files:  # the index first, so that a backup that lacks a file is recognised as incomplete
                     _write(io.BytesIO(ranges.cluster), source)
+                    _save_label(folder, ranges.label)
                     index = BackupIndex(frozenset([*files, *failed]), len(files) == len(ranges.cover.pieces))
                     _write(io.BytesIO(index.encode()), folder / INDEX)
                 for group, file in files.items():
@@ -258,10 +279,22 @@ def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int
         left = range_files(folder)
         for file in () if has_group_snapshots(folder) else left:
             file.unlink(missing_ok=True)
-        return _save_missing_groups(folder, timeout_s, api, as_json)
+        answer = {}
+        with suppress(HostRefused):  # the host is in no cluster, or of an earlier release
+            answer = cbor2.loads(api.post_for_cbor("cluster/export", {"label": True}, timeout_s))
+        _check_label(folder, label := label_in(answer))
+        status = _save_missing_groups(folder, label, timeout_s, api, as_json)
+        if reason := answer.get("unconfirmed"):
+            click.echo(f"warning: {reason}", err=True)
+        if status == DONE and answer and first_lacking(saved := complete_groups(folder)) is not None:
+            if missing := {*answer["groups"]} - saved.keys():
+                click.echo(f"the backup lacks {count(len(missing), 'group')} of other hosts", err=True)
+            if reason or missing:
+                return INCOMPLETE
+        return status
 
 
-def _save_missing_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int:
+def _save_missing_groups(folder: Path, label: Label | None, timeout_s: float, api: Api, as_json: bool) -> int:
     def save(target: Path, group_id: int) -> str | None:
         if file_of(folder, group_id).exists():
             return None
@@ -286,6 +319,7 @@ def _save_missing_groups(folder: Path, timeout_s: float, api: Api, as_json: bool
         # Before the snapshots, so that an interrupted backup is recognised as incomplete.
         if ids:
             _extend_index(folder, ids, all_keys=all_keys)
+            _save_label(folder, label)
         status = save_all(folder)
     elif rows.keys() <= complete.keys():
         status = save_all(folder)
@@ -294,7 +328,7 @@ def _save_missing_groups(folder: Path, timeout_s: float, api: Api, as_json: bool
         try:
             with TemporaryDirectory(prefix="adding-", dir=folder) as staging:
                 status = save_all(Path(staging))
-                _add_groups(folder, Path(staging), rows, api)
+                _add_groups(folder, Path(staging), rows, api, label)
         except OSError as error:
             raise HostRefused(f"cannot add groups to {folder}: {error}") from None
     if ids and status == DONE:
@@ -316,7 +350,7 @@ def _save_missing_groups(folder: Path, timeout_s: float, api: Api, as_json: bool
     return DONE
 
 
-def _add_groups(folder: Path, staging: Path, rows: dict[int, Any], api: Api) -> None:
+def _add_groups(folder: Path, staging: Path, rows: dict[int, Any], api: Api, label: Label | None) -> None:
     """Move snapshots into a complete backup, which is restorable after each step. Raises: HostRefused."""
     added = {group: file for group in rows if (file := file_of(staging, group)).exists()}
     if not added:
@@ -328,6 +362,7 @@ def _add_groups(folder: Path, staging: Path, rows: dict[int, Any], api: Api) -> 
             f"{folder} already has a backup, and nothing was added to it: {reason}. Start again with another "
             "directory"
         )
+    _save_label(folder, label)
     for group, file in added.items():
         file.rename(file_of(folder, group))
     system.sync_directory(folder)  # the files must be durable before the index demands them

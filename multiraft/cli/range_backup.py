@@ -15,11 +15,13 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any, Final, NamedTuple
 
+import attrs
 import cbor2
 
 from multiraft.cli.admin import Api, HostRefused
 from multiraft.errors import MultiraftError
 from multiraft.host.saved import saved_heads
+from multiraft.label import Label
 from multiraft.runtime import system
 from multiraft.types import KeyRange
 
@@ -63,6 +65,17 @@ class Cover:
         return sorted(key for key in {b"", *starts, *ends} if not self.has(key))
 
 
+def label_in(answer: Mapping[str, Any]) -> Label | None:
+    """Hosts before 0.5 give none."""
+    return Label.decode(answer["label"], "the host's label") if "label" in answer else None
+
+
+def extended(label: Label, earlier: Label) -> Label:
+    """A range that was saved earlier may have been dropped since."""
+    created = tuple(sorted({*(label.created or ()), *(earlier.created or ())}))
+    return attrs.evolve(label.with_names_of(earlier), created=created)
+
+
 class RangeBackup:
     """Raises: NoCluster if the host cannot export ranges.
 
@@ -77,6 +90,7 @@ class RangeBackup:
         layout = self._ask()
         self.cluster: bytes = layout["cluster"].encode()
         self.starts: dict[bytes, int] = layout["starts"]
+        self.label = label_in(layout)
         self.failed: dict[bytes, str] = {}
         for start, end in layout["vacant"]:
             self.cover.add(Piece(KeyRange(start, end)))
@@ -114,12 +128,20 @@ class RangeBackup:
                     say(f"ranges: {len(self.cover.pieces):,} of about {len(self.starts):,}")
                 failures = failures + 1 if len(self.failed) == len(keys) else 0
                 if not keys or failures + 1 >= ATTEMPTS:
+                    self._complete_label()
                     return
                 time.sleep(PAUSE_S if self.failed else 0)
             raise HostRefused("nothing was saved, because ranges kept splitting and merging; try again")
         finally:
             self._has_ended = True
             pool.shutdown(cancel_futures=True)
+
+    def _complete_label(self) -> None:
+        if (label := self.label) is not None:
+            groups = [each.group for each in self.cover.pieces if each.file is not None]
+            if label.ranges == "auto" and {*groups} - {*self.starts.values()}:  # perhaps created meanwhile
+                label = extended(label_in(self._ask()) or label, label)
+            self.label = attrs.evolve(label, sparse=len(groups) < len(self.cover.pieces))
 
     def _fetch(self, key: bytes, staging: Path) -> Piece:
         export = self._ask(key=key.hex())

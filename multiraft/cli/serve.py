@@ -76,6 +76,13 @@ def _hosts(_: click.Context, __: click.Parameter, text: str | None) -> int | str
     metavar="MODULE:NAME",
     help="Serve your own state machines in place of the store: the factory that open_cluster takes.",
 )
+@click.option(
+    "--application",
+    metavar="NAME",
+    multiple=True,
+    callback=lambda _context, _option, names: [*names] or None,
+    help="With --machines: a name that keeps out other applications. Repeat it for former names.",
+)
 @click.option("--data-dir", help="Data directory. Created if missing.")
 @click.option(
     "--peers", metavar="HOST:PORT,...", help="Listen addresses of the initial hosts; the same list on each."
@@ -166,6 +173,7 @@ def command(path: str | None, log_level: str, log_format: str, watch_stdin: bool
                 same += [] if path is None else [f"--config={path}"]
                 same += [f"--functions={module}" for module in wanted.functions]
                 same += [] if wanted.machines is None else [f"--machines={wanted.machines}"]
+                same += [f"--application={name}" for name in wanted.application]
                 options |= {name: getattr(wanted.host, name) for name in (*COUNTED, "probe_http")}
                 if not isinstance(wanted.join, bool):
                     options["join"] = ",".join(wanted.join)

@@ -28,6 +28,7 @@ from multiraft.admin.status import described_keys
 from multiraft.admin.web import HttpApp
 from multiraft.backup import CLIENT_CALL
 from multiraft.cluster import by_hand
+from multiraft.cluster.exports import label_for_groups
 from multiraft.cluster.machine.standing import initial_hosts, is_member
 from multiraft.cluster.model.partition import FIRST_GROUP
 from multiraft.cluster.model.settings import Settings
@@ -167,6 +168,8 @@ class _Routes:
 
     async def _export(self) -> bytes:
         exports, body = self._cluster.exports, await _body()
+        if body == {"label": True}:
+            return cbor2.dumps(await label_for_groups(self._cluster.router))
         if exports is None or not (body or exports.is_possible()):
             raise Refused(Failure(409, "NoDirectory", "this host cannot export the ranges of other hosts"))
         match body:

@@ -9,6 +9,7 @@ import os
 from contextlib import suppress
 from typing import Any, BinaryIO, Final
 
+import attrs
 import cbor2
 import trio
 
@@ -16,9 +17,10 @@ from multiraft import cbor
 from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE
 from multiraft.cluster.machine.standing import is_member, key_range
 from multiraft.cluster.routing.router import Router
-from multiraft.errors import MultiraftError, NoSuchRange, SnapshotUnavailable
+from multiraft.errors import NoLeader, NoSuchRange, SnapshotUnavailable
 from multiraft.failover import identity
 from multiraft.groups.group import Group
+from multiraft.label import MACHINES
 from multiraft.runtime.threads import run_in_thread
 
 OPEN, READ = "export", "cluster-export"
@@ -26,7 +28,23 @@ PROTOCOL: Final = 10
 CHUNK_BYTES: Final = 1 << 20
 OPEN_MAX: Final = 64
 LEASE_S: Final = 60.0
-BARRIER_S: Final = 2.0
+
+
+def _label(router: Router) -> str:
+    allocation = router.table.allocation
+    ranges, created = ("explicit", []) if allocation.explicit else ("auto", sorted(allocation.created))
+    return attrs.evolve(router.host.upper.label, ranges=ranges, created=tuple(created)).encode()
+
+
+async def label_for_groups(router: Router) -> dict[str, Any]:
+    """For a per-group backup, which can rescue ranges without the directory group, but has to say so."""
+    unconfirmed = None
+    if router.has_table and router.host.upper.label.layer == MACHINES:
+        try:
+            await router.confirm_table("The backup may lack ranges that this host does not know of")
+        except NoLeader as error:
+            unconfirmed = str(error)
+    return {"label": _label(router), "groups": [*router.table.groups], "unconfirmed": unconfirmed}
 
 
 class Exports:
@@ -46,12 +64,13 @@ class Exports:
         )
 
     async def layout(self) -> dict[str, Any]:
-        """The group at each first key, and the spans without a range. Either may be outdated."""
-        with trio.move_on_after(BARRIER_S), suppress(MultiraftError):  # ranges can outlive the directory
-            await self._host.group(DIRECTORY).read_barrier()
+        """The group at each first key, and the spans without a range. Raises: NoLeader."""
+        # First: nothing is fetched from vacant spans, where an old table would hide new ranges.
+        await self._router.confirm_table("Use another host, or --per-group if the quorum is lost")
         table = self._router.table
         return {
             "cluster": identity(self._host.config.cluster_id, [self._host.group(DIRECTORY).generation]),
+            "label": _label(self._router),
             "starts": {row.key_range.start: row.id for row in table.in_order()},
             "vacant": [(each.start, each.end) for each in table.allocation.vacant],
         }

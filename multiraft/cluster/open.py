@@ -4,27 +4,35 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
+
+import attrs
+import trio
 
 from multiraft.admin.open import open_with
 from multiraft.cluster.bootstrap.identity import PROGRAM
+from multiraft.cluster.bootstrap.labels import check_start, record
 from multiraft.cluster.bootstrap.node import Node
 from multiraft.cluster.bootstrap.peers import PeersConfig
 from multiraft.cluster.cluster import Cluster as Cluster
 from multiraft.cluster.cluster import Part as Part
 from multiraft.cluster.machine.machines import guarded, machines_of
 from multiraft.cluster.model.config import ClusterConfig
+from multiraft.config import HostConfig
 from multiraft.errors import (
     ConfigError,
 )
 from multiraft.host.factory import AnyFactory, opened_factory
 from multiraft.host.host import Host
 from multiraft.host.open import open_host
-from multiraft.runtime.threads import require_trio
+from multiraft.label import MACHINES, Label
+from multiraft.runtime.threads import require_trio, run_in_thread
 
 if TYPE_CHECKING:
     from multiraft.admin.guard import Guard
     from multiraft.admin.web import HttpApp
+
+POLL_S: Final = 0.25
 
 
 @asynccontextmanager
@@ -39,7 +47,8 @@ async def open_cluster(config: ClusterConfig, machines: AnyFactory) -> AsyncIter
         machines: As for `open_host`. Entries have their `key`; queries come without it.
 
     Raises:
-        ClusterMismatch: A host in `join` belongs to another cluster.
+        ClusterMismatch: A host in `join` belongs to another cluster or application.
+        ConfigError: The data directory or the backup is another application's.
         MultiraftError: Any error of `open_host`.
     """
     require_trio("open_cluster")
@@ -57,6 +66,7 @@ async def open_node(
     kind: str = PROGRAM,
     report: Callable[[str], None] | None = None,
     own_http: bool = False,
+    label: Label | None = None,
 ) -> AsyncIterator[Node]:
     """Open a host of a cluster for a layer with its own request path. Raises: As `open_cluster`.
 
@@ -66,25 +76,63 @@ async def open_node(
         kind: What this host runs. It only joins hosts of the same kind.
         report: Called with what the start is waiting for.
         own_http: The caller serves HTTP, also with a `ClusterConfig`.
+        label: From `checked_label`, if the caller has had to write to the data directory first.
     """
     nodes: list[Node] = []
+
+    def node_of(host: Host) -> Node:
+        host.upper.label = own  # first: a node answers other hosts at once
+        return Node(host, config, kind, report)
 
     def serve(app: HttpApp, host: Host, guard: Guard) -> None:
         from multiraft.cluster.admin import install  # only where an admin API is served (admin/open.py)
 
-        nodes.append(Node(host, config, kind, report))
+        nodes.append(node_of(host))
         install(app, nodes[0].cluster, guard)
 
     if not isinstance(config, (ClusterConfig, PeersConfig)):
         raise ConfigError("config", f"{config!r} is not a ClusterConfig")
     if kind != PROGRAM and isinstance(config, ClusterConfig) and config.ranges == "explicit":
         raise ConfigError("ranges", '"explicit" is for open_cluster; the ranges of a database cover all keys')
+    own = label or await checked_label(config, MACHINES if kind == PROGRAM else "")
     own_http |= isinstance(config, PeersConfig)
     with opened_factory(machines, getattr(config.host, "data_dir", "")) as opened:
         factory = machines_of(opened, guarded if kind == PROGRAM else lambda machine: machine)
         async with (
             open_host(config.host, factory) if own_http else open_with(config.host, factory, serve) as host
         ):
-            node = nodes[0] if nodes else Node(host, config, kind, report)
-            async with node.running():
+            node = nodes[0] if nodes else node_of(host)
+            async with node.running(), _labelling(node):
                 yield node
+
+
+async def checked_label(config: ClusterConfig | PeersConfig, layer: str) -> Label:
+    """Raises: ConfigError if the data directory or the backup is another application's."""
+    if not isinstance(config.host, HostConfig):
+        raise ConfigError("config", f"{config.host!r} is not a HostConfig")
+    own = Label(layer, config.application if isinstance(config, ClusterConfig) else ())
+    return await run_in_thread(
+        check_start, own, config.host.data_dir, None if config.join else config.restore
+    )
+
+
+@asynccontextmanager
+async def _labelling(node: Node) -> AsyncIterator[None]:
+    """Only a host that has started and has groups claims its directory, so a wrong first try does not."""
+    host, router = node.cluster.host, node.cluster.router
+
+    async def write() -> None:
+        while not host.groups:  # noqa: ASYNC110 - peers or an operator bring them
+            await trio.sleep(POLL_S)
+        if router.table.allocation.explicit:
+            host.upper.label = attrs.evolve(host.upper.label, ranges="explicit")
+        await run_in_thread(record, host.upper.label, host.config.data_dir)
+
+    if host.groups:
+        await write()
+        yield
+    else:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write)
+            yield
+            nursery.cancel_scope.cancel()

@@ -22,7 +22,7 @@ from multiraft.groups.meta import GroupMeta
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.folder import Leftovers
 from multiraft.host.founder import Founder
-from multiraft.host.founding import ALL_KEYS, GROUPS_ASKED_MAX, Plan, with_keys
+from multiraft.host.founding import ALL_KEYS, GROUPS_ASKED_MAX, Plan, Verdict, with_keys
 from multiraft.host.group_calls import GroupCalls
 from multiraft.host.recovery import Recovery
 from multiraft.host.registry import Registry
@@ -143,6 +143,9 @@ class RecoveryCalls(GroupCalls):
         said = ""
         while missing := [group for group in wanted if group not in self.groups][:GROUPS_ASKED_MAX]:
             verdict = await self._founder.ask(plan, own, cast("Host", self).id, missing)
+            would_run = any(not meta.forgotten for _, meta in verdict.begin.values())
+            if would_run and self.upper.why_not_bootstrap and (why := await self.upper.why_not_bootstrap()):
+                verdict = Verdict({}, [why])
             waits = "; ".join(verdict.waits)
             if waits != said:
                 said = waits

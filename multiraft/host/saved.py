@@ -26,6 +26,7 @@ from multiraft.backup import (
 )
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.groups.members import Membership
+from multiraft.label import DATABASE, MACHINES, Label, read_label
 from multiraft.messages import Snapshot
 from multiraft.storage.files import OsFile, OsFiles
 from multiraft.storage.snapshot_format import SnapshotHead, SnapshotReader, SnapshotWriter
@@ -35,6 +36,9 @@ from multiraft.types import GroupId, KeyRange
 TERM: Final = 2
 """Of a range's file. Term 1 would mark the start of a group that was split off."""
 PROBLEMS_NAMED: Final = 100
+ROWS_MAGIC: Final = b"multiraft kv "
+"""Begins the state of a store or database, in every release."""
+RANDOM_ID_MIN: Final = 1 << 32
 _RANGE_FILE: Final = re.compile(rf"[0-9]+(\{SUFFIX}|\{INCREMENT_SUFFIX})(\.part)?")
 
 
@@ -105,6 +109,24 @@ def complete_groups(folder: Path) -> dict[GroupId, Path]:
     return {} if lacks else files
 
 
+def label_of_backup(folder: Path) -> Label:
+    """Its label, or else what its files show. Raises: ConfigError if the label is damaged."""
+    if (label := read_label(folder)) is not None:
+        return label
+    if os.path.exists(folder / MANIFEST):
+        return Label(DATABASE)
+    with suppress(MultiraftError, OSError):  # verifying the backup reports these
+        files, head = groups_in(folder), b""
+        for chunk in read_chunks(_ReadOnly(), str(files[min(files)])):
+            if len(head := head + chunk[: len(ROWS_MAGIC)]) >= len(ROWS_MAGIC):
+                break
+        if head.startswith(ROWS_MAGIC):
+            return Label(DATABASE)
+        # Splits and merges leave the lowest keys in group 1. With only random ids, ranges were created.
+        return Label(MACHINES, ranges="explicit" if min(files) >= RANDOM_ID_MIN else "auto")
+    return Label()
+
+
 def saved_heads(files: Mapping[GroupId, Path]) -> dict[GroupId, tuple[int, Membership]]:
     """The generation and the membership of each group whose file has a readable head."""
     found = {}
@@ -129,8 +151,9 @@ def why_incomplete(folder: Path, *, all_keys: bool = False) -> str | None:
         all_keys: The ranges must cover every key, even if those of the original host did not.
 
     Raises:
-        ConfigError: The directory contains no backup, or its index is unreadable.
+        ConfigError: The directory contains no backup, or its index or label is unreadable.
     """
+    read_label(folder)
     if os.path.exists(folder / MANIFEST) or (range_files(folder) and not has_group_snapshots(folder)):
         problems = [*_problems_of_chain(folder)]
     else:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import attrs
 
+from multiraft.label import Label
 from multiraft.status import StoppedReplica
 from multiraft.types import GroupId, KeyRange
 
@@ -44,6 +45,9 @@ class UpperLayers:
     replaced: Replaced | None = None
     vacant: Vacant | None = None
     """Keys that a restored group must not have."""
+    why_not_bootstrap: Callable[[], Awaitable[str | None]] | None = None
+    """Asked by `found_groups` once all peers have agreed."""
+    label: Label = attrs.Factory(Label)
     database_statistics: Callable[[], Mapping[str, Any]] = dict
     """Further fields of `HostStatistics`."""
     stopped_elsewhere: StoppedElsewhere = tuple

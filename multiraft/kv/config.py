@@ -36,6 +36,7 @@ from multiraft.config import (
 )
 from multiraft.errors import ConfigError
 from multiraft.kv.ranges import Ranges, decode_key
+from multiraft.label import application_names
 from multiraft.runtime.text_files import read_text
 from multiraft.types import Member
 
@@ -143,6 +144,9 @@ class KvTable:
     machines: str | None = attrs.field(default=None, validator=_one(str, "not MODULE:NAME"))
     """`MODULE:NAME` of a state machine factory, which is served to `connect_cluster` in place of the store.
     If `groups` is 0, a new cluster has no ranges until `create_range`. Default: none."""
+    application: str | list[str] | None = None
+    """With `machines`: the application's name, or a list of it and former names. The data directories,
+    clusters and backups of other applications are refused. Default: it is known by its factory."""
     http_token: str | None = attrs.field(default=None, validator=_http_token, repr=False)
     """Token that clients of `/kv` must send as `Authorization: Bearer <token>`; at least 16 characters.
     Default: none, so any client that reaches `http` can read and write keys."""
@@ -170,6 +174,8 @@ class KvTable:
     def __attrs_post_init__(self) -> None:
         if self.join and self.peers is not None:
             raise ConfigError("kv.peers", "cannot be given together with join")
+        if self.application is not None and self.machines is None:
+            raise ConfigError("kv.application", "needs machines (--machines); name a store with cluster_id")
         if self.machines is not None:
             for name in ("functions", "redis"):
                 if getattr(self, name):
@@ -280,6 +286,7 @@ class ServeConfig:
     hosts: int | Literal["auto"] | None = None
     machines: str | None = None
     explicit_ranges: bool = False
+    application: tuple[str, ...] = ()
 
     def __attrs_post_init__(self) -> None:
         if self.redis is not None:
@@ -317,6 +324,7 @@ def serve_config(host: HostConfig, kv: KvTable, folder: str) -> ServeConfig:
         hosts=kv.hosts,
         machines=kv.machines,
         explicit_ranges=explicit,
+        application=application_names(kv.application),
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
@@ -20,6 +21,14 @@ from multiraft.kv.ownership import claim_for_machines
 from multiraft.kv.serve import Listening, prepare_door
 from multiraft.runtime.threads import run_in_thread
 from multiraft.served.service import serving_cluster
+
+
+def _factory_names(reference: str | None, machines: AnyFactory) -> list[str]:
+    """Also where it is defined, as hosts may import one factory by different paths."""
+    names = [reference] if reference else []
+    if (inspect.isclass(machines) or inspect.isfunction(machines)) and "<" not in machines.__qualname__:
+        names.append(f"{machines.__module__}:{machines.__qualname__}")
+    return [*dict.fromkeys(names)]
 
 
 @asynccontextmanager
@@ -43,9 +52,10 @@ async def open_machines(
         boundaries=wanted.ranges.boundaries,
         ranges="explicit" if wanted.explicit_ranges else "auto",
         restore=restore,
+        application=(*_factory_names(wanted.machines, machines), *wanted.application),
         **attrs.asdict(wanted.site),
     )
-    claim = partial(claim_for_machines, wanted.host.data_dir, wanted.machines or "")
+    claim = partial(claim_for_machines, wanted.host.data_dir, wanted.machines or "", config.application)
     async with open_door(wanted.host, None if shares_late else shared_http) as door:
         await run_in_thread(claim)
         guard = await run_in_thread(key_guard, wanted.host, wanted.access, door.guard)

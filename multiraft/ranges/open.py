@@ -12,7 +12,9 @@ import attrs
 import trio
 
 from multiraft.cluster import ClusterConfig, Node, PeersConfig, open_node
+from multiraft.cluster.open import checked_label
 from multiraft.errors import ConfigError
+from multiraft.label import DATABASE, STORE
 from multiraft.ranges.backup.restore import stage, unstage
 from multiraft.ranges.database import Database
 from multiraft.ranges.legacy import server as legacy
@@ -43,6 +45,7 @@ from multiraft.units import setting_value
 KIND: Final = "a database of multiraft.ranges"
 FOLDER: Final = "ranges"
 """The RocksDB directory, inside the data directory."""
+STORE_FOLDER: Final = "kv"
 CACHE_BYTES: Final = 64 << 20
 CLEANUP_S: Final = 1.0
 """How long closing waits for this host's transactions to release their locks."""
@@ -88,6 +91,7 @@ async def open_database(
     if type(cache_bytes) is not int or cache_bytes <= 0:
         raise ConfigError("cache_bytes", f"must be a positive integer, not {cache_bytes!r}")
     table, path = by_name(functions), os.path.join(config.host.data_dir, directory)
+    label = await checked_label(config, STORE if directory == STORE_FOLDER else DATABASE)
     if not config.join:
         config = attrs.evolve(
             config, restore=await run_in_thread(stage, config.restore, config.host.data_dir)
@@ -101,7 +105,7 @@ async def open_database(
     try:
         machines.runner.start(config.host.election_ticks * config.host.tick_interval_s / 4)
         async with (
-            open_node(config, machines, kind=kind, report=report) as node,
+            open_node(config, machines, kind=kind, report=report, label=label) as node,
             running(
                 node, machines, may_be_older=is_store, large_values=large_values, prefix=function_prefix
             ) as database,

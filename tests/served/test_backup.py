@@ -9,6 +9,7 @@ from multiraft import ConfigError, HostConfig, StateMachineFailed, sync
 from multiraft.cli import range_backup
 from multiraft.cli.main import run
 from multiraft.cluster import ClusterConfig, exports
+from multiraft.label import FILE
 from tests.served.hosts import command, until
 from tests.served.machines import Tally
 
@@ -68,6 +69,7 @@ def test_ranges_of_another_host_and_what_if_that_is_down(tmp_path):
         stack.close()
         assert "2 of 4 groups saved" in backup(tmp_path / "partial", status=1)
     assert "is missing" in command("verify", tmp_path / "partial", status=1)
+    (tmp_path / "backup" / FILE).unlink()  # as 0.4 wrote it
     with pytest.raises(ConfigError, match="--groups 0"):
         restored(tmp_path)
     assert restored(tmp_path, ranges="explicit") == [(key, 1) for key in KEYS]

@@ -105,6 +105,17 @@ def test_another_application_is_kept_out_of_a_data_directory(tmp_path):
             assert cluster.query(b"a", b"a") == 1
 
 
+def test_another_factory_joins_only_under_the_former_name(tmp_path):
+    with serve_hosts(tmp_path, 2) as (first, second):
+        start_all([first], *TALLY)
+        flags = "--machines", "tests.served.machines:SlowWhenMany", "--join", first.address
+        assert second.start(*flags[2:]).wait(60) != 0
+        assert second.start(*flags).wait(60) != 0
+        assert f"runs the application '{TALLY[1]}'" in second.log
+        second.start(*flags, "--application", TALLY[1])
+        wait_ready(second)
+
+
 @pytest.mark.parametrize("flags", [TALLY, ()])
 def test_a_peer_that_is_another_name_of_the_host_can_be_corrected(tmp_path, flags):
     with serve_hosts(tmp_path, 1) as (host,):

@@ -9,11 +9,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+import attrs
 import trio
 
 from multiraft import cbor
 from multiraft.backup import groups_in
 from multiraft.cluster.bootstrap import identity
+from multiraft.cluster.bootstrap.labels import check_backup
 from multiraft.cluster.bootstrap.unfinished import begin_restore, end_restore
 from multiraft.cluster.machine.standing import key_range, never_ran
 from multiraft.cluster.model.config import ClusterConfig
@@ -21,6 +23,7 @@ from multiraft.cluster.model.partition import Ranges
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.host.host import Host
 from multiraft.host.saved import overlapping, why_incomplete
+from multiraft.label import write_label
 from multiraft.logs import get_logger
 from multiraft.runtime.threads import run_in_thread
 from multiraft.types import DIRECTORY, GroupId, KeyRange, Member
@@ -50,12 +53,26 @@ async def create_cluster(host: Host, config: ClusterConfig, *, is_program: bool)
         groups = len(spans)
     else:
         groups = await restore_groups(host, config.restore, all_keys=not explicit, is_program=is_program)
+        if is_program:
+            await _record_ranges(host, explicit=explicit)
     await host.create_group(DIRECTORY)
     if is_program and config.restore is not None:
         await run_in_thread(end_restore, host.config.data_dir)
     log.warning(
         "bootstrapped a new cluster", data_dir=host.config.data_dir, groups=groups, restored=config.restore
     )
+
+
+async def _record_ranges(host: Host, *, explicit: bool) -> None:
+    """Before the directory group exists: a restart that finds it does not read the backup again."""
+    label = host.upper.label
+    created = tuple(each for each in label.created or () if each in host.groups)
+    host.upper.label = attrs.evolve(label, ranges="explicit" if explicit else label.ranges, created=created)
+    log.info("restored the ranges", ranges=host.upper.label.ranges)
+    try:
+        await run_in_thread(write_label, host.config.data_dir, host.upper.label)
+    except OSError as error:
+        raise ConfigError("restore", f"cannot write to {host.config.data_dir}: {error.strerror}") from None
 
 
 async def create_with_peers(host: Host, config: ClusterConfig, report: Callable[[str], None]) -> None:
@@ -96,12 +113,16 @@ async def restore_groups(host: Host, folder: str, *, all_keys: bool = True, is_p
             here then.
     """
     files = await run_in_thread(partial(groups_in, folder))
+    host.upper.label = await run_in_thread(check_backup, host.upper.label, folder)
+    all_keys &= not host.upper.label.sparse
     if (reason := await run_in_thread(partial(why_incomplete, Path(folder), all_keys=all_keys))) is not None:
         raise ConfigError("restore", reason + GAPS * is_program)
     if (twice := await run_in_thread(overlapping, files)) is not None:
         raise ConfigError("restore", f"{folder} has the same keys in two groups, {twice[0]} and {twice[1]}")
     if is_program:  # before any group exists, or a crash would hide it; the database has its own record
         await run_in_thread(begin_restore, host.config.data_dir, files, [*host.groups])
+    if kept := files.keys() & host.groups.keys():
+        log.warning("not restoring the groups that this host already has", groups=len(kept), backup=folder)
     limit = trio.CapacityLimiter(AT_ONCE)
     failed: list[str] = []
 

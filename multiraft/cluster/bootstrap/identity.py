@@ -7,6 +7,7 @@ cluster, and logs an error: the folder may be the wrong one, or the addresses.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 import cbor2
@@ -14,10 +15,11 @@ import trio
 
 from multiraft import cbor
 from multiraft.cluster.machine.machines import DIRECTORY
-from multiraft.cluster.machine.standing import is_blank, own_groups
+from multiraft.cluster.machine.standing import is_blank, own_groups, present
 from multiraft.errors import ClusterMismatch, HostClosed, HostUnreachable, MultiraftError
 from multiraft.groups.later import Later
 from multiraft.host.host import Host
+from multiraft.label import Label
 from multiraft.logs import get_logger
 from multiraft.types import GroupId
 
@@ -25,7 +27,9 @@ CALL: Final = "cluster-which"
 WAS_IN: Final = "cluster-was-in"
 RUNS: Final = "cluster-runs"
 PROGRAM: Final = "a program with state machines of its own"
-"""What a host of `open_cluster` runs. Two such programs differ only by their `cluster_id`."""
+"""What a host of `open_cluster` runs. Two such programs differ by their labels."""
+WITH_LABEL: Final = b"label"
+"""Makes a `RUNS` call also ask for the label and the cluster's hosts. Hosts before 0.5 ignore it."""
 AGAIN_S: Final = 5.0
 ANSWER_S: Final = 2.0
 ALONE: Final = -1
@@ -53,28 +57,78 @@ def tell_which(host: Host, runs: str) -> None:
             own = ALONE
         return cbor2.dumps(own)
 
+    def what(body: bytes) -> Later:
+        directory = host.groups.get(DIRECTORY)
+        hosts = [] if directory is None else [each.address for each in present(directory)]
+        parts = [runs, host.upper.label.encode(), *hosts] if body == WITH_LABEL else [runs]
+        return Later.of("\0".join(parts).encode())
+
     host.answer(CALL, which)
     host.answer(WAS_IN, lambda body: Later.of(cbor2.dumps(_was_in(host, *cbor.loads(body)))))
-    host.answer(RUNS, lambda _: Later.of(runs.encode()))
+    host.answer(RUNS, what)
 
 
-async def check_alike(host: Host, runs: str, address: str) -> None:
+async def _ask_runs(host: Host, address: str) -> tuple[str, Label, list[str]]:
+    runs, *more = (await host.call(address, RUNS, WITH_LABEL)).decode(errors="replace").split("\0")
+    return runs, Label.decode(more[0], f"the label of {address}") if more else Label(), more[1:]
+
+
+async def check_alike(host: Host, runs: str, address: str) -> Label:
     """Before this host asks to be let in. One of its proposals would stop the others' groups for good.
+
+    Returns the label there.
 
     Raises:
         ClusterMismatch: The host there runs something else.
         HostUnreachable, OutcomeUnknown: It does not say.
     """
     try:
-        other = (await host.call(address, RUNS, b"")).decode(errors="replace")
+        other, label, hosts = await _ask_runs(host, address)
     except HostUnreachable as error:
         if RUNS in str(error):
-            return  # it knows no such call, as it has an earlier version
+            return Label()  # it knows no such call, as it has an earlier version
         raise
     if other != runs:
         raise ClusterMismatch(
             f"the host at {address} runs {other}, and this one {runs}: name hosts of its own kind in `join`"
         )
+    if (owner := host.upper.label.other_application(label)) and not await _is_renamed(host, label, hosts):
+        raise ClusterMismatch(f"the host at {address} runs {owner}")
+    return label
+
+
+async def _is_renamed(host: Host, old: Label, hosts: Sequence[str]) -> bool:
+    """Whether a rolling deploy has reached one of these hosts: it has both the old name and this host's."""
+
+    async def ask(address: str) -> None:
+        with suppress(MultiraftError):
+            label = (await _ask_runs(host, address))[1]
+            if all(
+                {*each.application} & {*label.application} and not each.other_application(label)
+                for each in (old, host.upper.label)
+            ):
+                found.set()
+                nursery.cancel_scope.cancel()
+
+    found = trio.Event()
+    with trio.move_on_after(ANSWER_S):
+        async with trio.open_nursery() as nursery:
+            for address in hosts:
+                nursery.start_soon(ask, address)
+    return found.is_set()
+
+
+async def why_unlike(host: Host, runs: str, peers: Sequence[str]) -> str | None:
+    """Why not to bootstrap with these hosts. All of them wait, as none can tell which one is wrong."""
+    for address in peers:
+        try:
+            with trio.fail_after(2 * ANSWER_S + host.config.leader_wait_s):
+                await check_alike(host, runs, address)
+        except HostClosed:
+            raise
+        except (MultiraftError, trio.TooSlowError) as error:
+            return str(error) or f"{address} does not answer"
+    return None
 
 
 def cluster_of(host: Host) -> int | None:

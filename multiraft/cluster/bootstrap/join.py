@@ -164,7 +164,7 @@ class Joining:
         body = cbor2.dumps([host.id, host.address, empty, groups, *attrs.astuple(site)])
         with trio.move_on_after(JOIN_S + host.config.leader_wait_s):
             try:
-                await check_alike(host, self.runs, address)
+                label = await check_alike(host, self.runs, address)
                 answer = cbor.loads(await host.call(address, JOIN, body))
                 if isinstance(answer, str):
                     return f"{address}: {answer}"
@@ -174,5 +174,6 @@ class Joining:
                 raise
             except (HostUnreachable, MembershipRejected, NoLeader, OutcomeUnknown) as error:
                 return str(error)  # to be asked twice does no harm
+            host.upper.label = host.upper.label.with_names_of(label)
             return None
         return f"{address} does not answer"

@@ -8,12 +8,13 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+import attrs
 import trio
 
 from multiraft.cluster.bootstrap.create import check_not_lost, create_cluster, create_with_peers
 from multiraft.cluster.bootstrap.dismissal import check_kept, tell_of_removal
 from multiraft.cluster.bootstrap.homes import Home, tell_strangers
-from multiraft.cluster.bootstrap.identity import PROGRAM, compare
+from multiraft.cluster.bootstrap.identity import PROGRAM, compare, why_unlike
 from multiraft.cluster.bootstrap.join import DirectoryRequest
 from multiraft.cluster.bootstrap.peers import Peers, PeersConfig
 from multiraft.cluster.bootstrap.registration import meet_moved, register
@@ -30,6 +31,7 @@ from multiraft.errors import (
 from multiraft.failover import identity
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.host import Host
+from multiraft.logs import get_logger
 from multiraft.types import DIRECTORY, GroupId, KeyRange
 
 if TYPE_CHECKING:
@@ -39,6 +41,8 @@ if TYPE_CHECKING:
 POLL_S: Final = 0.025
 KNOWN_S: Final = 2.0
 """How long a restarted host waits for its routing table. It can serve its own groups without it."""
+
+log = get_logger("multiraft.cluster")
 
 
 class Node:
@@ -123,10 +127,9 @@ class Node:
         if isinstance(config, ClusterConfig):
             check_not_lost(host)
             join = join or config.peers
-        if isinstance(config, ClusterConfig) and config.ranges == "explicit":
-            # Also after a restart, which may have interrupted the bootstrap.
-            with trio.move_on_after(KNOWN_S if restarted else inf), suppress(NoLeader):
-                await cluster.reconciler.provisioning.begin_explicit(is_peer=bool(config.peers))
+            if restarted and config.restore is not None:
+                log.warning("the backup is not restored: this host already has data", backup=config.restore)
+            await self._allocate(config, restarted=restarted)
         async with trio.open_nursery() as nursery:
             with as_keeper():
                 for part in (cluster.reconciler, cluster.overseer, cluster.splitter, cluster.uniter):
@@ -153,6 +156,22 @@ class Node:
             await host.stop_answering()
             nursery.cancel_scope.cancel()
 
+    async def _allocate(self, config: ClusterConfig, *, restarted: bool) -> None:
+        """Before any range is reported. Also after a restart, which may have interrupted the bootstrap."""
+        label, provisioning = self._host.upper.label, self.cluster.reconciler.provisioning
+        is_restoring = label.created is not None
+        explicit = (label.ranges if is_restoring else config.ranges) == "explicit"
+        if explicit or label.created or label.sparse:
+            allocate = partial(
+                provisioning.allocate, label.created or (), explicit=explicit, is_peer=bool(config.peers)
+            )
+            if is_restoring:
+                await allocate()
+            else:
+                with trio.move_on_after(KNOWN_S if restarted else inf), suppress(NoLeader):
+                    await allocate()
+        self._host.upper.label = attrs.evolve(label, created=None, sparse=False)
+
     async def _join_or_create(self, join: Sequence[str]) -> None:
         host, cluster, config = self._host, self.cluster, self._config
         if cluster.runs == PROGRAM and config.restore is None:
@@ -162,8 +181,12 @@ class Node:
         elif any(key_range(each) is None for each in host.groups.values() if not is_blank(each)):
             raise ConfigError("data_dir", f"{host.config.data_dir} has manually placed groups: use open_host")
         elif config.peers not in ((), (host.address,)):
+            host.upper.why_not_bootstrap = partial(why_unlike, host, cluster.runs, config.peers)
             await create_with_peers(host, config, self._report)
+            host.upper.why_not_bootstrap = None
         elif not (join and await cluster.enter(join, config.site, self._report)):
             if not (join or host.groups):
                 await cluster.home.listen(self._report)
             await create_cluster(host, config, is_program=cluster.runs == PROGRAM)
+        elif config.restore is not None:
+            log.warning("the backup is not restored: this host has joined a cluster", backup=config.restore)

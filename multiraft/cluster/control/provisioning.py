@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -23,6 +23,7 @@ import trio
 from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.machine.machines import DIRECTORY, FORMAT, NOT_MINE
 from multiraft.cluster.machine.standing import key_range, present
+from multiraft.cluster.model.allocation import Allocation
 from multiraft.cluster.model.table import GroupRow, HostRow, HostState
 from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.cluster.routing.router import Router
@@ -81,13 +82,16 @@ class Provisioning:
         router.register(SEAL, _seal)
         self._host.answer(DELETED, self._wait_deleted)
 
-    async def begin_explicit(self, *, is_peer: bool = False) -> None:
+    async def allocate(self, created: Sequence[GroupId], *, explicit: bool, is_peer: bool) -> None:
         """On the host that bootstraps: declare all keys vacant, except those restored from a backup."""
         table, directory = self._router.table, self._host.group(DIRECTORY)
         voters = [each.id for each in present(directory) if each.role is Role.VOTER]
         if table.is_new and (is_peer or voters == [directory.member_id]):
-            restored = filter(None, map(key_range, self._host.groups.values()))
-            await self._repeat("explicit", [(each.start, each.end) for each in restored])
+            joined = Allocation()  # adjacent ranges as one span, since all must fit one proposal
+            for keys in filter(None, map(key_range, self._host.groups.values())):
+                joined.vacate(keys)
+            spans = [(each.start, each.end) for each in joined.vacant]
+            await self._repeat(*(("explicit", spans) if explicit else ("restored", spans, created)))
 
     async def create(self, keys: KeyRange) -> GroupId:
         """See `Cluster.create_range`."""

@@ -171,6 +171,8 @@ class Directory(StateMachine):
             self.changed.update(table.groups)
         elif name == "explicit":
             table.begin_explicit(KeyRange(*each) for each in arguments[0])
+        elif name == "restored":
+            table.allocate((KeyRange(*each) for each in arguments[0]), arguments[1], explicit=False)
         elif name == "create":
             group, start, end, hosts = arguments
             self.changed.add(group)

@@ -11,6 +11,7 @@ import attrs
 from multiraft.cluster.model.site import Site
 from multiraft.config import HostConfig, dialable
 from multiraft.errors import ConfigError
+from multiraft.label import application_names
 
 
 def _addresses(values: Iterable[str]) -> tuple[str, ...]:
@@ -76,6 +77,9 @@ class ClusterConfig:
     """Addresses of all hosts that bootstrap the cluster together; the same on each. Default: this one."""
     site: Site = attrs.field(init=False)
     """The zone, machine and capacity as a `Site`."""
+    application: tuple[str, ...] = attrs.field(default=(), converter=application_names)
+    """The application's name, or a list of it and former names. The data directories, clusters and backups of
+    other named applications are refused. Default: unnamed."""
 
     @site.default
     def _site(self) -> Site:

@@ -439,9 +439,12 @@ class Table:
                 self.divisions += 1
 
     def begin_explicit(self, taken: Iterable[KeyRange]) -> None:
+        self.allocate(taken, (), explicit=True)
+
+    def allocate(self, taken: Iterable[KeyRange], created: Iterable[GroupId], *, explicit: bool) -> None:
         """In a new table, make all keys vacant but these."""
         if self.is_new:
-            self.allocation = Allocation(explicit=True, vacant=[KeyRange()])
+            self.allocation = Allocation(explicit, [KeyRange()], {*created})
             for keys in taken:
                 self.allocation.occupy(keys)
 

@@ -111,14 +111,18 @@ class Router(Routes):
 
     async def _vacant(self, group: GroupId) -> Sequence[KeyRange]:
         """Keys without a range. Dropping a group that had some would delete the ranges created there."""
-        directory = self.host.groups.get(DIRECTORY)
-        # Where no range was ever created or dropped, ranges can be recovered before the directory group.
-        if directory is not None and self.has_table and (self.table.allocation or directory.leader):
-            await self.confirm_table(
-                f"Group {group} was not restored. If the quorum is permanently lost, first run `multiraft "
-                f"recover force-new {DIRECTORY}`"
-            )
+        advice = f"If its quorum is lost, recover it with force-new before restoring group {group}"
+        try:
+            if self._needs_directory():
+                await self.confirm_table(advice)
+        except NoLeader:
+            if self._needs_directory():  # else the loss of its leader had not been noticed yet
+                raise
         return tuple(self.table.allocation.vacant)
+
+    def _needs_directory(self) -> bool:
+        """Unless some were created or dropped, ranges can be recovered before a lost directory group."""
+        return self.has_table and bool(self.table.allocation or self.host.group(DIRECTORY).leader)
 
     async def confirm_table(self, advice: str) -> None:
         """Bring the table up to date. Raises: NoLeader, HostClosed."""

@@ -19,9 +19,10 @@ import trio
 from multiraft.backup import MANIFEST, Manifest, SavedRange, write_manifest
 from multiraft.errors import ConfigError, HostUnreachable, OutcomeUnknown
 from multiraft.host.saved import has_group_snapshots, range_files
+from multiraft.label import FILE, Label, write_label
 from multiraft.ranges.backup.chain import Chain, RangeWriter
 from multiraft.ranges.backup.pages import Segment
-from multiraft.ranges.backup.protocol import CUT, LEASE_S, READ, RELEASE, RENEW, check_pause, decode
+from multiraft.ranges.backup.protocol import CUT, LABEL, LEASE_S, READ, RELEASE, RENEW, check_pause, decode
 from multiraft.ranges.model.errors import BackupFailed
 from multiraft.runtime.threads import run_in_thread
 
@@ -85,6 +86,7 @@ def _claim(folder: Path, lock: ExitStack) -> bool:
         raise BackupExists("folder", f"{folder} already has a backup; each one needs a new directory")
     for file in range_files(folder):
         file.unlink()
+    (folder / FILE).unlink(missing_ok=True)
     return True
 
 
@@ -107,11 +109,18 @@ class _Copy:
     async def run(self, pause_s: float) -> Manifest:
         try:
             self._round, pins = await self._ask(CUT, pause_s)
+            await self._save_label()
             await self._copy_all(pins)
         finally:
             with trio.move_on_after(RELEASE_S, shield=True), suppress(Exception):  # else the lease ends them
                 await self._ask(RELEASE)
         return attrs.evolve(self._manifest, ranges=sorted(self._done, key=lambda each: each.start))
+
+    async def _save_label(self) -> None:
+        """Without a name it would say no more than the manifest."""
+        with suppress(BackupFailed):  # the host is of an earlier release
+            if (label := Label.decode(await self._ask(LABEL), "the host's label")).application:
+                await run_in_thread(write_label, self._folder, label)
 
     async def _copy_all(self, pins: Sequence[Any]) -> None:
         by_host, errors = defaultdict[str, list[SavedRange]](list), list[Exception]()

@@ -27,6 +27,7 @@ from multiraft.errors import MultiraftError, NoLeader
 from multiraft.ranges.backup.protocol import (
     CALL,
     CUT,
+    LABEL,
     MOMENT,
     PIN,
     READ,
@@ -233,6 +234,8 @@ class Backups(Cuts):
                 case [str(method), bytes(id_)] if method in (RENEW, RELEASE):
                     self._tell(self._addresses(), method, id_)
                     return cbor2.dumps([None, None])
+                case [str(method), bytes()] if method == LABEL:
+                    return cbor2.dumps([None, self._host.upper.label.encode()])
             raise BackupFailed("the request is malformed, or of a later version")
         except (MultiraftError, ValueError) as error:
             return encode_error(error)

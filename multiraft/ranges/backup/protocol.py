@@ -5,6 +5,7 @@ From the copying side to any host:
     CUT      pause_s                                          the last round's number, and its pins
     READ     address, round, group, position, base's marks    segments, and the next position
     RENEW, RELEASE
+    LABEL                                                     the host's label; an error before 0.5
 
 Between hosts, also `PIN round, pause_s, timeout_s` and `RESUME round`; READ has no address there.
 
@@ -25,6 +26,7 @@ from multiraft.ranges.model.errors import BackupFailed, Conflict, TooManySnapsho
 
 CALL: Final = "ranges-backup"
 CUT, PIN, RESUME, READ, RENEW, RELEASE = "cut", "pin", "resume", "read", "renew", "release"
+LABEL: Final = "label"
 SNAPSHOT_CALL: Final = "ranges-snapshot"
 CALLS, PAGE, MOMENT = "calls", "page", "moment"
 LEASE_S: Final = 60.0
