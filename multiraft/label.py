@@ -7,7 +7,7 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import attrs
 from attrs.validators import deep_iterable, in_, instance_of, optional
@@ -25,6 +25,7 @@ _LAYERS: Final = {
     STORE: "the key-value store: use `multiraft serve` without --machines",
     DATABASE: "a database: use open_database",
 }
+_IDS: Final[Any] = deep_iterable(instance_of(int), instance_of(tuple))
 
 
 @attrs.frozen
@@ -35,9 +36,7 @@ class Label:
     )
     """Its names, latest first. One with a colon is a factory's; the others were chosen by the user."""
     ranges: str = attrs.field(default="auto", validator=in_(("auto", "explicit")))
-    created: tuple[int, ...] | None = attrs.field(
-        default=None, validator=optional(deep_iterable(instance_of(int)))
-    )
+    created: tuple[int, ...] | None = attrs.field(default=None, validator=optional(_IDS))
     """The groups of `create_range`. Only in a backup, and in a data directory until its restore has ended."""
     sparse: bool = attrs.field(default=False, validator=instance_of(bool))
     """The keys that a backup lacks are known to have had no range."""

@@ -16,6 +16,7 @@ CAUGHT_BY: dict[str, str] = {
     "Sync a segment's name": "test_no_power_cut_looks_like_a_lost_end",
     "Sync the name of RocksDB's directory": "test_the_name_of_the_directory_is_synced_at_every_start",
     "Persist files added to a backup": "test_added_files_are_durable_before_the_index_lists_them",
+    "Persist a backup's label": "test_restored_ranges_stay_apart",
     "Claim an attempt's stamp": "test_a_copy_of_a_refused_write_is_refused_and_its_key_stays_free",
     "Check a call's guards": "test_a_wrong_variant_is_caught",
     "Sync a range's switch": "test_functions_may_change_only_once_every_replica_has_switched_durably",

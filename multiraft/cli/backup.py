@@ -519,7 +519,7 @@ def _divided(ids: list[int], api: Api) -> bool:
     The log of a group that was split off another does not begin at the beginning. A group that was taken in
     is gone.
     """
-    rows = {row["id"]: row["first_index"] for row in api.groups()}
+    rows = {row["id"]: row["first_index"] for row in api.groups() if row["id"] != DIRECTORY}
     split = any(group not in ids and first > MADE_FIRST_INDEX for group, first in rows.items())
     return split or not rows.keys() >= {*ids}
 

@@ -81,7 +81,7 @@ async def open_node(
     nodes: list[Node] = []
 
     def node_of(host: Host) -> Node:
-        host.upper.label = own  # first: a node answers other hosts at once
+        host.upper.attach_label(own)  # first: a node answers other hosts at once
         return Node(host, config, kind, report)
 
     def serve(app: HttpApp, host: Host, guard: Guard) -> None:
@@ -125,7 +125,7 @@ async def _labelling(node: Node) -> AsyncIterator[None]:
         while not host.groups:  # noqa: ASYNC110 - peers or an operator bring them
             await trio.sleep(POLL_S)
         if router.table.allocation.explicit:
-            host.upper.label = attrs.evolve(host.upper.label, ranges="explicit")
+            host.upper.attach_label(attrs.evolve(host.upper.label, ranges="explicit"))
         await run_in_thread(record, host.upper.label, host.config.data_dir)
 
     if host.groups:

@@ -67,6 +67,12 @@ class UpperLayers:
         self.http_address, self.http_certificates = address, certificates
         self.config_warnings, self.why_closed = warnings, why_closed
 
+    def attach_label(self, label: Label) -> None:
+        self.label = label
+
+    def attach_bootstrap(self, why_not: Callable[[], Awaitable[str | None]] | None) -> None:
+        self.why_not_bootstrap = why_not
+
     def attach_node(self, why_closed: WhyClosed, is_barred: IsBarred) -> None:
         self.why_closed, self.is_barred = why_closed, is_barred
 

@@ -67,7 +67,9 @@ async def _record_ranges(host: Host, *, explicit: bool) -> None:
     """Before the directory group exists: a restart that finds it does not read the backup again."""
     label = host.upper.label
     created = tuple(each for each in label.created or () if each in host.groups)
-    host.upper.label = attrs.evolve(label, ranges="explicit" if explicit else label.ranges, created=created)
+    host.upper.attach_label(
+        attrs.evolve(label, ranges="explicit" if explicit else label.ranges, created=created)
+    )
     log.info("restored the ranges", ranges=host.upper.label.ranges)
     try:
         await run_in_thread(write_label, host.config.data_dir, host.upper.label)
@@ -113,7 +115,7 @@ async def restore_groups(host: Host, folder: str, *, all_keys: bool = True, is_p
             here then.
     """
     files = await run_in_thread(partial(groups_in, folder))
-    host.upper.label = await run_in_thread(check_backup, host.upper.label, folder)
+    host.upper.attach_label(await run_in_thread(check_backup, host.upper.label, folder))
     all_keys &= not host.upper.label.sparse
     if (reason := await run_in_thread(partial(why_incomplete, Path(folder), all_keys=all_keys))) is not None:
         raise ConfigError("restore", reason + GAPS * is_program)

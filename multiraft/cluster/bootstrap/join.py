@@ -174,6 +174,6 @@ class Joining:
                 raise
             except (HostUnreachable, MembershipRejected, NoLeader, OutcomeUnknown) as error:
                 return str(error)  # to be asked twice does no harm
-            host.upper.label = host.upper.label.with_names_of(label)
+            host.upper.attach_label(host.upper.label.with_names_of(label))
             return None
         return f"{address} does not answer"

@@ -170,7 +170,7 @@ class Node:
             else:
                 with trio.move_on_after(KNOWN_S if restarted else inf), suppress(NoLeader):
                     await allocate()
-        self._host.upper.label = attrs.evolve(label, created=None, sparse=False)
+        self._host.upper.attach_label(attrs.evolve(label, created=None, sparse=False))
 
     async def _join_or_create(self, join: Sequence[str]) -> None:
         host, cluster, config = self._host, self.cluster, self._config
@@ -181,9 +181,9 @@ class Node:
         elif any(key_range(each) is None for each in host.groups.values() if not is_blank(each)):
             raise ConfigError("data_dir", f"{host.config.data_dir} has manually placed groups: use open_host")
         elif config.peers not in ((), (host.address,)):
-            host.upper.why_not_bootstrap = partial(why_unlike, host, cluster.runs, config.peers)
+            host.upper.attach_bootstrap(partial(why_unlike, host, cluster.runs, config.peers))
             await create_with_peers(host, config, self._report)
-            host.upper.why_not_bootstrap = None
+            host.upper.attach_bootstrap(None)
         elif not (join and await cluster.enter(join, config.site, self._report)):
             if not (join or host.groups):
                 await cluster.home.listen(self._report)

@@ -109,8 +109,8 @@ class _Copy:
     async def run(self, pause_s: float) -> Manifest:
         try:
             self._round, pins = await self._ask(CUT, pause_s)
-            await self._save_label()
             await self._copy_all(pins)
+            await self._save_label()
         finally:
             with trio.move_on_after(RELEASE_S, shield=True), suppress(Exception):  # else the lease ends them
                 await self._ask(RELEASE)
@@ -118,8 +118,9 @@ class _Copy:
 
     async def _save_label(self) -> None:
         """Without a name it would say no more than the manifest."""
+        answer = await self._repeat("the host", partial(self._request, cbor2.dumps([LABEL, self._id])))
         with suppress(BackupFailed):  # the host is of an earlier release
-            if (label := Label.decode(await self._ask(LABEL), "the host's label")).application:
+            if (label := Label.decode(decode(answer), "the host's label")).application:
                 await run_in_thread(write_label, self._folder, label)
 
     async def _copy_all(self, pins: Sequence[Any]) -> None:
@@ -164,15 +165,19 @@ class _Copy:
                     self._progress(len(self._done), self._total, self._bytes)
 
     async def _read(self, address: str, *arguments: object) -> Any:
+        ask = partial(self._ask, READ, address, self._round, *arguments)
+        return await self._repeat(f"the host at {address}, which had pinned a range", ask)
+
+    async def _repeat(self, whom: str, ask: Callable[[], Awaitable[Any]]) -> Any:
         reason = "it does not answer"
         for _ in range(READ_ATTEMPTS):
             try:
                 with trio.move_on_after(LEASE_S):
-                    return await self._ask(READ, address, self._round, *arguments)
+                    return await ask()
             except (HostUnreachable, OutcomeUnknown) as error:
                 reason = str(error)
             await trio.sleep(RETRY_S)
-        raise BackupFailed(f"lost the host at {address}, which had pinned a range: {reason}")
+        raise BackupFailed(f"lost {whom}: {reason}")
 
     def _write(self, writer: RangeWriter, segments: Sequence[Segment]) -> None:
         for segment in segments:
