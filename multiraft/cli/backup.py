@@ -280,7 +280,7 @@ def _save_groups(folder: Path, timeout_s: float, api: Api, as_json: bool) -> int
         for file in () if has_group_snapshots(folder) else left:
             file.unlink(missing_ok=True)
         answer = {}
-        with suppress(HostRefused):  # the host is in no cluster, or of an earlier release
+        with suppress(HostRefused, ConfigError):  # the host is in no cluster, or of an earlier release
             answer = cbor2.loads(api.post_for_cbor("cluster/export", {"label": True}, timeout_s))
         _check_label(folder, label := label_in(answer))
         status = _save_missing_groups(folder, label, timeout_s, api, as_json)

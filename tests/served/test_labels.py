@@ -9,7 +9,7 @@ from multiraft import ClusterMismatch, ConfigError, HostConfig, sync
 from multiraft.cli import range_backup
 from multiraft.cli.main import run
 from multiraft.cli.ports import free_ports
-from multiraft.cluster import ClusterConfig, open_node
+from multiraft.cluster import ClusterConfig, admin, open_node
 from multiraft.cluster.control.provisioning import Provisioning
 from multiraft.kv.ownership import claim_for_machines
 from multiraft.label import FILE, MACHINES, Label, read_label, write_label
@@ -180,3 +180,12 @@ def test_a_plain_host_restores_a_range_without_its_receipts(tmp_path):
         assert host.restore_group(1, snapshot=f"{saved}/1.snap").query(b"a") == 1
     with machines(tmp_path / "c", restore=saved) as cluster:
         assert cluster.propose(b"a", b"", idempotency_key="once") == 1
+
+
+def test_a_host_that_knows_no_label_is_backed_up_without_one(tmp_path, monkeypatch):
+    def as_in_0_4(_):
+        raise admin._bad("give nothing, a key in hexadecimal digits, or an export's address, name and offset")
+
+    monkeypatch.setattr(admin, "label_for_groups", as_in_0_4)
+    with machines(tmp_path / "a") as cluster:
+        assert read_label(back_up(cluster, tmp_path / "saved", "--per-group")) is None
