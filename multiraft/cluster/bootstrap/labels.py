@@ -31,7 +31,9 @@ def check_start(own: Label, data_dir: str, restore: str | None) -> Label:
         raise ConfigError("data_dir", f"{error.reason}. {remedy}") from None
     renamed = own.other_application(found)
     if owner := own.other_layer(found) or (found.chosen and renamed):
-        raise ConfigError("data_dir", f"{data_dir} belongs to {owner}. {remedy}")
+        raise ConfigError(
+            "data_dir", f"{data_dir} belongs to another application. It has the data of {owner}. {remedy}"
+        )
     if renamed:
         log.warning("taking the factory to be renamed", before=found.factories[0], now=own.factories[0])
     return attrs.evolve(found, layer=own.layer, application=own.with_names_of(found).application)
