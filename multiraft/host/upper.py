@@ -6,7 +6,7 @@ A host opens before them and imports none of them. Each attaches itself here whe
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import attrs
 
@@ -15,7 +15,6 @@ from multiraft.status import StoppedReplica
 from multiraft.types import GroupId, KeyRange
 
 if TYPE_CHECKING:
-    from multiraft.peers.peer import Peer
     from multiraft.transport.tls import CertificateWatch
 
 T = TypeVar("T")
@@ -26,8 +25,16 @@ Vacant = Callable[[GroupId], Awaitable[Sequence[KeyRange]]]
 StoppedElsewhere = Callable[[], Sequence[StoppedReplica]]
 MissingFunctions = Callable[[], Mapping[str, tuple[str, ...]]]
 IsExcused = Callable[[GroupId], bool]
-IsBarred = Callable[["Peer", str], bool]
+IsBarred = Callable[["Callee", str], bool]
 Rebuilds = Callable[[], Mapping[GroupId, Sequence[str]]]
+
+
+class Callee(Protocol):
+    """The other end of a link; see `Peer`."""
+
+    address: str
+    host_id: int
+    misfit: bool
 
 
 @attrs.define

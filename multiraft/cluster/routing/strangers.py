@@ -9,7 +9,7 @@ from typing import Final
 
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.routing.routes import Routes
-from multiraft.peers.peer import Peer
+from multiraft.host.upper import Callee
 
 INTERNAL: Final = ("cluster-", "cluster.", "ranges-", "redis-", "check-")
 """How the names of the cluster's own calls begin."""
@@ -19,11 +19,11 @@ INTRODUCTIONS: Final = frozenset(
 """Calls that find out who a host is, or tell it."""
 
 
-def is_barred(routes: Routes, link: Peer, name: str) -> bool:
+def is_barred(routes: Routes, link: Callee, name: str) -> bool:
     return _is_stranger(routes, link) and name.startswith(INTERNAL) and name not in INTRODUCTIONS
 
 
-def _is_stranger(routes: Routes, link: Peer) -> bool:
+def _is_stranger(routes: Routes, link: Callee) -> bool:
     """Whether a certain host is expected on this link, and one answers that the cluster does not have."""
     found, table = link.host_id, routes.table
     if not found:

@@ -349,7 +349,9 @@ class Network:
     def _wrong_host(self, link: LinkState) -> str | None:
         found = self._stale.get(link.address)
         starts = self._starts.get((link.source.name, link.source.hello.host_id))
-        return starts and found and starts.wrong_host(link.address, found.hello, lambda _: True)
+        if starts is None or found is None:
+            return None
+        return starts.wrong_host(link.address, found.hello, lambda _: True)
 
     def _tell_of_end(self, link: LinkState) -> None:
         """The machine is there, and no process of the host."""
