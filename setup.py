@@ -78,8 +78,8 @@ def missing_tool() -> str:
             compile_c(Path(scratch, "probe.c"))
     except PackageNotFoundError:
         return "Cython was missing at installation"
-    except BuildFailed:
-        return "no working C compiler was found at installation"
+    except BuildFailed as error:
+        return f"no working C compiler was found at installation: {summary(error)}"
     return ""
 
 
