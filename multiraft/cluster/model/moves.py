@@ -118,6 +118,8 @@ def directory_step(
     absent = [each for each in voters if each in silent and each not in leaving]
     candidates = [*able, *absent][: min(most, max(len(able), len(voters)))]
     after = candidates if len(candidates) == len(voters) == 2 else candidates[: voters_for(len(candidates))]
+    if len(after) == 1 and sum(each.id not in silent for each in staying) > 2:
+        return None  # a learner only lags, and the group need not depend on one host meanwhile
     demoted = sorted((each for each in voters if each not in after), key=lambda each: each not in leaving)
     step = Step(promote=tuple(each for each in after if each not in voters), demote=tuple(demoted))
     return step if step != Step() and 2 * len(ready & {*after}) > len(after) else None

@@ -89,6 +89,10 @@ def test_any_two_of_six_hosts_can_be_drained():
         assert len({*found} - {*drained}) == len(found) == 3
 
 
+def test_a_drain_waits_for_a_learner_that_lags():
+    assert voters(zoned("xyzx"), unheard={4}, drained=[3]) == [1, 2, 3]
+
+
 def test_an_absent_host_gives_no_zone_the_majority():
     sites, five = zoned("xyzxyx"), (1, 2, 3, 4, 5)
     assert voters(sites, unheard={5}, first=five) == [*five], "it may only be slow"
