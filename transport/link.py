@@ -227,17 +227,15 @@ class Link:
             self._hang_up(reason)
 
     async def check_name(self) -> None:
-        """Dial again if the host here goes by another name, and this one no longer resolves to it.
+        """Dial again if the name is not this host's own, and no longer resolves to it.
 
         Two hosts that have never met cannot tell a stale DNS record from an alias until it changes.
         """
         hello = self._hello
-        if (
-            hello is None
-            or not self.version
-            or hello.address == self.address
-            or not has_dns_name(self.address)
-        ):
+        if hello is None or not self.version or not has_dns_name(self.address):
+            return
+        has_new_owner = self._dialer.wrong_host(self.address, attrs.evolve(hello, address=""))
+        if hello.address == self.address and not has_new_owner:
             return
         try:
             found = await trio.socket.getaddrinfo(self.address.rpartition(":")[0], 0, type=socket.SOCK_STREAM)

@@ -62,11 +62,16 @@ class KnownStarts:
     Args:
         kept: What `save` had last; a copy must not find a host that forgot the original in a restart.
         save: Puts what is to be kept on disk. May block, and raise StorageFailed. Default: nothing is kept.
+        is_listed: Whether some group has a member at an address.
     """
 
     def __init__(
-        self, kept: Mapping[str, Any] | None = None, save: Callable[[Mapping[str, Any]], None] | None = None
+        self,
+        kept: Mapping[str, Any] | None = None,
+        save: Callable[[Mapping[str, Any]], None] | None = None,
+        is_listed: Callable[[str], bool] = lambda _: True,
     ) -> None:
+        self._is_listed = is_listed
         self._newest: OrderedDict[int, Hello] = OrderedDict()
         for host_id, (epoch, start, address) in (kept or {}).items():
             self._newest[int(host_id)] = Hello("", int(host_id), epoch, address, starts=(start,))
@@ -138,12 +143,12 @@ class KnownStarts:
         """Why `found`, which answered at `address`, is not the host that was meant. None: it may be.
 
         A host may be dialed by an alias, but not by the address that another host advertises. A DNS name
-        stays with a host that is down, as its record may be stale. An IP address does not.
+        stays with a member that is down, as its record may be stale. An IP address does not.
         """
         owner = None if found.address == address else self._owner(address)
         if owner is None or owner.host_id == found.host_id:
             return None
-        if not (has_dns_name(address) or is_connected(owner.host_id)):
+        if not (is_connected(owner.host_id) or (has_dns_name(address) and self._is_listed(address))):
             return None
         return f"{address} leads to another host, {found.address}: DNS or a proxy may be out of date"
 

@@ -287,7 +287,9 @@ class _Opening:
                 random=self._random,
                 bounds=_bounds(config),
                 tls=tls,
-                starts=KnownStarts(met, partial(replace_values, files, data_dir, MET)),
+                starts=KnownStarts(
+                    met, partial(replace_values, files, data_dir, MET), self._receiver.is_listed
+                ),
             )
         )
         fault = None if tls is None else own_fault(tls, transport.address.rpartition(":")[0])

@@ -72,6 +72,9 @@ class Receiver:
         if self.calls is not None and lane is Lane.BULK:
             self.calls.link_down(address)
 
+    def is_listed(self, address: str) -> bool:
+        return self.scheduler is None or self.scheduler.is_listed(address)
+
     def host_ended(self, address: str) -> None:
         if self.scheduler is not None:
             self.scheduler.elections.host_ended(address)

@@ -62,17 +62,34 @@ async def test_no_call_reaches_the_wrong_host_and_the_cluster_recovers(fleet):
     assert [await host.server.add(b"k") for host in hosts] == [1, 2, 3]
 
 
+async def other_cluster(fleet):
+    other = DatabaseProcess(fleet, 3)
+    other.wall_clock, other.config = fleet, attrs.evolve(fleet.hosts[0].config, listen=other.address)
+    fleet.network.add(other)
+    other.start()
+    await until(lambda: other.ready)
+    return other
+
+
+@simulated
+async def test_a_moved_host_does_not_register_with_another_cluster(fleet):
+    hosts = a, b, other = *await fleet.start(2), await other_cluster(fleet)
+    for host in hosts:
+        host.stop(power_lost=False)
+    fleet.network.move({a.address: other, "h1:2": a, "h2:2": b})
+    other.restart()
+    b.restart()
+    await trio.sleep(30)
+    assert [row.id for row in other.node.router.table.hosts.values()] == [other.hello.host_id]
+
+
 @pytest.mark.parametrize("has_link", [True, False])
 @simulated
 async def test_another_cluster_at_a_reused_address_gets_no_request(fleet, has_link):
     a, b = await fleet.start(2)
     await fleet.place(1, b)
     await a.server.put(b"k", b"ours")
-    other = DatabaseProcess(fleet, 3)
-    other.wall_clock, other.config = fleet, attrs.evolve(b.config, listen=other.address)
-    fleet.network.add(other)
-    other.start()
-    await until(lambda: other.ready)
+    other = await other_cluster(fleet)
     await other.server.put(b"k", b"theirs")
     for host in (b, other):
         host.stop(power_lost=False)

@@ -7,7 +7,9 @@ import attrs
 import pytest
 import trio
 
+from multiraft import open_host
 from multiraft.transport.starts import KnownStarts
+from tests.host.helpers import config, create, journals, until
 from tests.transport.helpers import BULK, Recorder, beat, hello, open_lane, serve
 
 
@@ -69,6 +71,27 @@ async def test_an_alias_keeps_its_lane_also_without_dns():
             assert a.send(b.address, BULK, [beat(1)])
             dns.clear()
         await at_c.until(lambda _: at_c.count(BULK) == 2)
+
+
+async def test_a_name_follows_a_replacement_while_the_old_host_runs():
+    async with pods() as (dns, (a, _, c), (at_a, _, _)):
+        await open_lane(a, at_a, c.address, BULK)
+        dns["c"], heard = "127.0.0.4", Recorder()
+        async with serve(hello(4), heard, listen=c.address.replace("c", dns["c"]), advertise="c:0") as new:
+            await open_lane(new, heard, a.address, BULK)
+            await heard.until(lambda _: a.send(c.address, BULK, [beat(2)]) and heard.frames)
+
+
+async def test_the_name_of_a_dead_host_becomes_an_alias_once_no_group_lists_it(tmp_path):
+    trio.socket.set_custom_hostname_resolver(Dns(b="127.0.0.2"))
+    async with open_host(config(tmp_path / "a"), journals) as a:
+        listen = a.address.replace(".1:", ".2:")
+        async with open_host(config(tmp_path / "b", listen=listen, advertise="b:0"), journals) as b:
+            await create([a, b], 1)
+        async with open_host(config(tmp_path / "c", listen=listen), journals) as c:
+            await until(lambda: any("another host" in each.reason for each in a.statistics().transport), 60)
+            await a.remove_group(1)
+            await until(lambda: a.met(b.address) == c.id, 60)
 
 
 def test_an_address_belongs_to_the_host_that_advertised_it_last():

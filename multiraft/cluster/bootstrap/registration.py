@@ -11,7 +11,7 @@ import cbor2
 import trio
 
 from multiraft import cbor
-from multiraft.cluster.bootstrap.identity import CALL
+from multiraft.cluster.bootstrap.identity import CALL, cluster_of
 from multiraft.cluster.control.reconciler import ANSWER_S, Reconciler, propose
 from multiraft.cluster.machine.machines import DIRECTORY, MOVE
 from multiraft.cluster.machine.standing import initial_hosts
@@ -107,7 +107,9 @@ async def register(router: Router, reconciler: Reconciler, site: Site, join: Seq
             log.info("this host's address is not registered yet", reason=str(error))
             for address in join:
                 with trio.move_on_after(ANSWER_S), suppress(MultiraftError):
-                    await host.call(address, MOVED, cbor2.dumps(row))
+                    # A host of another cluster may have that address now, and would register this one.
+                    if cbor.loads(await host.call(address, CALL, b"")) == cluster_of(host):
+                        await host.call(address, MOVED, cbor2.dumps(row))
         await trio.sleep(PAUSE_S)
 
 
