@@ -53,6 +53,8 @@ NOT_FOR_PROGRAMS = {
         "deletion_failure",
         "is_changing",
         "stopped_at",
+        "try_restore",
+        "missed_ticks",
         "keys_being_deleted",
     },  # for `multiraft.cluster`
     EventReader: {"put", "wake"},

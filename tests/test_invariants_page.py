@@ -93,6 +93,9 @@ CAUGHT_BY: dict[str, str] = {
     "Close the apply batch": "state_is_captured_while_the_batch_is_open",
     "Capture the state": "capture_goes_to_the_worker",
     "Persist the log": "test_a_power_cut_at_any_moment_leaves_a_folder_that_opens",
+    "Have a replacement, or see the host run a replica": (
+        "test_a_rollback_finds_its_votes_after_another_host_is_lost"
+    ),
     "Rebuild the state": "test_a_state_that_cannot_be_brought_back_changes_nothing",
     "Write generation, forced entry and commit": (
         "test_a_power_cut_at_any_operation_leaves_the_old_generation_or_the_new_one"

@@ -13,7 +13,7 @@ from itertools import chain
 
 from multiraft import counts
 from multiraft.groups.guard import PromiseBroken as PromiseBroken
-from multiraft.groups.guard import caught
+from multiraft.groups.guard import caught, shown
 from multiraft.interfaces import StateMachine
 from multiraft.types import Index
 
@@ -45,6 +45,13 @@ def has_store(machine: StateMachine) -> bool:
     own = inner(machine)
     is_plain = all(getattr(type(own), name) is getattr(StateMachine, name) for name in DURABLE)
     return own.blocking or own.snapshot_on_demand or not is_plain or "applied_index" in vars(own)
+
+
+def may_be_durable(machine: StateMachine) -> bool:
+    """Whether a restart may go on from its state, instead of from a snapshot and the log."""
+    own = inner(machine)
+    has_index = type(own).applied_index is not StateMachine.applied_index or "applied_index" in vars(own)
+    return has_index or own.snapshot_on_demand
 
 
 def hook_of(request: object) -> str:
@@ -108,7 +115,7 @@ def applied_of(machine: StateMachine) -> Index:
     try:
         index: object = machine.applied_index
     except Exception as error:
-        raise PromiseBroken(f"reading applied_index raised {error!r}") from error
+        raise PromiseBroken(f"reading applied_index raised {shown(error)}") from error
     except BaseException as error:
         raise caught("reading applied_index", error) from error
     if not isinstance(index, int) or index < 0:
@@ -149,8 +156,8 @@ def _guarded(chunks: Iterable[object]) -> Iterator[bytes]:
         except BaseException as error:
             caught("snapshot", error)
             raise PromiseBroken(
-                f"reading what snapshot returned raised {error!r}. It is read while apply continues: make "
-                "its chunks from a copy of the state, taken before snapshot returns"
+                f"reading what snapshot returned raised {shown(error)}. It is read while apply continues: "
+                "make its chunks from a copy of the state, taken before snapshot returns"
             ) from error
         yield chunk
 
@@ -184,7 +191,7 @@ def restore(machine: StateMachine, chunks: Iterable[bytes]) -> None:
         if error in ours or (isinstance(error, Exception) and not isinstance(error, OSError)):
             raise
         caught("restore", error)
-        raise PromiseBroken(f"restore raised {error!r}") from error
+        raise PromiseBroken(f"restore raised {shown(error)}") from error
     left = sum(1 for _ in reading)
     if left:
         unread = counts.count(left, "chunk")

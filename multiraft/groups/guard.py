@@ -26,7 +26,7 @@ SLOW_S: Final = 1.0
 NOTED_S: Final = 60.0
 """How long status shows a fault that stops no group."""
 NOTES_MAX: Final = 256
-NOTE_CHARACTERS: Final = 500
+TEXT_CHARACTERS: Final = 500
 
 log = get_logger("multiraft")
 
@@ -39,6 +39,16 @@ class Abort(BaseException):
     """Passes the guard. The simulator ends a run with it."""
 
 
+def shown(error: BaseException, form: Callable[[object], str] = repr) -> str:
+    """An exception's text as one short line without control characters. It may quote a client's data."""
+    try:
+        text = form(error) or repr(error)
+    except Exception:  # `__repr__` and `__str__` are the application's code too
+        text = type(error).__name__
+    text = "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text[: TEXT_CHARACTERS + 1])
+    return text if len(text) <= TEXT_CHARACTERS else text[: TEXT_CHARACTERS - 3] + "..."
+
+
 def caught(hook: str, error: BaseException) -> Exception:
     """What a hook raised, as an `Exception`. An exit in the main thread may be a signal's, and is raised."""
     if isinstance(error, Exception):
@@ -46,16 +56,18 @@ def caught(hook: str, error: BaseException) -> Exception:
     is_exit = isinstance(error, (KeyboardInterrupt, SystemExit)) and current_thread() is main_thread()
     if is_exit or isinstance(error, Abort):
         raise error
-    broken = PromiseBroken(f"{hook} raised {error!r}")
+    broken = PromiseBroken(f"{hook} raised {shown(error)}")
     broken.__cause__ = error
     return broken
 
 
 def failure_in(group: GroupId, hook: str, error: BaseException) -> StateMachineFailed:
     """What a group stops with when `hook` of its machine raised `error`, or broke a promise."""
-    if isinstance(error, StateMachineFailed):
-        return error
-    said = str(error) if isinstance(error, PromiseBroken) else f"{hook} raised {error!r}"
+    if type(error) is StateMachineFailed:  # usually made here, but a hook can raise one too
+        text = str(error)
+        if len(text) <= 2 * TEXT_CHARACTERS and text.isprintable():
+            return error
+    said = shown(error, str) if isinstance(error, PromiseBroken) else f"{hook} raised {shown(error)}"
     failure = StateMachineFailed(f"group {group}: {said}")
     failure.__cause__ = error
     return failure
@@ -123,10 +135,9 @@ class Guard:
         """
         try:
             return self.call(group, hook, function, *arguments)
-        except StateMachineFailed:
-            raise
         except Exception as error:
-            raise failure_in(group, hook, error) from error
+            failure = failure_in(group, hook, error)
+            raise failure from failure.__cause__
 
     def held_up(self, group: GroupId, hook: str, took_s: float) -> None:
         """Report a slow call in the host's thread."""
@@ -137,7 +148,7 @@ class Guard:
 
     def failed(self, group: GroupId, hook: str, error: BaseException, effect: str) -> None:
         """Report a hook's error that does not stop its group, and what follows from it."""
-        self.note(group, hook, f"{failure_in(group, hook, error)!s:.{NOTE_CHARACTERS}}; {effect}")
+        self.note(group, hook, f"{failure_in(group, hook, error)}; {effect}")
 
     def note(self, group: GroupId, key: str, text: str) -> None:
         """Show a warning for `NOTED_S`. It is logged unless it renews one with the same key."""

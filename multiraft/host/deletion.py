@@ -17,7 +17,7 @@ from multiraft.errors import StorageFailed
 from multiraft.events import GroupRemoved
 from multiraft.groups.contract import Unmade, inner
 from multiraft.groups.group import Group
-from multiraft.groups.guard import FACTORY
+from multiraft.groups.guard import FACTORY, shown
 from multiraft.groups.members import Membership
 from multiraft.groups.proposals import Waiter
 from multiraft.scheduler.scheduler import Scheduler
@@ -110,7 +110,7 @@ class Deletion:
 
     def _failed(self, hook: str, error: BaseException) -> None:
         group_id = self.group.id
-        said = f"deleting the state of group {group_id} failed, and is retried: {hook} raised {error!r:.500}"
+        said = f"deleting the state of group {group_id} failed, and is retried: {hook} raised {shown(error)}"
         self.failure, failure = said, StorageFailed(said)
         failure.__cause__ = error
         self._scheduler.guard.note(group_id, "discard", said)

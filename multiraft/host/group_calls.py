@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from types import MappingProxyType
 from typing import cast
 
@@ -21,6 +21,7 @@ from multiraft.errors import (
     NotMember,
     StorageFailed,
 )
+from multiraft.groups.contract import Unmade, captured, may_be_durable, restore
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import Keeper
 from multiraft.groups.members import (
@@ -44,7 +45,7 @@ from multiraft.messages import JoinRequest
 from multiraft.runtime.threads import run_in_thread
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.transport.http import HttpTransport
-from multiraft.types import GroupId, KeyRange, Member, MemberId, Role
+from multiraft.types import DIRECTORY, GroupId, KeyRange, Member, MemberId, Role
 from multiraft.units import with_sizes
 
 log = get_logger("multiraft")
@@ -229,6 +230,48 @@ class GroupCalls:
         stopped = self._scheduler.stopped_groups()
         found = (each.id for each in stopped if (own := each.membership.key_range) and own.meets(keys))
         return min(found, default=None)
+
+    async def try_restore(self, group: Group) -> bool | None:
+        """For the cluster: whether a stopped replica's machine can restore a snapshot of itself now.
+
+        None if that is not tried, because a restart would need the state that the machine has.
+        """
+        machine, scheduler = group.machine, self._scheduler
+        access, pending, waiter = scheduler.machine_access, scheduler.pending_calls, TaskWaiter()
+        scheduler.check_open()
+        if isinstance(machine, Unmade) or group.restoring:
+            return False
+        if access.shared or may_be_durable(machine):
+            return None
+        capture = partial(scheduler.guard.call, group.id, "snapshot", captured, machine)
+        try:
+            chunks = None if machine.blocking else capture()
+        except Exception:
+            return False
+
+        def job() -> None:
+            whole = [*map(bytes, capture() if chunks is None else chunks)]
+            scheduler.guard.call(group.id, "restore", restore, machine, whole)
+
+        def done(_: object, error: BaseException | None) -> None:
+            group.restoring = False
+            pending.resolve(waiter, error is None)
+
+        pending[waiter], group.restoring = False, True  # a `discard` then waits for the job
+        access.run_apart(group.id, machine, job, done)
+        return bool(await waiter.wait())
+
+    def missed_ticks(self) -> dict[str, int | None]:
+        """For the database: how long each host that shares a range has been due to answer a heartbeat.
+
+        None: the two exchange none, as neither leads the other. Hosts without a link are left out.
+        """
+        found: dict[str, int | None] = {}
+        for peer in self._scheduler.questions.neighbours():
+            if (session := peer.session) and peer.up and len(peer.groups) > (DIRECTORY in peer.groups):
+                ticks = max(session.silent, session.unanswered) if session.led or session.followed else None
+                found[peer.address] = ticks if session.is_open else self.config.election_ticks
+        return found
 
     def is_changing(self, group_id: GroupId) -> bool:
         """For the cluster: whether a replica is being created or deleted."""

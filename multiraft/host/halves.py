@@ -26,7 +26,7 @@ from multiraft.errors import (
 )
 from multiraft.groups.contract import applied_of, captured
 from multiraft.groups.group import Group
-from multiraft.groups.guard import FACTORY, failure_in
+from multiraft.groups.guard import FACTORY, failure_in, shown
 from multiraft.groups.halves import HALF_INDEX, Half, Split
 from multiraft.groups.members import Membership
 from multiraft.groups.meta import GroupMeta, Origin
@@ -129,7 +129,7 @@ class Halves(Births):
         try:
             machine = self.registry.machine(new)
         except Exception as error:
-            raise StateMachineFailed(f"the machine factory failed for group {new}: {error!r}") from error
+            raise StateMachineFailed(f"the machine factory failed for group {new}: {shown(error)}") from error
         guard = self.scheduler.guard
         applied = guard.require(new, "applied_index", applied_of, machine)
         if applied not in (0, HALF_INDEX, index):

@@ -19,6 +19,7 @@ import attrs
 import trio
 
 from multiraft.errors import MultiraftError
+from multiraft.groups.causes import stop_reason
 from multiraft.groups.checks import is_inconsistent
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
@@ -289,7 +290,8 @@ class _Look:
             lag_entries=self._lag_entries,
             inconsistent=tuple(sorted(self._inconsistent)),
             stopped_replicas=tuple(
-                StoppedReplica(each.id, self._address, str(each.failed)[:REASON_MAX]) for each in stopped
+                StoppedReplica(each.id, self._address, stop_reason(each.failed, REASON_MAX))
+                for each in stopped
             ),
         )
 

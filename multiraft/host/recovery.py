@@ -20,7 +20,7 @@ from multiraft.errors import GroupFailed, GroupNotFound, MultiraftError, StateMa
 from multiraft.groups.contract import inner, restore
 from multiraft.groups.forced import Forced
 from multiraft.groups.group import Group
-from multiraft.groups.guard import PromiseBroken, failure_in
+from multiraft.groups.guard import PromiseBroken, failure_in, shown
 from multiraft.groups.meta import GroupMeta
 from multiraft.groups.proposals import Waiter
 from multiraft.host.registry import Registry
@@ -178,7 +178,7 @@ class _Forcing:
         try:
             return self._recovery.registry.machine(self._id)
         except Exception as error:
-            raise StateMachineFailed(f"the machine factory failed: {error!r}") from error
+            raise StateMachineFailed(f"the machine factory failed: {shown(error)}") from error
 
     def _write(self, log: GroupLog, machine: StateMachine, standing: Standing) -> None:
         """All of it in one batch, so that a power cut leaves the old generation or the new one."""

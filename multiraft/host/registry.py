@@ -19,7 +19,7 @@ from multiraft.errors import (
 from multiraft.events import GroupCreated
 from multiraft.groups.contract import Unmade, applied_of, inner, misgiving, objection
 from multiraft.groups.group import Group
-from multiraft.groups.guard import FACTORY, failure_in
+from multiraft.groups.guard import FACTORY, failure_in, shown
 from multiraft.groups.log_reader import LogReader
 from multiraft.groups.members import MEMBER_ID_MAX, Membership
 from multiraft.groups.meta import GroupMeta, forgotten
@@ -105,7 +105,7 @@ class Registry:
             self.delete(group, Nobody())
         if unmade is not None and all(each.failed or each.id == DIRECTORY for each in self._groups.values()):
             if isinstance(unmade, OSError):
-                raise StorageFailed(f"no group could be opened: {FACTORY} raised {unmade!r}") from unmade
+                raise StorageFailed(f"no group could be opened: {FACTORY} raised {shown(unmade)}") from unmade
             raise unmade
         for group in [*self._groups.values()]:
             self._unions.go_on(group)
@@ -142,7 +142,9 @@ class Registry:
                     arguments = log, store.files(log.group), store, machine
                     standing = self._guard.watch(log.group, "restore", restore_machine, *arguments)
         except MultiraftError as error:
-            trouble = error
+            # `restore` may have raised it, with any text.
+            is_plain = shown(error, str) == str(error)
+            trouble = error if is_plain else failure_in(log.group, "restore", error)
         except OSError:
             raise  # the disk's trouble is everybody's
         except Exception as error:
@@ -324,7 +326,7 @@ class Registry:
             machine = made[group_id] = self.machine(group_id)
         except Exception as error:
             self._guard.failed(group_id, FACTORY, error, "it has no replica on this host")
-            raise StateMachineFailed(f"the machine factory failed: {error!r}") from error
+            raise StateMachineFailed(f"the machine factory failed: {shown(error)}") from error
         if applied := self._guard.require(group_id, "applied_index", applied_of, machine):
             raise StateMachineFailed(
                 f"group {group_id} is not on this host, but its state machine has applied up to {applied}: "

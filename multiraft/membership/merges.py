@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final, cast
 from multiraft.errors import GroupFailed, LaterVersion, MembershipRejected
 from multiraft.events import MergeAborted
 from multiraft.groups.group import Group
+from multiraft.groups.guard import shown
 from multiraft.groups.host_state import HostState
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.proposals import QueuedChange
@@ -341,7 +342,7 @@ class Merges:
         raise GroupFailed(
             f"group {left.id} must merge group {unite.group}, which {trouble}. Fix that and restart the "
             "host, or remove both groups here and join again"
-        )
+        ) from (None if right is None else right.failed)
 
     def has_reached(self, right: Group, unite: Unite) -> bool:
         """Whether the right group has applied all that counts, here: the left one's log says what that is."""
@@ -479,5 +480,5 @@ def _refusal(left: Group, right: Group) -> str | None:
         joined(left.membership.key_range, right.membership.key_range)
         left.host.guard.call(left.id, "check_merge", left.machine.check_merge, right.machine)
     except Exception as error:
-        return str(error) or repr(error)
+        return shown(error, str)
     return None

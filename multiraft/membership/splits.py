@@ -24,6 +24,7 @@ from multiraft.environment import Departed
 from multiraft.errors import MultiraftError
 from multiraft.groups.checks import mismatch_reason
 from multiraft.groups.group import Group
+from multiraft.groups.guard import shown
 from multiraft.groups.halves import AWAITS_ITS_PART, NOT_AT_WORK, NOT_EVERYWHERE, Half, Split
 from multiraft.groups.host_state import HostState
 from multiraft.groups.members import FORGETS_PROTOCOL, Change, Membership, Verb
@@ -319,7 +320,7 @@ def _refusal(group: Group, split: Split) -> str | None:
     try:
         group.host.guard.call(group.id, "check_split", group.machine.check_split, split.request)
     except Exception as error:
-        return str(error) or repr(error)
+        return shown(error, str)
     return None
 
 

@@ -1,6 +1,6 @@
 """Stopped replicas and full hosts: what a cluster shows, rebuilds and avoids."""
 
-from itertools import pairwise
+import errno
 from types import SimpleNamespace
 
 import attrs
@@ -19,6 +19,7 @@ from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.groups.guard import Call
 from multiraft.host import readiness
 from multiraft.membership import conf_change
+from multiraft.testing.simulator.node import HERE
 from multiraft.types import DIRECTORY, Role
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
 from tests.ranges.hosts import until
@@ -43,9 +44,9 @@ def faults(monkeypatch):
     return broken
 
 
-async def tenant(fleet, count, *, paused=False, copies=3):
+async def tenant(fleet, count, *, paused=False, copies=3, **config):
     """Returns a range with one write, its hosts with the leader first, and the other hosts."""
-    hosts = await start(fleet, count)
+    hosts = await start(fleet, count, **config)
     await hosts[0].node.configure(paused=paused, copies=copies)
     group = await hosts[0].node.create_range(b"k", b"l")
     await hosts[0].node.propose(b"k", b"k:1")
@@ -141,15 +142,13 @@ async def test_a_replica_that_stops_at_startup_is_rebuilt(fleet, faults):
 @simulated
 async def test_a_replica_that_keeps_failing_is_rebuilt_ever_more_rarely(fleet, faults):
     group, hosts, _ = await tenant(fleet, 3)
-    await stop(faults, group, hosts[1], once=False)
-    times = []
-    for attempt in range(1, 5):
-        await until(lambda attempt=attempt: hosts[1].calls.count(("discard", group)) == attempt)
-        times.append(trio.current_time())
-    for doubled, (earlier, later) in enumerate(pairwise(times), 1):
-        assert later - earlier >= rebuilding.WAIT_S * 2**doubled
+    for doubled in range(3):
+        await stop(faults, group, hosts[1])
+        began = trio.current_time()
+        await until(lambda: working(hosts, group) == {*hosts})
+        assert trio.current_time() - began >= rebuilding.WAIT_S * 2**doubled
     await stay_ready(hosts, 3)
-    assert await hosts[1].node.propose(b"k", b"k:3") == 3
+    assert await hosts[1].node.propose(b"k", b"k:3") == 5
 
 
 @pytest.mark.parametrize("why", ["fails again", "full"])
@@ -286,6 +285,115 @@ async def test_a_range_that_stopped_everywhere_costs_no_calls_and_little_text(fl
     status = hosts[0].node.status()
     assert (asked, "it is kept until" in status.groups[0].waits) == ([], True)
     assert len(f"{status.warnings}{await host_health(hosts[0].node.host)}") < 10_000
+
+
+def break_hooks(patch, victim, error, *names, groups=None):
+    def guard(real):
+        def hook(self, *arguments):
+            host, group = arguments if real.__name__ == "__init__" else (self.host, self.group)
+            if host is victim and (groups is None or group in groups):
+                raise error
+            return real(self, *arguments)
+
+        return hook
+
+    for name in names:
+        patch.setattr(Lists, name, guard(getattr(Lists, name)))
+
+
+@pytest.mark.parametrize(("count", "remedy"), [(3, "upgrade"), (4, "upgrade"), (3, "remove"), (4, "move")])
+@simulated
+async def test_old_code_waits_at_the_proposal_that_stopped_it(fleet, monkeypatch, count, remedy):
+    group, (a, victim, c), spares = await tenant(fleet, count)
+    members = present(replica(a, group))
+    with monkeypatch.context() as patch:
+        break_hooks(patch, victim, ValueError("unknown proposal " * 100), "apply")
+        await a.node.propose(b"k", b"k:2")
+        await trio.sleep(20)
+    assert present(replica(a, group)) == members
+    for host in fleet.hosts:
+        for text in (host.node.status().warnings[0], trouble_lines(await host_health(host.node.host))[-1]):
+            assert "waits for a restart with new code" in text
+        assert len(await host.node.query(b"k", b"k")) == 2
+    if remedy == "upgrade":
+        await restart(victim)
+    elif remedy == "remove":
+        HERE.set(victim)
+        await victim.node.host.remove_group(group)
+    else:
+        await a.node.move(group, [each.address for each in (a, c, *spares)])
+        await until(lambda: replica(victim, group) is None)
+    await until(lambda: len(working(fleet.hosts, group)) == 3 and not a.node.status().warnings)
+    assert len(await victim.node.query(b"k", b"k")) == 2
+
+
+@simulated
+async def test_a_restart_does_not_carry_old_code_past_that_proposal(fleet, monkeypatch):
+    """By then the leader can only offer a snapshot."""
+    group, (a, victim, c), _ = await tenant(fleet, 3, snapshot_keep_entries=0)
+    apply = Lists.apply
+
+    def old(self, entries):
+        if self.host is victim and any(each.data == b"k:new" for each in entries):
+            raise ValueError("unknown proposal")
+        return apply(self, entries)
+
+    monkeypatch.setattr(Lists, "apply", old)
+    await a.node.propose(b"k", b"k:new")
+    await trio.sleep(3)
+    await a.node.propose_many([(b"k", b"k:3")] * 10)
+    await trio.sleep(1)
+    for host in (a, c):
+        await replica(host, group).snapshot()
+    await trio.sleep(1)
+    assert replica(a, group).raft.first_index > replica(victim, group).raft.last_index + 1
+    await restart(victim)
+    await trio.sleep(10)
+    assert replica(victim, group).failed
+
+
+@pytest.mark.parametrize("error", [KeyError("field"), OSError(errno.EIO, "I/O error")], ids=repr)
+@pytest.mark.parametrize(("hook", "ranges"), [("restore", 1), ("__init__", 1), ("apply", 3)])
+@simulated
+async def test_a_rollback_finds_its_votes_after_another_host_is_lost(fleet, monkeypatch, error, hook, ranges):
+    a, b, victim = await start(fleet, 3)
+    await a.node.configure(paused=False)
+    await a.node.create_range(b"z", None)  # a host whose factory makes no machine would not open
+    groups = {key: await a.node.create_range(key, key + b"~") for key in (b"a", b"b", b"c")[:ranges]}
+    for key, group in groups.items():
+        await victim.node.propose(key, key + b":1")
+        await trio.sleep(1)
+        await replica(victim, group).snapshot()
+    with monkeypatch.context() as patch:
+        break_hooks(patch, victim, error, hook, groups=groups.values())
+        await restart(victim)
+        await trio.sleep(3)
+        await a.node.propose_many([(key, key + b":2") for key in groups])
+        await trio.sleep(20)
+        b.stop(power_lost=True)
+    await restart(victim)
+    assert [len(await a.node.query(key, key)) for key in groups] == [2] * ranges
+    assert "discard" not in dict(victim.calls)
+
+
+@simulated
+async def test_a_stopped_voter_stays_until_its_replacement_votes(fleet, faults):
+    group, (a, victim, _), (spare,) = await tenant(fleet, 4)
+    await stop(faults, group, victim, once=False)
+    await until(lambda: victim.address not in {each.address for each in present(replica(a, group))})
+    assert (spare.address, Role.VOTER) in {(each.address, each.role) for each in present(replica(a, group))}
+
+
+@simulated
+async def test_a_durable_replica_is_rebuilt_once_another_works_on_its_host(fleet, faults, monkeypatch):
+    monkeypatch.setattr(Lists, "applied_index", property(lambda _: 0))
+    group, (a, victim, _), _ = await tenant(fleet, 3)
+    await a.node.create_range(b"m", b"n")
+    await stop(faults, group, victim)
+    await trio.sleep(20)
+    assert "it keeps its log and vote" in victim.node.status().groups[0].waits
+    await a.node.propose(b"m", b"m:1")
+    await until(lambda: victim in working(fleet.hosts, group))
 
 
 def test_a_notice_is_bounded_and_names_groups_beyond_its_causes():
@@ -486,16 +594,17 @@ def test_only_a_full_disk_puts_two_replicas_on_one_machine(room, machines):
 
 
 @simulated
-async def test_a_replica_is_not_rebuilt_on_the_machine_of_another(fleet, faults, monkeypatch):
+async def test_a_replica_is_not_rebuilt_on_the_machine_of_another(fleet, faults):
     group, (a, victim, _), (spare,) = await tenant(fleet, 4)
     running = spare._running
     spare._running = lambda host, config: running(host, attrs.evolve(config, machine=a.name))
     await restart(spare)
-    await stop(faults, group, victim, once=False)
-    await trio.sleep(25)
+    for _ in range(2):
+        await stop(faults, group, victim)
+        await trio.sleep(20)
     assert victim.calls.count(("discard", group)) == 2
     assert ("make", group) not in spare.calls
-    break_factory(monkeypatch, victim)  # now that is better than only two replicas
+    await stop(faults, group, victim, once=False)  # now that is better than only two replicas
     await until(lambda: spare in working(fleet.hosts, group))
 
 

@@ -236,7 +236,9 @@ async def a_replica_that_stopped_during_a_merge_is_rebuilt(stage: FleetStage) ->
     groups, own = first.scheduler.groups, third.scheduler.groups
     first.tasks.start_soon(stage.unions.unite, first, groups[left], groups[right])
     await stage.see(lambda: own[right].frozen)
-    third.scheduler.stop_group(own[left], StoppedByScene("bad sector"))
+    failure = StoppedByScene("apply failed")
+    failure.__cause__ = OSError("bad sector")
+    third.scheduler.stop_group(own[left], failure)
     await stage.until("they are merged", lambda: right in stage.merges.merged)
     first.tasks.start_soon(partial(first.node.configure, paused=False))
     await stage.until("the other is deleted", lambda: third.ready and not stage.carries(3, right))

@@ -21,6 +21,7 @@ from multiraft.cluster.machine.standing import is_stopped, leads, present
 from multiraft.cluster.planning.notices import ALL_WELL, REASON_CHARS, Notice, Room, missing_functions
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import MultiraftError
+from multiraft.groups.causes import stop_reason
 from multiraft.groups.later import Later
 from multiraft.status import StoppedReplica
 from multiraft.types import DIRECTORY, GroupId
@@ -152,7 +153,7 @@ class Bulletin:
     def _made(self) -> Notice:
         room = Room.NONE if self._host.disk_full else Room.LITTLE if self._is_filling else Room.ENOUGH
         failed = [each for each in self._host.groups.values() if each.failed is not None]
-        stopped = {each.id: str(each.failed)[:REASON_CHARS] for each in failed if is_stopped(each)}
+        stopped = {each.id: stop_reason(each.failed, REASON_CHARS) for each in failed if is_stopped(each)}
         return Notice(room, stopped | self._unmade, frozenset(self._unfit), self._missing())
 
     def _addresses(self) -> list[str]:

@@ -1,7 +1,8 @@
-"""Replaces this host's stopped replicas, where the rest of their group works.
+"""Replaces this host's replicas that storage errors have stopped, where the rest of their group works.
 
-The stopped member is removed from its group and its data is deleted. The group keeps a target, so the
-reconciler then joins a new replica as in any move. After a repeated failure another host takes its place.
+If this host has shown that it can run a replica, the stopped member is removed and its data is deleted. The
+group keeps a target, so the reconciler then joins a new replica as in any move. Otherwise, and after a
+repeated failure, another host takes its place in an ordinary move, which removes the old member last.
 So it does for a replica that cannot be made here, because the factory or the old one's `discard` raises.
 """
 
@@ -17,7 +18,17 @@ from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.control.provisioning import propose
 from multiraft.cluster.control.voters import Ask
 from multiraft.cluster.machine.machines import DIRECTORY
-from multiraft.cluster.machine.standing import committed, is_blank, is_member, is_outdated, present, stamp
+from multiraft.cluster.machine.standing import (
+    committed,
+    has_vote_to_keep,
+    is_blank,
+    is_member,
+    is_outdated,
+    is_stopped,
+    present,
+    proposals_applied,
+    stamp,
+)
 from multiraft.cluster.model.moves import voters_for
 from multiraft.cluster.model.table import GroupRow
 from multiraft.cluster.planning.layout import HostView, crowding
@@ -25,6 +36,7 @@ from multiraft.cluster.planning.notices import ALL_WELL, Room
 from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import LaterVersion, StateMachineFailed
+from multiraft.groups.causes import causes, is_storage_error
 from multiraft.groups.checks import mismatch_reason
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
@@ -42,7 +54,11 @@ MAKE_S_MAX: Final = 60.0
 """Between two attempts to make a replica. It doubles from `LOOK_S`."""
 MAKE_TIMES: Final = 4
 """After so many, another host is to have the replica."""
-CAUSES_MAX: Final = 8
+NEEDS_CODE: Final = "it is not rebuilt, because no storage error stopped it"
+UNPROVEN: Final = (
+    "it keeps its log and vote until its host is seen to run a replica, or another host can take it: "
+    "repair and restart the host, or run `multiraft remove` there"
+)
 
 log = get_logger("multiraft.cluster")
 
@@ -56,6 +72,8 @@ class _Failure:
     due: float
     """When its backoff ends."""
     next_at: float
+    applied: int | None = None
+    """The proposals that this host's running replicas had applied at the first look."""
 
 
 class Rebuilding:
@@ -65,6 +83,8 @@ class Rebuilding:
         self._router, self._host, self._ask, self._bulletin = router, router.host, ask, bulletin
         self._failures: dict[GroupId, _Failure] = {}
         self._pruned_at = 0.0
+        self._counted_at, self._counts = -LOOK_S, (0, 0, 0)
+        """This host's running and stopped replicas, and the proposals that the former have applied."""
         self._unmade: dict[GroupId, tuple[int, float]] = {}
         """How often a replica could not be made, and when to try again."""
 
@@ -150,8 +170,13 @@ class Rebuilding:
         known.next_at = now + min(max(LOOK_S, (now - known.due) / 4), LOOK_S_MAX)
         if self._router.settings.paused:
             return "the cluster is paused"
-        if _needs_later_version(group.failed):
+        if any(isinstance(each, LaterVersion) for each in causes(group.failed)):
             return "it is kept for the later version that wrote its data"
+        needs_code, has_vote = not is_storage_error(group.failed), has_vote_to_keep(group, row)
+        if needs_code:
+            self._bulletin.note_unfit(group.id)  # if it is moved away, rebalancing must not bring it back
+            if has_vote:
+                return NEEDS_CODE
         if reason := mismatch_reason(group):  # this one may be the replica that is right
             return reason
         if not is_blank(group) and stamp(group, row)[0] != row.stamp[0]:
@@ -164,13 +189,24 @@ class Rebuilding:
         answers = await self._ask(group, voters) if may_run else {}
         if 2 * sum(each.applied >= committed(group) for each in answers.values()) <= len(voters):
             return "it is kept until a majority runs and has applied all that it had"
+        # Its vote goes only after that proof: with a bad release or disk, no new replica would take over,
+        # and the loss of one more host would outlast the repair of this one.
+        is_moving = bool(row.target) and own not in row.target
+        may_go = not needs_code and (not has_vote or (not is_moving and await self._can_run(group, known)))
         await self._host.group(DIRECTORY).read_barrier()
         if self._router.table.groups.get(row.id) != row:
             return "the routing table has changed"
         # The target comes first: without one, nothing would delete this replica or make the next.
-        if (target := self._target(row, own, repeated=known.times > 1)) != row.target:
+        target = self._target(row, own, repeated=known.times > 1 or not may_go, is_blocked=not may_go)
+        if not may_go and own in target:
+            return NEEDS_CODE if needs_code else UNPROVEN
+        if not may_go:
+            self._bulletin.note_unfit(group.id)
+        if target != row.target:
             await propose(self._router, "plan", [(row.id, row.target, target)])
             return "it is being replaced"
+        if not may_go:
+            return "it is kept until its replacement has caught up"
         # A damaged log may have lost the member's id, and a new learner is not in the table yet.
         lost = {each.id for each in row.members if each.address == self._host.address}
         if row.has(group.member_id) or any(each.lists_us for each in answers.values()):
@@ -179,6 +215,23 @@ class Rebuilding:
             log.warning("rebuilding a stopped replica", group=row.id, reason=str(group.failed))
             await self._router.at_group(row.id, "forget", [member], again=True)
         return "it is being rebuilt" if lost else None
+
+    async def _can_run(self, group: Group, known: _Failure) -> bool:
+        """Whether this host has shown that a new replica would work here."""
+        now = trio.current_time()
+        if now >= self._counted_at + LOOK_S:  # thousands may have stopped at once
+            groups = [each for each in self._host.groups.values() if each.id != DIRECTORY]
+            running = [*filter(is_member, groups)]
+            down = sum(map(is_stopped, groups)) + len(self._unmade)
+            self._counted_at, self._counts = now, (len(running), down, sum(map(proposals_applied, running)))
+        up, down, total = self._counts
+        if down > max(1, up):
+            return False
+        if (is_restored := await self._host.try_restore(group)) is not None:
+            return is_restored
+        # Several failures may be those of one disk, which idle replicas have not noticed yet.
+        known.applied = total if known.applied is None else min(known.applied, total)
+        return total > (known.applied if down > 1 else 0)
 
     def _target(
         self, row: GroupRow, own: int, *, repeated: bool, is_blocked: bool = False
@@ -206,14 +259,6 @@ class Rebuilding:
             return tuple(better)
         sites = {number: HostView(host.zone, host.machine) for number, host in table.hosts.items()}
         return tuple(better) if crowding(sites, better) <= crowding(sites, [*stay, own]) else target
-
-
-def _needs_later_version(error: BaseException | None) -> bool:
-    for _ in range(CAUSES_MAX):
-        if error is None or isinstance(error, LaterVersion):
-            break
-        error = error.__cause__
-    return isinstance(error, LaterVersion)
 
 
 def _is_needed(row: GroupRow, own: int, address: str) -> bool:

@@ -50,6 +50,14 @@ def is_stopped(group: Group) -> bool:
     return group.failed is not None and group.removed is None
 
 
+def has_vote_to_keep(group: Group, row: GroupRow) -> bool:
+    """Whether a stopped replica could vote again after a restart."""
+    is_voter = any(each.id == group.member_id and each.role is Role.VOTER for each in row.members)
+    own = group.members.get(group.member_id)  # the table may not have its promotion yet
+    is_promoted = own is not None and own.role is Role.VOTER and stamp(group, row) > row.stamp
+    return (is_voter or is_promoted) and not (group.log.damage or group.meta.forgotten)
+
+
 def is_blank(group: Group) -> bool:
     """It knows nothing of its group yet, and has promised nothing."""
     return not group.membership.members
@@ -154,6 +162,11 @@ def having(group: Group, index: Index) -> set[MemberId]:
 def written(group: Group) -> int:
     """The bytes that the group has applied here since the host was started."""
     return group.bytes_before_snapshot + group.bytes_since_snapshot
+
+
+def proposals_applied(group: Group) -> int:
+    """By its machine, since the host was started. Entries of elections do not count."""
+    return group._proposals_applied
 
 
 def committed(group: Group) -> Index:

@@ -17,6 +17,7 @@ from multiraft.groups.checks import Capture, append_marker, has_hook, is_inconsi
 from multiraft.groups.contract import PromiseBroken, inner
 from multiraft.groups.digests import Digest
 from multiraft.groups.group import Group
+from multiraft.groups.guard import shown
 from multiraft.groups.host_state import as_keeper
 from multiraft.groups.meta import decode_members
 from multiraft.groups.waiters import TaskWaiter
@@ -219,4 +220,4 @@ def _hook_failed(group: Group, error: Exception) -> NotChecked:
     if group.failed is None:
         group.host.guard.failed(group.id, "canonical_state", error, "the replica is not checked")
     known = isinstance(error, (PromiseBroken, MultiraftError))
-    return NotChecked(f"{error!s:.500}" if known else f"canonical_state raised {error!r:.500}")
+    return NotChecked(shown(error, str) if known else f"canonical_state raised {shown(error)}")
