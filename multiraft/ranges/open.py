@@ -6,6 +6,7 @@ import os
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from math import inf
 from typing import Final
 
 import attrs
@@ -36,6 +37,7 @@ from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.shared import open_directory
 from multiraft.ranges.state.watched import WatchedStore
 from multiraft.ranges.transactions.coordinator import Coordinator
+from multiraft.ranges.upkeep.held_peers import watch_held_peers
 from multiraft.ranges.upkeep.housekeeping import Housekeeping
 from multiraft.ranges.upkeep.idle_clients import forget_idle_clients
 from multiraft.ranges.upkeep.switch import Switch
@@ -179,6 +181,8 @@ async def running(
             }
         )
         nursery.start_soon(forget_idle_clients, proposer, machines)
+        if machines.runner.limit_s < inf and not all(each._is_ours for each in machines.functions.values()):
+            nursery.start_soon(watch_held_peers, host, machines.runner)
         await peers.refresh()
         yield database
         with trio.move_on_after(CLEANUP_S):

@@ -1,19 +1,24 @@
 """Ranges share the event loop and the threads for functions, and a slow call costs the others little."""
 
 import threading
+import time
 from collections import Counter
+from contextlib import closing
 from functools import partial
+from math import inf
 
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from multiraft.ranges import function, open_database
+from multiraft.ranges import Item, function, open_database
 from multiraft.ranges.machine import runner
-from multiraft.ranges.machine.rations import PENALTY_S_MAX, RETURN_S, TURN_S, Penalties, Turns
-from multiraft.ranges.machine.watchdog import Interrupted
+from multiraft.ranges.machine.rations import RETURN_S, TURN_S, Pace, Turns
+from multiraft.ranges.model.outcomes import Rejected
 from multiraft.ranges.requests import tasks
-from tests.ranges.hosts import add, config, listed
+from multiraft.ranges.upkeep.held_peers import watch_held_peers
+from tests.ranges.hosts import add, config, listed, until
+from tests.ranges.simulated_cluster import simulated
 
 
 def served(costs, turns=60):
@@ -57,40 +62,25 @@ def test_nobody_waits_long_for_a_request_that_does_not_return():
     assert shares.admits(1, 5.001 + RETURN_S, True)
 
 
-def test_a_penalty_spreads_and_grows_until_a_quiet_time():
-    penalties = Penalties()
-
-    def covered(now):
-        return [penalties.covers(*place, now) for place in ((1, b"a"), (1, b"b"), (2, b"z"))]
-
-    for _ in range(3):
-        penalties.interrupted(1, b"a", 0, 0.25)
-    assert (covered(1.9), covered(2)) == ([True, False, False], [False] * 3)
-    for group, key, everywhere in ((1, b"c", False), (3, b"x", False), (4, b"y", True)):
-        penalties.interrupted(group, key, 0, 0.25)
-        assert covered(0.4) == [True, True, everywhere]
-    for number in range(2000):
-        penalties.interrupted(1, b"%d" % number, 0, 0.25)
-    assert covered(PENALTY_S_MAX - 1) == [True, True, False], "one range alone prolongs no other's penalty"
-    assert covered(PENALTY_S_MAX) == [False] * 3
-    penalties.interrupted(1, b"a", 100, 0.25)
-    assert covered(100) == [True, False, False]
+def test_quick_runs_do_not_end_a_penalty_and_a_second_hold_doubles_it():
+    pace, now = Pace(), 0
+    pace.ran_slowly(now, 3, on_loop=False, timed_out=False)
+    assert not pace.is_quick
+    for penalty_s in (60, 120, 240):
+        pace.ran_quickly(now)
+        assert pace.is_quick
+        pace.ran_slowly(now, 5, on_loop=True, timed_out=True)
+        now += penalty_s
+        pace.ran_quickly(now - 1)
+        assert not pace.is_quick
 
 
-@pytest.mark.parametrize("ranges", [1, 2, 8])
-@pytest.mark.parametrize("keys", [1, 1000])
-@pytest.mark.parametrize("pause_s", [0.4, 2.5])
-def test_quick_calls_excuse_no_frequent_slow_ones_and_do_not_pay_for_rare_ones(pause_s, keys, ranges):
-    penalties, interrupts, moved = Penalties(), 0, 0
-    for number in range(100):
-        now, group = number * pause_s, number % ranges
-        key = b"%d %d" % (group, number % keys)
-        if not penalties.covers(group, key, now):
-            penalties.finished(key, now)
-            penalties.interrupted(group, key, now, 0.25)
-            interrupts += 1
-        moved += penalties.covers(group, b"quick", now)
-    assert interrupts <= 16 if pause_s < 1 else not moved
+@pytest.mark.parametrize("timed_out", [False, True])
+def test_a_large_call_in_a_worker_counts_only_if_it_times_out(timed_out):
+    pace = Pace()
+    pace.ran_quickly(0)
+    pace.ran_slowly(5, 5, on_loop=False, timed_out=timed_out)
+    assert pace.is_quick != timed_out
 
 
 @pytest.fixture
@@ -124,7 +114,7 @@ async def test_a_busy_range_does_not_keep_another_from_the_event_loop(tmp_path, 
         open_database(config(tmp_path, boundaries=[b"m"]), [score, where, add, listed]) as db,
         trio.open_nursery() as nursery,
     ):
-        await db.batch([(add, b"a", 0), (add, b"z", 0)])
+        await db.batch([(add, b"a", 0), (add, b"z", 0), (where, b"z"), (score, b"a0")])
         for number in range(16):
             nursery.start_soon(repeat, b"a%d" % number)
         for total in range(1, 20):
@@ -135,31 +125,144 @@ async def test_a_busy_range_does_not_keep_another_from_the_event_loop(tmp_path, 
         nursery.cancel_scope.cancel()
 
 
+async def buffered(tx, *call):
+    tx.call(*call)
+
+
+WAYS = {
+    "write": lambda db, *call: db.call(*call),
+    "read": lambda db, *call: db.query(*call),
+    "stale read": lambda db, *call: db.query(*call, stale=True),
+    "batch": lambda db, *call: db.batch([(add, b"z", 1), call]),
+    "preview": lambda db, *call: db.transact(lambda tx: tx.preview(*call)),
+    "transaction": lambda db, *call: db.transact(buffered, *call),
+}
+
+
 @pytest.mark.slow
-async def test_one_slow_call_moves_no_other_key_to_a_worker(tmp_path, clock):
-    interrupts = []
+@pytest.mark.parametrize("way", WAYS)
+async def test_a_function_runs_on_the_event_loop_only_while_it_is_quick(tmp_path, clock, way):
+    places = []
 
-    @function("work")
-    def work(item, is_slow):
-        if is_slow and on_loop():
-            clock[0] += 0.2
-            interrupts.append(item.key)
-            raise Interrupted
-        return on_loop()
+    @function("work", read_only="read" in way)
+    def work(_, seconds):
+        clock[0] += seconds
+        places.append(on_loop())
 
-    async with open_database(config(tmp_path, boundaries=[b"m"]), [work]) as db:
-        await db.put(b"z", b"")
-        for _ in range(3):
-            assert not await db.call(work, b"report", True)
-            assert await db.call(work, b"visits", False)
-            assert not await db.call(work, b"report", False)
-            clock[0] += 10
-            assert await db.call(work, b"report", False)
-        interrupts.clear()
-        for number in range(6):
-            await db.call(work, b"a%d" % number, True)
-        assert interrupts == [b"a0", b"a1"]
-        assert await db.call(work, b"z", False)
+    async with open_database(config(tmp_path, boundaries=[b"m"]), [work, add]) as db:
+        await db.batch([(add, b"a", 0), (add, b"z", 0)])
+        for number, seconds in enumerate((1, 0, 0, 1, 0, 1, 0)):
+            await WAYS[way](db, work, b"a%d" % number, seconds)
+        clock[0] += 13
+        for _ in range(2):
+            await WAYS[way](db, work, b"a", 0)
+    assert places == [False, False, True, True, False, False, False, False, True]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("was_quick", [False, True])
+async def test_no_call_sees_a_cache_that_is_half_filled(tmp_path, was_quick):
+    prices = {}
+
+    @function("charge", timeout_s=60)
+    def charge(item, article):
+        for number in () if prices or article is None else range(100):
+            prices[number] = 1000 + number
+            time.sleep(0.012)
+        item.value = b"%d" % prices.get(article, 0)
+
+    async with open_database(config(tmp_path), [charge]) as db:
+        if was_quick:
+            await db.call(charge, b"first", None)
+        async with trio.open_nursery() as nursery:
+            for article in range(90, 100):
+                nursery.start_soon(db.call, charge, b"%d" % article, article)
+        assert [int(await db.get(b"%d" % each)) for each in range(90, 100)] == [*range(1090, 1100)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("keys", [1, 500])
+@pytest.mark.usefixtures("clock")
+async def test_a_burst_of_first_calls_mostly_runs_on_the_event_loop(tmp_path, keys):
+    places = []
+    work = function("work")(lambda item: places.append(on_loop()) or add(item, 1))
+    async with open_database(config(tmp_path), [work]) as db:
+        await db.put(b"0", b"0")
+        async with trio.open_nursery() as nursery:
+            for number in range(500):
+                nursery.start_soon(db.call, work, b"%d" % (number % keys))
+        assert int(await db.get(b"0")) == 500 // keys
+    assert sum(places) > 250
+
+
+@simulated
+async def test_a_follower_learns_that_the_function_of_its_convoys_is_quick(fleet, monkeypatch):
+    _, follower, _ = await leader_first(fleet)
+    own = follower.node.host.group(1).machine.machines.runner
+
+    def divert(function, *_):
+        raise runner.Diverted(function.name)
+
+    async def body(tx):
+        await tx.get(b"k")
+        tx.call(add, b"k", 1)
+
+    monkeypatch.setattr(own, "call", divert)
+    async with trio.open_nursery() as nursery:
+        for _ in range(30):
+            nursery.start_soon(follower.server.transact, body)
+    assert await follower.server.get(b"k") == b"30"
+    assert own.usage["add"].calls
+
+
+async def leader_first(fleet):
+    hosts = await fleet.start(3, functions=[add])
+    await fleet.place(1, *hosts)
+    await trio.sleep(3)
+    return sorted(hosts, key=lambda each: each.node.host.group(1).leader.address != each.address)
+
+
+@simulated
+async def test_the_leader_runs_the_write_that_it_sent_back(fleet, monkeypatch):
+    """Otherwise it would never see that the function is quick."""
+    leader, follower, _ = await leader_first(fleet)
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.node.host.group(1).machine.machines.runner, "limit_s", -1)
+        assert await follower.server.call(add, b"k", 1) == 1
+    assert [
+        each.node.host.group(1).machine.machines.runner.usage["add"].calls for each in (leader, follower)
+    ] == [1, 0]
+
+
+@pytest.mark.parametrize("place", [0, 1], ids=["leader", "follower"])
+@simulated
+async def test_a_held_peer_is_noticed_within_an_election_timeout(fleet, place):
+    hosts, watched = await leader_first(fleet), runner.Runner()
+    host = hosts[2].node.host
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch_held_peers, host, watched)
+        await trio.sleep(3)
+        assert watched.peer_silent_s == inf
+        fleet.network.block([(hosts[place], each) for each in hosts])
+        await trio.sleep(host.config.election_ticks * host.config.tick_interval_s)
+        assert watched.peer_silent_s < 1
+        await trio.sleep(10)
+        assert 9 < watched.peer_silent_s < 11
+        fleet.network.unblock_all()
+        await until(lambda: watched.peer_silent_s == 0)
+        await until(lambda: watched.peer_silent_s == inf)
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_quick_function_leaves_the_event_loop_while_it_may_hold_a_peer():
+    with closing(runner.Runner()) as own:
+        own.start(60)
+        own.in_worker(lambda worker: worker.call(add, Item(b"k"), [1]))
+        own.peer_silent_s = add.timeout_s
+        with pytest.raises(Rejected):
+            own.call(add, Item(b"k"), [1])
+        own.peer_silent_s = 2 * add.timeout_s
+        assert own.call(add, Item(b"k"), [1]) == 1
 
 
 @pytest.mark.parametrize("kind", ["function", "in turn", "reader"])

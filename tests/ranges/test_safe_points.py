@@ -13,7 +13,7 @@ import pytest
 from multiraft.ranges import Function, Item
 from multiraft.ranges.machine import watchdog
 from multiraft.ranges.machine.runner import Runner
-from multiraft.ranges.model.outcomes import FAILED, SLOW, Rejected
+from multiraft.ranges.model.outcomes import FAILED, Rejected
 
 # An import that is interrupted between `open` and `with` leaves the file to the garbage collector.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")
@@ -45,10 +45,9 @@ def package(tmp_path, monkeypatch):
         sys.modules.pop(name, None)
 
 
-def call(run, limit_s, timeout_s):
+def call(run, timeout_s):
     """Returns the result, or the code of the rejection."""
     hazards, runner = watchdog.safe_points.hazards, Runner()
-    runner.limit_s = limit_s
     with pytest.MonkeyPatch.context() as patch, closing(watchdog.Watchdog(0.001)) as runner._watchdog:
         patch.setattr(watchdog.safe_points, "hazards", lambda *each: looks.append(0) or hazards(*each))
         try:
@@ -62,14 +61,10 @@ def spin():
         pass
 
 
-LIMITS = pytest.mark.parametrize(("limit_s", "timeout_s", "code"), [(0.01, 0.02, SLOW), (0.02, 0.01, FAILED)])
-
-
-@LIMITS
-def test_an_import_is_finished_before_the_function_ends(package, limit_s, timeout_s, code):
+def test_an_import_is_finished_before_the_function_ends(package):
     package(f"import {__name__}; {__name__}.outlast_the_limit()")
     while "lazy.first" not in sys.modules:  # a slow machine can use up the limit before the import starts
-        assert call(lambda _: (import_module("lazy"), spin()), limit_s, timeout_s) == code
+        assert call(lambda _: (import_module("lazy"), spin()), 0.01) == FAILED
     assert sys.modules["lazy"].first.VALUE == 7
 
 
@@ -101,7 +96,7 @@ def test_an_endless_import_ends_and_can_start_afresh(package, monkeypatch):
     package("import builtins; builtins.has_begun = True\nwhile True: pass")
     monkeypatch.setattr("builtins.has_begun", False, raising=False)
     while not sys.modules["builtins"].has_begun:
-        code = call(lambda _: import_module("lazy"), 0.01, 0.02)
+        code = call(lambda _: import_module("lazy"), 0.02)
     assert code == FAILED
     package("")
     assert import_module("lazy").first.VALUE == 7
@@ -114,11 +109,10 @@ def test_a_loop_of_failing_imports_ends_like_any_other(monkeypatch):
                 import_module("no_such_module")
 
     monkeypatch.setattr(watchdog, "IMPORT_S", 1e9)
-    assert call(run, 0.02, 0.01) == FAILED
+    assert call(run, 0.01) == FAILED
 
 
-@LIMITS
-def test_a_loop_of_imports_that_work_and_then_fail_ends(package, monkeypatch, limit_s, timeout_s, code):
+def test_a_loop_of_imports_that_work_and_then_fail_ends(package, monkeypatch):
     def run(_):
         while True:
             with suppress(ImportError):
@@ -126,7 +120,7 @@ def test_a_loop_of_imports_that_work_and_then_fail_ends(package, monkeypatch, li
 
     monkeypatch.setattr(watchdog, "IMPORT_S", 1e9)
     package(f"import {__name__}; {__name__}.outlast_the_limit(); import no_such_module")
-    assert call(run, limit_s, timeout_s * (1e6 if code == SLOW else 1)) == code
+    assert call(run, 0.01) == FAILED
 
 
 def test_first_imports_in_a_row_are_not_cut_short(tmp_path, monkeypatch):
@@ -140,7 +134,7 @@ def test_first_imports_in_a_row_are_not_cut_short(tmp_path, monkeypatch):
     monkeypatch.setattr("builtins.begun", begun, raising=False)
     monkeypatch.setattr(watchdog, "IMPORT_S", 1e9)
     while names[-1] not in sys.modules:  # the interrupt may arrive between two imports
-        call(lambda _: [import_module(name).__name__ for name in names], 0.02, 0.01)
+        call(lambda _: [import_module(name).__name__ for name in names], 0.01)
     assert begun == [sys.modules.pop(name).__name__ for name in names]
 
 
@@ -179,5 +173,5 @@ def test_a_lock_is_released_before_the_function_ends(monkeypatch, moves_on):
 
     monkeypatch.setattr(watchdog, "LOCK_S", 1e9)
     monkeypatch.setattr(watchdog.safe_points, "hazards", first_look)
-    assert call(run, 0.02, 0.01) == FAILED
+    assert call(run, 0.01) == FAILED
     assert lock.left

@@ -42,6 +42,7 @@ def scan(item: Item, cursor: int, count: int, prefix: bytes = b"") -> tuple[int,
 
 def sample(item: Item, count: int, seed: int, prefix: bytes = b"") -> list[Sampled] | Refused:
     """Choose pairs as `sampling.sample` does, from a window of fields that starts at a random checksum."""
+    item._expect(-count)
     start, limit = prefix + (seed % CURSOR_END).to_bytes(4), min(4 * abs(count) + _WINDOW, len(item.fields))
     window = chain(
         reading.rows(item.fields, start, None, limit), reading.rows(item.fields, prefix, start, limit)

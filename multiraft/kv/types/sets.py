@@ -94,6 +94,7 @@ def get_all(item: Item) -> list[bytes]:
 
 @typed(SET, "set.sample", read_only=True)
 def sample(item: Item, count: int, seed: int) -> list[sampling.Pair] | Refused:
+    item._expect(-count)
     return sampling.sample(lambda at: (_at(item.fields, at), b""), len(item.fields) // 2, count, seed)
 
 

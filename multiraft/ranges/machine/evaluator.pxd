@@ -12,7 +12,7 @@ cdef class Evaluator:
     cdef public Forecast forecast
     cdef public bint _sent_back
     cdef public Py_ssize_t _room, _most
-    cdef public object _machine, _reached, _term, until
+    cdef public object _machine, _queued, _reached, _term, until
 
     cpdef Forecast _forecast(self, index, term, applied)
     cpdef _entry(self, Forecast forecast, command)

@@ -14,6 +14,7 @@ from multiraft.ranges.machine.execution import packed_effect, run_calls
 from multiraft.ranges.machine.expiry import is_outdated
 from multiraft.ranges.machine.forecast import Forecast, is_predictable
 from multiraft.ranges.machine.loaded import drop_beyond
+from multiraft.ranges.machine.runner import Diverted
 from multiraft.ranges.model.commands import (
     FORMAT_EFFECTS,
     Body,
@@ -62,7 +63,17 @@ class Evaluator:
         until: The forecast ends when this index is applied. That bounds its size and a wrong guess's life.
     """
 
-    __slots__ = ("_machine", "_most", "_reached", "_room", "_sent_back", "_term", "forecast", "until")
+    __slots__ = (
+        "_machine",
+        "_most",
+        "_queued",
+        "_reached",
+        "_room",
+        "_sent_back",
+        "_term",
+        "forecast",
+        "until",
+    )
 
     def __init__(self, machine: RangeMachine) -> None:
         self._machine = machine
@@ -72,6 +83,8 @@ class Evaluator:
         """Bytes by which the run may still grow, and by which one request could if it were first."""
         self._sent_back = False
         """Whether the last request will stop its stream."""
+        self._queued: set[bytes | str] = set()
+        """Keys and functions for which a request of this entry will take a lock or wait for one."""
 
     def discard(self) -> None:
         self.forecast = None
@@ -115,6 +128,7 @@ class Evaluator:
                 self._most = max_bytes - len(data)
                 self._room = self._most - grown
                 made[at] = self._entry(forecast, command)
+                self._queued.clear()
                 grown += max(len(made[at]) - len(data), 0)
         return made
 
@@ -153,6 +167,12 @@ class Evaluator:
         self._sent_back = True
         return evaluated_body(body, (), [code, detail], (), 0)
 
+    def _is_first(self, what: bytes | str) -> bool:
+        """Calls in workers take locks. A burst that queued for those all at once would time out."""
+        is_first = what not in self._queued
+        self._queued.add(what)
+        return is_first
+
     def _request(self, forecast: Forecast, id_: bytes, body: Body, stores: bool) -> Body:
         machine, self._sent_back = self._machine, False
         if self._room < 0 <= self._most or not machine.machines.runner.admits(machine.group, returns=True):
@@ -162,11 +182,16 @@ class Evaluator:
         items: dict[bytes, Item] = {}
         guards = self._load(forecast, id_, body, items)
         if guards is None:
+            if machine.machines.runner.has_diverted() and not self._is_first(body.calls[0][1]):
+                return self._send_back(body, AGAIN)
             self._sent_back = True
             return body
         effects: list[Effect] = []
         try:
             made = self._run(forecast, body, items, guards, effects)
+        except Diverted as diverted:  # one call is enough to show that a function is quick
+            is_first = self._is_first(diverted.untried or body.calls[0][1])
+            return self._send_back(body, SLOW if is_first else AGAIN)
         except Rejected as rejected:
             if rejected.code == SLOW:
                 return self._send_back(body, SLOW)

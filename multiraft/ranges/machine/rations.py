@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 from math import inf
 from typing import Final
-
-import attrs
 
 from multiraft.types import GroupId
 
@@ -18,12 +15,9 @@ unless the turn has already taken twice that long: any call may turn out to be s
 RETURN_S: Final = 0.1
 """How long busy ranges wait for a request that was sent back, whose caller may have left. The time that
 functions take does not count."""
-PENALTY_S_MAX: Final = 60.0
-SLOW_KEYS, SLOW_RANGES = 2, 3
-"""Interrupts on so many keys extend a penalty to their range, and in so many ranges to all."""
-QUIET_LIMITS: Final = 6
-"""Interrupts add up while each follows the last one, or its penalty, within so many times the time limit."""
-SCOPES_MAX: Final = 1024
+PENALTY_FACTOR: Final = 12
+"""A slow run keeps its function in workers for so many times as long as it took."""
+PENALTY_S_MAX: Final = 3600.0
 
 
 class Turns:
@@ -84,51 +78,34 @@ class Turns:
             self._used_s, self._owed, self._owed_until = {}, set(), inf
 
 
-@attrs.define
-class _Strikes:
-    """The interrupts on one key, in one range, or anywhere."""
-
-    sources: set[Hashable] = attrs.Factory(set)
-    penalty_s: float = 0.0
-    until: float = 0.0
-    quiet_at: float = 0.0
-
-
-class Penalties:
-    """Where one function starts in a worker, because its calls keep being interrupted on the event loop.
-
-    A penalty grows with each further interrupt. The count starts over after a quiet time, and for a key only
-    once a call on it is quick. Quick calls alone prove nothing, as slow ones may come between them.
+class Pace:
+    """Whether one function may run on this host's event loop, where nothing ends it before its timeout.
 
     Attributes:
-        until: From then on the interrupts can be forgotten.
+        is_quick: It may.
+        has_run: A run has ended.
+        until: Before this, a quick run proves nothing: slow ones may come between quick ones.
     """
 
-    def __init__(self) -> None:
-        self.until = 0.0
-        self._scopes: dict[Hashable, _Strikes] = {}
-        """By key, by range, and None for all."""
+    def __init__(self, *, is_ours: bool = False) -> None:
+        self.is_quick = self.has_run = self._is_ours = is_ours
+        self.until = -inf
+        self._holds = 0
 
-    def covers(self, group: GroupId, key: bytes, now: float) -> bool:
-        return any(each and each.until > now for each in map(self._scopes.get, (key, group, None)))
+    def ran_quickly(self, now: float) -> None:
+        self.has_run = True
+        if now >= self.until:
+            self.is_quick = True
 
-    def interrupted(self, group: GroupId, key: bytes, now: float, limit_s: float) -> None:
-        while len(self._scopes) >= SCOPES_MAX:
-            del self._scopes[next(iter(self._scopes))]
-        for scope, source, needed in ((key, key, 1), (group, key, SLOW_KEYS), (None, group, SLOW_RANGES)):
-            strikes = self._scopes.pop(scope, None)
-            if strikes is None or (scope is not key and now > strikes.quiet_at):
-                strikes = _Strikes()
-            self._scopes[scope] = strikes
-            if len(strikes.sources) < needed:
-                strikes.sources.add(source)
-            if len(strikes.sources) == needed:
-                strikes.penalty_s = min(2 * needed * (strikes.penalty_s or limit_s), PENALTY_S_MAX)
-                strikes.sources.clear()  # or one slow key would keep all others in workers
-                strikes.until = now + strikes.penalty_s
-            strikes.quiet_at = max(now, strikes.until) + QUIET_LIMITS * limit_s
-        self.until = now + 2 * PENALTY_S_MAX
-
-    def finished(self, key: bytes, now: float) -> None:
-        if (strikes := self._scopes.get(key)) is not None and now > strikes.quiet_at:
-            del self._scopes[key]
+    def ran_slowly(self, now: float, took_s: float, *, on_loop: bool, timed_out: bool) -> None:
+        # A first run may fill caches. A quick function is in a worker because that call is large.
+        is_excused = not (on_loop or timed_out) and (self.is_quick or not self.has_run)
+        self.has_run = True
+        if is_excused or self._is_ours:
+            return
+        penalty_s = PENALTY_FACTOR * took_s
+        if on_loop:
+            is_repeat = now < self.until + penalty_s * 2 ** (self._holds + 1)
+            self._holds = min(self._holds + 1, 10) if is_repeat else 0
+        self.until = max(self.until, now + min(penalty_s * 2**self._holds, PENALTY_S_MAX))
+        self.is_quick = False

@@ -5,6 +5,7 @@ This is never part of apply, so it may use a clock and differ between hosts.
 
 from __future__ import annotations
 
+import threading
 import traceback
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -18,9 +19,9 @@ import trio
 
 from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import ReadFailed
-from multiraft.ranges.machine.rations import PENALTY_S_MAX, TURN_S, Penalties, Turns
+from multiraft.ranges.machine.rations import TURN_S, Pace, Turns
 from multiraft.ranges.machine.safe_points import forget_partial_imports
-from multiraft.ranges.machine.watchdog import TICKS_MIN, Interrupted, Watchdog
+from multiraft.ranges.machine.watchdog import TIMEOUT_S_MAX, Interrupted, Watchdog
 from multiraft.ranges.model.errors import TRACEBACK, Abort
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.item import Item, OverLimit
@@ -29,6 +30,9 @@ from multiraft.ranges.model.values import SCALARS, copied, dumps, unshared
 from multiraft.types import GroupId
 
 TICK_S: Final = 0.05
+HOLD_FACTOR, HOLD_S = 1.25, 1.0
+"""A function can hold a host for so many times its timeout and so much more, as the watchdog is late."""
+DIVERTED_S: Final = 10.0
 MESSAGE_MAX: Final = 1000
 FRAMES_MAX: Final = 12
 TRACEBACK_MAX: Final = 4000
@@ -43,11 +47,20 @@ class Usage:
     seconds: float = 0.0
 
 
+class Diverted(Rejected):
+    """The function has to run in a worker. `untried`: its name, if one quick run would end that."""
+
+    def __init__(self, untried: str | None) -> None:
+        super().__init__(SLOW)
+        self.untried = untried
+
+
 class Runner:
     """For one thread. It has no limits until `start`, which keeps a simulation repeatable.
 
     Attributes:
-        limit_s: For one request on the event loop. Infinite in a worker.
+        limit_s: After this, a request on the event loop starts no further call. Infinite in a worker.
+        peer_silent_s: Since a peer stopped answering, perhaps held by a function. Infinite if none has.
     """
 
     def __init__(self) -> None:
@@ -56,15 +69,18 @@ class Runner:
         """Its address, for errors."""
         self.turns, self.limit_s = Turns(), inf
         self._watchdog: Watchdog | None = None
-        self._penalties: dict[str, Penalties] = {}
-        self._slow_until: dict[str, float] = {}
-        """Functions that were interrupted in an import, which blocks the loop for much longer."""
+        self.peer_silent_s = self._quick_s = inf
+        self.on_trial: set[str] = set()
+        """Functions that are being run only to time them."""
+        self._diverted_at = -inf
+        self._paces: dict[str, Pace] = {}
+        self._first_runs: dict[str, threading.Lock] = {}
         self._loop: trio.lowlevel.TrioToken | None = None
 
     def start(self, limit_s: float) -> None:
         """Protect the current event loop until `close`."""
         self.limit_s, self._loop = limit_s, trio.lowlevel.current_trio_token()
-        self._watchdog = Watchdog(min(max(limit_s / TICKS_MIN, 0.01), TICK_S))
+        self._watchdog, self._quick_s = Watchdog(TICK_S), limit_s
 
     def close(self) -> None:
         if self._watchdog is not None:
@@ -76,6 +92,7 @@ class Runner:
         runner.usage, runner.host = self.usage, self.host
         if self._watchdog is None:
             return job(runner)
+        runner._paces, runner._first_runs, runner._quick_s = self._paces, self._first_runs, self._quick_s
         with closing(Watchdog(TICK_S)) as runner._watchdog:
             return job(runner)
 
@@ -83,21 +100,24 @@ class Runner:
         """Whether a range may start a request on the event loop now. See `Turns.admits`."""
         return self.turns.admits(group, perf_counter(), returns)
 
+    def has_diverted(self) -> bool:
+        """Whether locks may be those of calls that were `Diverted`."""
+        return perf_counter() < self._diverted_at + DIVERTED_S
+
     def _next_turn(self) -> None:
         self.turns.next_turn(perf_counter())
 
     @trio.lowlevel.enable_ki_protection  # Ctrl-C is for the application's main task
     def call(self, function: AnyFunction, item: Item, arguments: Sequence[Any]) -> Any:
         """Raises: Rejected, OverLimit, ReadFailed."""
-        name, key, watchdog, began = function.name, item.key, self._watchdog, perf_counter()
-        if self._slow_until and self._slow_until.get(name, 0.0) > began:
-            raise Rejected(SLOW)
-        turns, penalties = self.turns, self._penalties.get(name)
-        if penalties is not None:
-            if penalties.covers(turns.group, key, began):
-                raise Rejected(SLOW)
-            if began > penalties.until:
-                del self._penalties[name]
+        name, key, watchdog, first_run = function.name, item.key, self._watchdog, None
+        pace = self._paces.get(name) or self._paces.setdefault(name, Pace(is_ours=function._is_ours))
+        if self._loop is not None:
+            if not pace.is_quick or self.peer_silent_s < inf:
+                self._check_may_hold(function, pace)
+        elif watchdog is not None and not pace.has_run:
+            first_run = self._await_first_run(function, pace)
+        turns, began = self.turns, perf_counter()
         usage, failed_reads = self.usage[name], ReadFailed.count
         usage.calls += 1
         try:
@@ -107,8 +127,7 @@ class Runner:
                 if watchdog is None:
                     result = function.run(item, *arguments)
                 else:
-                    limit_s = min(function.timeout_s, self.limit_s)
-                    result = watchdog.run(function.run, item, arguments, limit_s, function.timeout_s)
+                    result = watchdog.run(function.run, item, arguments, function.timeout_s)
                 if ReadFailed.count != failed_reads:
                     raise StorageFailed("a read failed while the function ran")
                 if item._touched is not None:
@@ -121,35 +140,57 @@ class Runner:
         except (OverLimit, ReadFailed):
             raise
         except BaseException as error:
-            raise self._failure(function, key, error, perf_counter() - began) from None
+            raise self._failure(function, key, error) from None
         finally:
             took_s = perf_counter() - began
             usage.seconds += took_s
+            if took_s >= self._quick_s or not pace.is_quick:
+                self._note_run(function, pace, took_s)
+            if first_run is not None:
+                first_run.release()
             if self._loop is not None:
-                if penalties is not None and took_s < self.limit_s / 2:
-                    penalties.finished(key, began)
                 before_s = turns.spent_s
                 turns.spent_s += took_s
                 if before_s < TURN_S / 10 <= turns.spent_s:  # not in every turn: it costs a system call
                     self._loop.run_sync_soon(self._next_turn)
         raise Rejected(*outcome)
 
-    def _failure(self, function: AnyFunction, key: bytes, error: BaseException, took_s: float) -> Rejected:
+    def _check_may_hold(self, function: AnyFunction, pace: Pace) -> None:
+        """Raise `Diverted` if the call has to run in a worker."""
+        # With a silent peer, this may be a retry of the call that holds it. Two held hosts can be a quorum.
+        if not pace.is_quick or (not function._is_ours and self.peer_silent_s < _longest_s(function)):
+            now = self._diverted_at = perf_counter()
+            raise Diverted(None if pace.is_quick or now < pace.until else function.name)
+
+    def _await_first_run(self, function: AnyFunction, pace: Pace) -> threading.Lock | None:
+        """No other run may see a cache that the first has half filled. The first gets a lock to release."""
+        lock = self._first_runs.setdefault(function.name, threading.Lock())
+        if lock.acquire(timeout=min(_longest_s(function), threading.TIMEOUT_MAX)):
+            if not pace.has_run:
+                return lock
+            lock.release()
+        return None
+
+    def _note_run(self, function: AnyFunction, pace: Pace, took_s: float) -> None:
+        if took_s < self._quick_s:
+            pace.ran_quickly(perf_counter())
+        else:
+            on_loop, timed_out = self._loop is not None, took_s >= function.timeout_s
+            took_s = min(took_s, _longest_s(function))  # the process may have been suspended
+            pace.ran_slowly(perf_counter(), took_s, on_loop=on_loop, timed_out=timed_out)
+
+    def _failure(self, function: AnyFunction, key: bytes, error: BaseException) -> Rejected:
         if not isinstance(error, Interrupted):
             text = describe(function.name, key, error)
         else:
-            was_importing, may_move = forget_partial_imports(error), function.timeout_s > self.limit_s
-            if was_importing and self._loop is not None:
-                self._slow_until[function.name] = perf_counter() + PENALTY_S_MAX
-            # Without a timeout, one long call says nothing about the next.
-            elif may_move and function.timeout_s < inf:
-                penalties = self._penalties.setdefault(function.name, Penalties())
-                penalties.interrupted(self.turns.group, key, perf_counter(), self.limit_s)
-            if may_move and not (was_importing and took_s >= function.timeout_s):
-                return Rejected(SLOW)
+            forget_partial_imports(error)
             text = f"{function.name}({key!r:.100}) ran for more than timeout_s ({function.timeout_s:g} s)"
         self.usage[function.name].failures += 1
         return Rejected(FAILED, text + _traceback(error))
+
+
+def _longest_s(function: AnyFunction) -> float:
+    return TIMEOUT_S_MAX if function.timeout_s == inf else HOLD_FACTOR * function.timeout_s + HOLD_S
 
 
 def _sendable(result: object) -> object:

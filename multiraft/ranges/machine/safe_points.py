@@ -61,8 +61,8 @@ class Imports:
         return began_s if first is loading and len(failed) < FAILED_IMPORTS_MAX else None
 
 
-def forget_partial_imports(error: BaseException) -> bool:
-    """Make the next import of what `error` has cut short start afresh. Returns whether there was any."""
+def forget_partial_imports(error: BaseException) -> None:
+    """Make the next import of what `error` has cut short start afresh."""
     names = [
         frame.f_globals.get("__name__")
         for frame, _ in traceback.walk_tb(error.__traceback__)
@@ -73,4 +73,3 @@ def forget_partial_imports(error: BaseException) -> bool:
     for name in [*sys.modules] if prefixes else ():
         if name.startswith(prefixes):
             sys.modules.pop(name, None)
-    return bool(prefixes)

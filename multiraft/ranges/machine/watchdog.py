@@ -1,4 +1,4 @@
-"""Interrupts a function that runs for too long, by raising an exception in its thread.
+"""Interrupts a function that runs beyond its timeout, by raising an exception in its thread.
 
 Signals reach only the main thread, and tracing slows every line. This module must not be compiled: only the
 interpreter delivers such an exception. Time is counted in ticks of the watching thread, so a stopped process
@@ -46,28 +46,17 @@ class Watchdog:
         self._target = ctypes.c_ulong(threading.get_ident())
         self._lock, self._closed = threading.Lock(), threading.Event()
         self._thread: threading.Thread | None = None
-        self._limit_s = self._timeout_s = 0.0
+        self._timeout_s = 0.0
         self._number = 0
         """Grows when a call starts."""
         self._overdue = 0
         """The number of the last call that reached its limit."""
         self._armed = self._firing = False
 
-    def run(
-        self,
-        job: Callable[..., Any],
-        item: Item,
-        arguments: Sequence[Any],
-        limit_s: float,
-        timeout_s: float = 0.0,
-    ) -> Any:
-        """Return `job(item, *arguments)`. Raises: Interrupted, also if the job has caught that.
-
-        Args:
-            timeout_s: The function's own limit, if `limit_s` only moves it to another thread.
-        """
-        self._timeout_s, self._limit_s = timeout_s, limit_s
+    def run(self, job: Callable[..., Any], item: Item, arguments: Sequence[Any], timeout_s: float) -> Any:
+        """Return `job(item, *arguments)`. Raises: Interrupted, also if the job has caught that."""
         self._number += 1
+        self._timeout_s = timeout_s
         if self._thread is None:
             self._start()
         item._watchdog = self
@@ -84,7 +73,7 @@ class Watchdog:
                 raise
             raise Interrupted().with_traceback(error.__traceback__) from None
         finally:  # again, because the interrupt can arrive in the inner clause
-            self._armed, self._limit_s, item._watchdog = False, 0.0, None
+            self._armed, self._timeout_s, item._watchdog = False, 0.0, None
         if self._overdue == self._number:
             raise Interrupted
         return result
@@ -123,12 +112,13 @@ class Watchdog:
             if number != self._number:
                 number, ticks, fired, locking, imports = self._number, 0, 0, 0, safe_points.Imports()
             ticks += 1
-            limit_s = self._limit_s
-            if limit_s and ticks * self._tick_s >= limit_s and ticks >= fired + TICKS_MIN:
+            timeout_s = self._timeout_s
+            # The call may have begun just before its first tick.
+            if timeout_s and (ticks - 1) * self._tick_s >= timeout_s and ticks >= fired + TICKS_MIN:
                 target = self._target.value
                 place = sys._current_frames().get(target)
                 loading, in_importlib, is_locking = safe_points.hazards(target, Watchdog.run.__code__)
-                now_s, end_s = ticks * self._tick_s, min(self._timeout_s, TIMEOUT_S_MAX) + IMPORT_S
+                now_s, end_s = ticks * self._tick_s, min(timeout_s, TIMEOUT_S_MAX) + IMPORT_S
                 if (loading or in_importlib) and (began_s := imports.began_s(loading, now_s)) is not None:
                     if now_s < end_s or (began_s < end_s and now_s < began_s + IMPORT_S):
                         continue
@@ -142,7 +132,7 @@ class Watchdog:
                     self._overdue, self._firing = number, True
                     if self._armed and number == self._number:
                         _raise_in(self._target, ctypes.py_object(Interrupted))
-            elif not limit_s and ticks >= IDLE_TICKS:
+            elif not timeout_s and ticks >= IDLE_TICKS:
                 with self._lock:
                     thread, self._thread = self._thread, None
                     if number == self._number:

@@ -57,6 +57,8 @@ class Function(Generic[P, R]):
         """Its caller turns an expiry in the past into 1. Any other takes effect only after the request."""
         self.takes_turns = False
         """It never blocks, but may build a large result. Such functions share one worker thread."""
+        self._is_ours = str(getattr(run, "__module__", "")).startswith("multiraft.")
+        """Then the limit on fields bounds its time, so it need not prove to be quick."""
         self.frees_space = frees_space
         self.max_fields = inf if max_fields is None else max_fields
         self.timeout_s = inf if timeout_s is None else timeout_s

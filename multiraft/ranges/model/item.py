@@ -179,6 +179,11 @@ class Item:
         if len(self._touched) > self._fields_max:
             raise OverLimit
 
+    def _expect(self, steps: int) -> None:
+        """Announce work that is like touching so many fields, so that a long call moves to a worker first."""
+        if steps > self._fields_max:
+            raise OverLimit
+
     def _effect(self, key: bytes) -> Effect:
         return tuple.__new__(
             Effect,

@@ -105,6 +105,8 @@ class Previews:
     async def serve(self, group: Group, key: bytes, data: bytes, age: bytes, timing: Sequence[Any]) -> object:
         """Answers the versions of the keys, the `report` on the time, and the fields of `Previewed`."""
         preview = Preview(*loads(data))
+        if preview.name is None:  # the leader has sent it back, and must see whether it is quick
+            self._replicas.machine(group, key, leading=True)
         footprint = Footprint(dict.fromkeys(preview.keys(), False))
         run = partial(self._attempt, preview, Timing(*timing), footprint)
         return [await self._replicas.consistently(group, key, footprint, age, run)]

@@ -60,6 +60,10 @@ class SpansRanges(MultiraftError):
     """Reads that were grouped for one range have to be grouped again."""
 
 
+class NeedsWorker(SpansRanges):
+    """The leader has sent a transaction's commit back as slow."""
+
+
 class Sender:
     """The way from this host's callers to all ranges.
 
@@ -214,7 +218,7 @@ class Sender:
 
     async def _coordinate(self, request: Request) -> None:
         if request.is_piece:
-            raise SpansRanges
+            raise NeedsWorker if request.retry is not None and request.retry.slow else SpansRanges
         self.batcher.finish(request, await self._coordinator(request))
 
     def in_task(self, batch: Batch, job: Callable[[], Awaitable[None]]) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -22,7 +21,7 @@ from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
 from multiraft.ranges.model.values import copied, dumps
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, SeenSpan, check_size
-from multiraft.ranges.requests.sender import Sender, SpansRanges
+from multiraft.ranges.requests.sender import NeedsWorker, Sender, SpansRanges
 from multiraft.ranges.transactions.attempt import Attempt, Crowded, Restart, Slow, Stale
 from multiraft.ranges.transactions.contention import KEYS_NOTED, Contention
 from multiraft.ranges.transactions.convoy import Convoys
@@ -398,16 +397,21 @@ class Coordinator:
         if not tx._holder.is_held:
             await self._take_latches(tx, calls, anchor)
         timings = [Timing(time)] if time and not are_built_in(calls) else []
+        slow = False
         if not (time and tx._spans) and (
             not tx._keys
             or sender.router.ranges.find(min(tx._keys)).covers(min(tx._keys), max(tx._keys) + b"\0")
             or not sender.peers.current
         ):
-            with suppress(SpansRanges):
+            try:
                 return await sender.request(
                     calls, True, [*reads, *timings], token, age=tx._age, is_piece=True
                 )
-        return await self._commit(calls, reads, token, anchor, tx._holder, time=time, keeps_results=False)
+            except SpansRanges as error:
+                slow = type(error) is NeedsWorker
+        return await self._commit(
+            calls, reads, token, anchor, tx._holder, slow=slow, time=time, keeps_results=False
+        )
 
     async def _take_latches(self, tx: HostTransaction, calls: Sequence[Call], anchor: bytes) -> None:
         """The body has shown its keys. Raises: Stale, and the next attempt keeps the latches."""

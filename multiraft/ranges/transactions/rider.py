@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
 from itertools import islice
+from math import inf
 from typing import Any, Final, TypeVar
 
 import trio
@@ -11,6 +14,7 @@ import trio
 from multiraft.errors import MultiraftError
 from multiraft.groups.proposals import listens
 from multiraft.ranges.machine.execution import result_bytes
+from multiraft.ranges.machine.runner import Diverted
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer
 from multiraft.ranges.model.functions import EFFECT, GET, PUT, VERSION
@@ -172,13 +176,29 @@ class Rider(HostTransaction):
             previewed = preview_items(
                 machines.functions, calls, items, time, keys, INLINE_FIELDS, machines.runner
             )
-        except Rejected:
+        except Rejected as rejected:
+            if isinstance(rejected, Diverted) and rejected.untried is not None:
+                call = next(each for each in calls if each[0] == rejected.untried)
+                self._sender.tasks.try_soon(self._try_here, call, time)
             raise Restart("a slow function cannot share a commit") from None
         if any(item._version_used and key in round_.layers for key, item in items.items()):
             raise Restart("the item's version is not known before the commit")
         if any(item._time_used for item in items.values()):
             self._time = time
         return previewed
+
+    async def _try_here(self, call: Call, time: int) -> None:
+        """Run a call only to time it. Outside a convoy its leader runs it, so this host would never learn."""
+        on_trial = self._sender.peers.machines.runner.on_trial
+        if call[0] in on_trial or (machine := self._sender.proposer.local_machine(call[1])) is None:
+            return
+        job = partial(preview_items, machine.functions, [call], {}, time, machine.keys.pinned(), inf)
+        on_trial.add(call[0])
+        try:
+            with suppress(Rejected):
+                await self._sender.replicas.in_worker(machine, [call], job)
+        finally:
+            on_trial.remove(call[0])
 
     def _rewritten(self) -> list[bytes]:
         return super()._rewritten() if self._seat is None else [*islice(self._written, LOCKS_MAX + 1)]
