@@ -99,8 +99,8 @@ def field_bytes(effect: Effect) -> tuple[int, int]:
     return written, deleted
 
 
-def check_effect_bytes(written: int, deleted: int) -> None:
-    if written > BYTES_MAX:
+def check_effect_bytes(written: int, deleted: int, max_bytes: int = 0) -> None:
+    if written > max(BYTES_MAX, max_bytes):
         raise TransactionTooLarge(WRITES_TOO_MUCH)
     if deleted > DELETED_BYTES_MAX:
         raise TransactionTooLarge(

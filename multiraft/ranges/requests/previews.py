@@ -122,7 +122,10 @@ class Previews:
             if layer is None:
                 return dumps([[], [False, False], [AGAIN, None], [], []])
             layers[base[0]] = layer
-        run, runner = partial(_run, machine, preview.calls, layers, timing, now), machine.machines.runner
+        # A commit may write as much in a worker as on the event loop.
+        max_bytes = self._replicas.host.config.max_proposal_bytes if preview.name is None else 0
+        run = partial(_run, machine, preview.calls, layers, timing, now, max_bytes)
+        runner = machine.machines.runner
         answer = None
         if preview.name is not None and runner.admits(machine.group):
             try:
@@ -173,6 +176,7 @@ def _run(
     layers: dict[bytes, Layer],
     timing: Timing,
     now: int,
+    max_bytes: int,
     keys: Keyspace,
     inline_fields: float,
     runner: Runner,
@@ -185,7 +189,9 @@ def _run(
     versions = [item.version or -1 - keys.mark for item in items.values()]
     for key in layers.keys() & items.keys():
         layers[key].cover(items[key], True)  # if the stored item changes, the transaction cannot commit
-    previewed = preview_items(machine.functions, calls, items, timing.time, keys, inline_fields, runner)
+    previewed = preview_items(
+        machine.functions, calls, items, timing.time, keys, inline_fields, runner, max_bytes
+    )
     return versions, report(keys, items.values(), timing, Footprint()), previewed
 
 
@@ -197,6 +203,7 @@ def preview_items(
     keys: Keyspace,
     inline_fields: float,
     runner: Runner,
+    max_bytes: int = 0,
 ) -> Previewed:
     """Raises: Rejected with `SLOW`."""
     results: list[object] = []
@@ -210,6 +217,7 @@ def preview_items(
             runner=runner,
             time=time,
             results=results,
+            max_bytes=max_bytes,
         )
         effects = [packed_effect(key, item) for key, item in items.items() if item._writes]
         for effect in effects:
@@ -217,7 +225,7 @@ def preview_items(
                 _sort_fields(effect)
         sizes = [field_bytes(item._effect(key)) for key, item in items.items()]
         written = sum(each[0] for each in sizes) + sum(len(each[1] or b"") for each in effects)
-        check_effect_bytes(written, sum(each[1] for each in sizes))
+        check_effect_bytes(written, sum(each[1] for each in sizes), max_bytes)
     except TransactionTooLarge as error:
         previewed = Previewed([TOO_LARGE, str(error)], [None] * len(results), [])
     except Rejected as rejected:
