@@ -34,6 +34,7 @@ from multiraft.kv import config as kv_config
 HAS_CLUSTERS = importlib.util.find_spec("multiraft.cluster") is not None
 HAS_DATABASE = importlib.util.find_spec("multiraft.ranges") is not None
 HAS_STAMPS = importlib.util.find_spec("multiraft.stamps") is not None
+HAS_SERVED = importlib.util.find_spec("multiraft.served") is not None
 HERE = Path(__file__).absolute().parent
 SMALL = {"segment_bytes": 64 << 10, "max_log_bytes": 1 << 20, "snapshot_keep_entries": 2}
 ITEMS = [str(number) * 6000 for number in range(10)]
@@ -285,6 +286,9 @@ def main(target):
             subprocess.run([sys.executable, "-I", HERE / "record_database.py"], check=True)
         if HAS_STAMPS:
             subprocess.run([sys.executable, "-I", HERE / "record_receipts.py"], check=True)
+        if HAS_SERVED:
+            subprocess.run([sys.executable, "-I", HERE / "record_served.py"], check=True)
+        subprocess.run([sys.executable, "-I", HERE / "record_pickles.py", f"{target}.pickles.xz"], check=True)
         store = Store()
         try:
             store.fill()

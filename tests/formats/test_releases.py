@@ -57,6 +57,7 @@ RELEASES = sorted(path.stem for path in FIXTURES.glob("*.surface"))
 WITH_CLUSTERS = [each for each in RELEASES if each != FIRST]
 WITH_DATABASE = [each for each in WITH_CLUSTERS if each != "56a5f20c"]
 WITH_STAMPS = [each for each in WITH_DATABASE if each != "0ee34067"]
+WITH_SERVED = [each for each in WITH_STAMPS if each != "ca5d11cc"]
 OPT_INS = {}
 """For each hook that a release lacked: what an application sets before the engine uses that name."""
 SUPERSEDED = re.compile(r"multiraft\.(Group\.bond|GroupStatus takes \w+ at)")
@@ -132,7 +133,7 @@ async def open_store(folder, addresses):
 
 
 def test_the_fixtures_are_found():
-    assert {FIRST, "56a5f20c", "0ee34067", "ca5d11cc"} <= set(RELEASES)
+    assert {FIRST, "56a5f20c", "0ee34067", "ca5d11cc", "e4697f86"} <= set(RELEASES)
 
 
 @pytest.mark.parametrize("release", RELEASES)
