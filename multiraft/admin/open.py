@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 from multiraft.config import HostConfig
 from multiraft.errors import ConfigError
 from multiraft.host import open as engine
-from multiraft.host.factory import AnyFactory, opened_factory
+from multiraft.host.factory import AnyFactory, Wrap
 from multiraft.host.host import Host
-from multiraft.interfaces import Files, MachineFactory
+from multiraft.interfaces import Files
 from multiraft.runtime.threads import require_trio
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ async def open_host(
         machines: Returns the state machine for a group id. If it has a `batch()` context manager, that is
             entered around all applies of one pass. A required parameter `data_dir` gets the directory as a
             `Path`. If that is its only one, it is called once and returns the factory, whose `close()`, if
-            any, is called at the end.
+            any, is called at the end. The directory is locked from before the one call until after the other.
         files: The file system interface, for fault injection in tests.
 
     Raises:
@@ -48,22 +48,22 @@ async def open_host(
     require_trio("open_host")
     if not isinstance(config, HostConfig):
         raise ConfigError("config", f"{config!r} is not a HostConfig")
-    with opened_factory(machines, config.data_dir) as factory:
-        async with open_with(config, factory, lambda *_: None, files=files) as host:
-            yield host
+    async with open_with(config, machines, lambda *_: None, files=files) as host:
+        yield host
 
 
 @asynccontextmanager
 async def open_with(
     config: HostConfig,
-    machines: MachineFactory,
+    machines: AnyFactory,
     install: Callable[[HttpApp, Host, Guard], None],
     *,
     files: Files | None = None,
+    wrap: Wrap | None = None,
 ) -> AsyncIterator[Host]:
     """As `open_host`. `install` may add routes of its own to the admin API, where that is served."""
     if not isinstance(config, HostConfig) or config.http is None:
-        async with engine.open_host(config, machines, files=files) as host:
+        async with engine.open_host(config, machines, files=files, wrap=wrap) as host:
             yield host
         return
     # Here, as a program that serves nothing would take a fifth longer to start.
@@ -75,7 +75,7 @@ async def open_with(
         if door.guard.closed:
             raise ConfigError("http", f"{config.http} is open to others: {OPEN_ADDRESS}")
         # This lets exceptions out bare, those of the nursery below included.
-        async with engine.open_host(config, machines, files=files) as host:
+        async with engine.open_host(config, machines, files=files, wrap=wrap) as host:
             app = make_app(host, door.guard)
             install(app, host, door.guard)
             async with serving(host, app, door):

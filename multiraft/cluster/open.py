@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -22,7 +23,7 @@ from multiraft.config import HostConfig
 from multiraft.errors import (
     ConfigError,
 )
-from multiraft.host.factory import AnyFactory, opened_factory
+from multiraft.host.factory import AnyFactory
 from multiraft.host.host import Host
 from multiraft.host.open import open_host
 from multiraft.label import MACHINES, Label
@@ -96,14 +97,12 @@ async def open_node(
         raise ConfigError("ranges", '"explicit" is for open_cluster; the ranges of a database cover all keys')
     own = label or await checked_label(config, MACHINES if kind == PROGRAM else "")
     own_http |= isinstance(config, PeersConfig)
-    with opened_factory(machines, getattr(config.host, "data_dir", "")) as opened:
-        factory = machines_of(opened, guarded if kind == PROGRAM else lambda machine: machine)
-        async with (
-            open_host(config.host, factory) if own_http else open_with(config.host, factory, serve) as host
-        ):
-            node = nodes[0] if nodes else node_of(host)
-            async with node.running(), _labelling(node):
-                yield node
+    wrap = partial(machines_of, wrap=guarded if kind == PROGRAM else lambda machine: machine)
+    opener = open_host if own_http else partial(open_with, install=serve)
+    async with opener(config.host, machines, wrap=wrap) as host:
+        node = nodes[0] if nodes else node_of(host)
+        async with node.running(), _labelling(node):
+            yield node
 
 
 async def checked_label(config: ClusterConfig | PeersConfig, layer: str) -> Label:

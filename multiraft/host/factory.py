@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from functools import partial
+from contextlib import contextmanager, suppress
+from functools import partial, wraps
 from pathlib import Path
 from typing import Any
 
@@ -16,14 +17,41 @@ from multiraft.runtime.application import load_callable
 
 AnyFactory = Callable[..., StateMachine | MachineFactory]
 """`machines(group_id)`, `machines(group_id, data_dir)`, or `machines(data_dir)`, which returns the first."""
+Wrap = Callable[[MachineFactory], MachineFactory]
+
+
+_VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+_GROUP_NAME = re.compile(r"_*(g|g?id|group|group_?id)?_*")
+
+
+def _without_default(signature: inspect.Signature) -> list[inspect.Parameter]:
+    return [p for p in signature.parameters.values() if p.default is p.empty and p.kind not in _VARIADIC]
+
+
+def _is_variadic(machines: Any) -> bool:
+    with suppress(ValueError):  # a wrapper in C, such as that of `functools.cache`
+        own = inspect.signature(machines, follow_wrapped=False).parameters.values()
+        return any(each.kind in _VARIADIC for each in own)
+    return True
+
+
+def _signature(machines: Any) -> inspect.Signature:
+    """`functools.wraps` shows the wrapped function's parameters, also those that the wrapper supplies."""
+    shown = inspect.signature(machines)
+    outer = inspect.unwrap(machines, stop=lambda each: not _is_variadic(each))
+    if _is_variadic(outer):
+        return shown
+    own = inspect.signature(outer, follow_wrapped=False)
+    names, wanted = [each.name for each in _without_default(own)], _without_default(shown)
+    only_renames = len(names) == len(wanted) and not all(map(_GROUP_NAME.fullmatch, names))
+    return shown if only_renames or len(names) > len(wanted) else own
 
 
 def _required(machines: Any) -> list[inspect.Parameter]:
     try:
-        found = inspect.signature(machines).parameters.values()
+        return _without_default(_signature(machines))
     except (TypeError, ValueError):
         return []
-    return [p for p in found if p.default is p.empty and p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)]
 
 
 def takes_data_dir(machines: object) -> bool:
@@ -35,7 +63,7 @@ def load_factory(reference: str, field: str) -> AnyFactory:
     machines = load_callable(reference, field)
     try:
         if not takes_data_dir(machines):
-            inspect.signature(machines).bind(1)
+            _signature(machines).bind(1)
         elif len(_required(machines)) > 1:
             inspect.signature(with_data_dir(machines, Path())).bind(1)
     except TypeError:
@@ -49,7 +77,21 @@ def load_factory(reference: str, field: str) -> AnyFactory:
 def with_data_dir(machines: Callable[..., Any], path: Path) -> Callable[..., Any]:
     first = _required(machines)[0]
     is_first = first.name == "data_dir" and first.kind is not first.KEYWORD_ONLY
-    return partial(machines, path) if is_first else partial(machines, data_dir=path)
+    bound = partial(machines, path) if is_first else partial(machines, data_dir=path)
+    if not (hasattr(machines, "__wrapped__") and _is_variadic(machines)):
+        return bound
+
+    @wraps(bound)
+    def either(*group: object) -> Any:
+        """Only a call shows whether a wrapper with `*args` or `**kwargs` supplies the directory itself."""
+        try:
+            return bound(*group)
+        except TypeError:
+            with suppress(TypeError):
+                return machines(*group)
+            raise
+
+    return either
 
 
 @contextmanager

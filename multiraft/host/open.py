@@ -2,7 +2,7 @@
 
 It puts the parts together, runs the scheduler's passes in one task, and takes everything down
 again in an order that loses nothing: first the programs' pending work, then the links, then
-the worker threads, then the log.
+the worker threads, then the application's store, then the log.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from multiraft.groups.group import Group
 from multiraft.host.calls import Calls
 from multiraft.host.clock import HostClock
 from multiraft.host.disk_watch import DiskWatch
+from multiraft.host.factory import AnyFactory, Wrap, opened_factory
 from multiraft.host.folder import Leftovers, knows_others, report_new
 from multiraft.host.group_calls import largest_message
 from multiraft.host.halves import may_come_back
@@ -56,7 +57,7 @@ from multiraft.host.upgrade.directory import upgrade_directory
 from multiraft.host.upgrade.hooks import is_unchecked, note_checked, warn_of_hooks
 from multiraft.host.upgrade.snapshots import ConvertingImporter
 from multiraft.host.workers import RightOfWay, ThreadExecutor
-from multiraft.interfaces import Executor, Files, MachineFactory, Tracer
+from multiraft.interfaces import Executor, Files, Tracer
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.peers.peer import FRAME_BYTES_MAX
@@ -83,7 +84,7 @@ log = get_logger("multiraft")
 
 @asynccontextmanager
 async def open_host(
-    config: HostConfig, machines: MachineFactory, *, files: Files | None = None
+    config: HostConfig, machines: AnyFactory, *, files: Files | None = None, wrap: Wrap | None = None
 ) -> AsyncIterator[Host]:
     """Open a host: restart every group found in its data folder, and serve its peers.
 
@@ -98,6 +99,7 @@ async def open_host(
         machines: Called with a group id for each group's state machine. If it also has a
             `batch()` context manager, that is entered around all applies of one pass.
         files: The operating system's files, for tests that hold or fail them. Default: `OsFiles()`.
+        wrap: Adapts the factory, once its store is open.
 
     Raises:
         ConfigError: A field's value, or a file of `tls`, cannot be used.
@@ -114,7 +116,9 @@ async def open_host(
     try:
         with tuned():
             async with AsyncExitStack() as stack:
-                yield await _Opening(config, machines, OsFiles() if files is None else files, stack).host()
+                yield await _Opening(config, OsFiles() if files is None else files, stack).host(
+                    machines, wrap
+                )
     except BaseExceptionGroup as group:
         error = bare(group)
         raise error from error.__cause__
@@ -123,11 +127,8 @@ async def open_host(
 class _Opening:
     """Puts one host together; `stack` takes it down again, in reverse order."""
 
-    def __init__(
-        self, config: HostConfig, machines: MachineFactory, files: Files, stack: AsyncExitStack
-    ) -> None:
+    def __init__(self, config: HostConfig, files: Files, stack: AsyncExitStack) -> None:
         self._config = config
-        self._machines = machines
         self._files = files
         self._stack = stack
         self._data_dir = os.path.abspath(config.data_dir)
@@ -137,11 +138,13 @@ class _Opening:
         self._receiver = Receiver()
         self._runner = Runner(self._receiver)
 
-    async def host(self) -> Host:
+    async def host(self, machines: AnyFactory, wrap: Wrap | None) -> Host:
         config, files, data_dir = self._config, self._files, self._data_dir
         # This comes first, so that wrong files leave no trace in the data folder.
         tls = None if config.tls is None else await run_in_thread(load_tls, config.tls)
         store, warns = await self._open_and_check_log()
+        # The log holds the directory's lock, so the application's store opens after it and closes before it.
+        factory = self._stack.enter_context(opened_factory(machines, config.data_dir))
         identity = await self._start_identity(store)
         self._receiver.end_for_good = self._end_for_good
         ours = identity.cluster_id, identity.host_id, identity.epoch
@@ -166,7 +169,7 @@ class _Opening:
             file_executor=self._executor("files"),
             long_executor=self._executor("background", 2 * THREADS_MAX),
             pool_executor=self._executor("machines", threads) if threads > 1 else None,
-            machines=self._machines,
+            machines=factory if wrap is None else wrap(factory),
             hello=attrs.evolve(hello, address=transport.address),
             promised_us=identity.promise_us,
             tracer=tracer,

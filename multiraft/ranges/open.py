@@ -107,7 +107,8 @@ async def open_database(
     try:
         machines.runner.start(config.host.election_ticks * config.host.tick_interval_s / 4)
         async with (
-            open_node(config, machines, kind=kind, report=report, label=label) as node,
+            # As a factory of `data_dir`, it is closed before the host gives up the lock.
+            open_node(config, lambda data_dir: machines, kind=kind, report=report, label=label) as node,  # noqa: ARG005
             running(
                 node, machines, may_be_older=is_store, large_values=large_values, prefix=function_prefix
             ) as database,

@@ -127,7 +127,7 @@ class RangeMachines:
                 self.state.write_back()
 
     def close(self) -> None:
-        """Call it after the host has closed."""
+        """Call it after the host's workers have ended."""
         self.runner.close()
         if "state" in vars(self):
             vars(self).pop("state").close()
