@@ -6,23 +6,29 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from math import inf
 from typing import Any, Final
+from urllib.parse import quote
 
 import trio
 from quart import Response
 
 from multiraft.admin.web import HttpApp
 from multiraft.cluster import Node
+from multiraft.cluster.model.arguments import check_bytes, check_range
 from multiraft.cluster.routing.verbs import NO_RECEIPTS
 from multiraft.cluster.scans import ask_range, probable_end
 from multiraft.errors import HostClosed, MultiraftError, StateMachineFailed, fresh
+from multiraft.logs import get_logger
 from multiraft.ranges.remote import wire
-from multiraft.ranges.remote.server.base import UNKNOWN_REQUEST, WAIT_BYTES, BaseService
+from multiraft.ranges.remote.server.base import CLIENT, UNKNOWN_REQUEST, WAIT_BYTES, BaseService
 from multiraft.ranges.remote.server.connection import TASK_BYTES
 from multiraft.ranges.remote.server.hints import Guide
 from multiraft.ranges.remote.server.server import add_routes, refuse_other_clusters
 from multiraft.ranges.requests.tasks import Tasks
 
 PAIRS_MAX: Final = 4096
+LOGGED_KEY_BYTES: Final = 200
+
+log = get_logger("multiraft")
 
 
 @asynccontextmanager
@@ -75,8 +81,14 @@ class ClusterService(BaseService):
                     return await cluster.tailing.poll(key, after, group)
                 raise HostClosed("the host is closing")
             case ["create_range", start, end]:
+                check_range(start, end)
+                log.info(
+                    "client call", call="create_range", start=_shown(start), end=_shown(end), by=CLIENT.get()
+                )
                 return await cluster.create_range(start, end)
             case ["drop_range", start, bool(force)]:
+                check_bytes(start)
+                log.info("client call", call="drop_range", start=_shown(start), force=force, by=CLIENT.get())
                 return await cluster.drop_range(start, force=force)
             case ["hello"]:
                 return await self._hello() | {"proposal_bytes": self._host.config.max_proposal_bytes}
@@ -100,6 +112,10 @@ class ClusterService(BaseService):
             if row is None
             else [result, row.key_range.start, row.key_range.end, cluster.leader_of(key)]
         )
+
+
+def _shown(key: bytes | None) -> str | None:
+    return None if key is None else quote(key[:LOGGED_KEY_BYTES])
 
 
 def _final(error: MultiraftError) -> Exception:

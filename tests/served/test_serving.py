@@ -1,7 +1,9 @@
 """The options of `multiraft serve --machines`, and mistakes with them."""
 
+import re
 import shutil
 
+import cbor2
 import httpx
 import pytest
 import trustme
@@ -9,6 +11,7 @@ import trustme
 from multiraft import ConfigError, sync
 from multiraft.cli.ports import free_ports
 from multiraft.ranges import AccessDenied
+from multiraft.ranges.remote.wire import MEDIA_TYPE
 from tests.processes.launcher import serve_hosts
 from tests.served.hosts import ORDERED, TALLY, start_all, wait_ready
 from tests.transport.certificates import make_files
@@ -123,3 +126,18 @@ def test_a_peer_that_is_another_name_of_the_host_can_be_corrected(tmp_path, flag
         assert "is this host itself" in host.log
         start_all([host], *flags)
         assert "Traceback" not in host.log
+
+
+def test_creates_and_drops_are_logged_with_their_client(tmp_path):
+    with serve_hosts(tmp_path, 1) as (host,):
+        with sync.connect_cluster(start_all([host], *TALLY, "--groups", 0)) as cluster:
+            cluster.create_range(b"a\x1b", b"b")
+            cluster.drop_range(b"a\x1b", force=True)
+        body, headers = cbor2.dumps(["drop_range", b"x" * 9999, False]), {"Content-Type": MEDIA_TYPE}
+        httpx.post(f"{host.url}/cluster/v1", content=body, headers=headers, verify=False).raise_for_status()
+        assert host.stop() == 0
+        assert re.findall("client call call=(.*) by=127.0.0.1", host.log) == [
+            "create_range start=a%1B end=b",
+            "drop_range start=a%1B force=True",
+            f"drop_range start={'x' * 200} force=False",
+        ]

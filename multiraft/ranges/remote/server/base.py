@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import Any, Final
 
 import trio
@@ -21,6 +22,8 @@ STARTING_S: Final = 0.5
 WAIT_BYTES: Final = 16 << 10
 """The memory for one key's long poll, or one feed."""
 UNKNOWN_REQUEST: Final = "the request has an unknown method, or an argument of the wrong type"
+CLIENT: Final = ContextVar[str | None]("client", default=None)
+"""The IP address that the current request came from."""
 
 
 class BaseService(ABC):

@@ -18,7 +18,7 @@ from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.frames import SUBPROTOCOL
-from multiraft.ranges.remote.server.base import BaseService, is_poll, is_read
+from multiraft.ranges.remote.server.base import CLIENT, BaseService, is_poll, is_read
 from multiraft.ranges.remote.server.connection import Connection
 from multiraft.ranges.remote.server.service import Service
 
@@ -59,6 +59,7 @@ def add_routes(app: HttpApp, path: str, service: BaseService, refusal: Callable[
             return Response(f"Content-Type must be {wire.MEDIA_TYPE}\n", 415, content_type="text/plain")
         if (unready := service.refusal()) is not None:
             return _reply(wire.encode_error(unready))
+        CLIENT.set(request.remote_addr)
         body = await request.get_data(cache=True, as_text=False, parse_form_data=False)
         try:
             message, size = await service.decode(body)
@@ -77,9 +78,10 @@ def add_routes(app: HttpApp, path: str, service: BaseService, refusal: Callable[
         # Browsers let any page open a WebSocket, without a preflight.
         if foreign := check_origin(request.headers.get("Origin"), request.headers.get("Host")):
             return _refused(403, "forbidden", foreign.reason)
-        return accept(SUBPROTOCOL, serve)
+        return accept(SUBPROTOCOL, partial(serve, request.remote_addr))
 
-    async def serve(upgraded: Upgraded) -> None:
+    async def serve(client: str | None, upgraded: Upgraded) -> None:
+        CLIENT.set(client)
         connections.add(connection := Connection(upgraded, service, app.memory))
         try:
             await connection.run()
