@@ -6,6 +6,10 @@ host number as member id. A number belongs to one data directory, so a wiped hos
 Drop: the group is first *sealed* in its own log, which orders the drop with its writes, splits and merges.
 Only then does the directory free the keys. Otherwise hosts with an old table could still serve the old range
 beside a new one. Every host deletes its replica when it sees the directory entry.
+
+The directory cannot tell a late report of a dropped range's part from a split of the range that has the keys
+now. So merged parts are reported before the seal, and a part that outlives a forced drop finds that out
+itself. Both use the command "united", which hosts of every version apply alike.
 """
 
 from __future__ import annotations
@@ -22,9 +26,9 @@ import trio
 
 from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.machine.machines import DIRECTORY, FORMAT, NOT_MINE
-from multiraft.cluster.machine.standing import key_range, present
+from multiraft.cluster.machine.standing import is_settled, key_range, merged_into, present, stamp
 from multiraft.cluster.model.allocation import Allocation
-from multiraft.cluster.model.table import GroupRow, HostRow, HostState
+from multiraft.cluster.model.table import GroupRow, HostRow, HostState, dropped_row, first_rows
 from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER
@@ -79,7 +83,7 @@ class Provisioning:
         self._pending: Counter[tuple[int, ...]] = Counter()
         """Ranges by their hosts that were proposed here and are not in the table yet."""
         self._deleting: dict[GroupId, KeyRange | None] = {}
-        router.register(SEAL, _seal)
+        router.register(SEAL, partial(_seal, router))
         self._host.answer(DELETED, self._wait_deleted)
 
     async def allocate(self, created: Sequence[GroupId], *, explicit: bool, is_peer: bool) -> None:
@@ -263,6 +267,27 @@ class Provisioning:
                 return partial(Later.of, f"{waits}, and must be rebuilt or removed first")
         return partial(self._found, row, own) if founds else None
 
+    def rival(self, row: GroupRow) -> GroupRow | None:
+        """As `Table.rival`, unless the replica here shows that it has split that key off."""
+        rival = self._router.table.rival(row)
+        here = None if rival is None else self._host.groups.get(rival.id)
+        keys = None if here is None else key_range(here)
+        return rival if keys is None or row.key_range.start in keys else None
+
+    async def drop_if_stray(self, group: Group, start: bytes, rival: GroupRow) -> str | None:
+        """Drop a group if another owns its first key at the same time. Only a forced drop leads to that."""
+        router = self._router
+        answer = await router.at_group(rival.id, SEAL, (rival.key_range.start, None), again=True)
+        owner = GroupRow.decoded(answer)
+        if owner.id == rival.id and start in owner.key_range and not owner.stamp[0]:
+            await group.read_barrier()  # after the answer, or the rival may have got the key by a merge
+            if group.membership.frozen is None:
+                # "drop" would free the rival's keys. A group that ends in any dropped one counts as dropped.
+                dropped = dropped_row(min(router.table.allocation.dropped))
+                await propose(router, "united", [(group.id, dropped.encoded())])
+                return None
+        return f"group {rival.id} is still listed with its keys"
+
     def _founds(self, row: GroupRow, own: HostRow) -> bool:
         """Whether this host is an initial member. One that misses a membership change joins as usual."""
         is_initial = row.stamp == (0, 0) and row.id in self._router.table.allocation.created
@@ -298,7 +323,17 @@ def _check_start(keys: KeyRange, start: bytes) -> None:
         raise MembershipRejected(f"{NO_START} {start!r}: that key is in the one from {keys.start!r}")
 
 
-async def _seal(group: Group, request: tuple[bytes, GroupId | None]) -> object:
+async def _report_merges(router: Router, group: Group, keys: KeyRange) -> None:
+    """Of parts that the table has never listed, and whose first report may be in flight."""
+    table, row = router.table, router.row_of(group, keys)
+    unknown = {each: row for each in merged_into(group) if table.group(each) is None}
+    if unknown and is_settled(group):
+        with suppress(MultiraftError):  # the reconciler reports them too, a little later
+            first = first_rows(unknown, router.host.group(DIRECTORY).largest_proposal // 2)
+            await propose(router, "united", [(id_, row.encoded()) for id_, _ in first])
+
+
+async def _seal(router: Router, group: Group, request: tuple[bytes, GroupId | None]) -> object:
     """Return the row of the range from `start`. Without an expected group, nothing is sealed."""
     start, expected = request
     await group.read_barrier()
@@ -311,7 +346,8 @@ async def _seal(group: Group, request: tuple[bytes, GroupId | None]) -> object:
         return NOT_MINE
     try:
         if expected is not None:
+            await _report_merges(router, group, keys)
             await group.seal()
     except OutcomeUnknown:
         return NOT_MINE  # the router repeats it
-    return GroupRow(group.id, key_range(group) or keys, (0, 0), present(group)).encoded()
+    return GroupRow(group.id, key_range(group) or keys, stamp(group), present(group)).encoded()

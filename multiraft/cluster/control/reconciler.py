@@ -49,7 +49,7 @@ from multiraft.cluster.machine.standing import (
 )
 from multiraft.cluster.model.moves import Step, next_step
 from multiraft.cluster.model.news import News
-from multiraft.cluster.model.table import GroupRow, HostRow, HostState, leaves_out
+from multiraft.cluster.model.table import GroupRow, HostRow, HostState, dropped_row, leaves_out
 from multiraft.cluster.planning.layout import HostView, crowding
 from multiraft.cluster.planning.pace import Timetable
 from multiraft.cluster.routing.router import Router
@@ -263,13 +263,8 @@ class Reconciler:
             self._due[group_id] = trio.current_time() + AGAIN_S
         if own is None or group_id == DIRECTORY:
             return None
-        if group is None and row is not None and (into := self._host.taken_into(group_id)) is not None:
-            taker = self._host.groups.get(into)
-            if taker is not None and is_member(taker):
-                known = self._own_row(taker)  # it may have divided again since
-            else:  # it has moved on, and its row may be one from before
-                known = self._router.table.group(into) if self._router.table.is_covered(row) else None
-            if known is not None:
+        if group is None and (into := self._host.taken_into(group_id)) is not None:
+            if (known := self._taker_row(group_id, into)) is not None:
                 self._news.united(group_id, known)
                 self._due[group_id] = trio.current_time() + AGAIN_S
             return None
@@ -284,6 +279,22 @@ class Reconciler:
             self._router.leaving.add(group_id)  # its members might take writes that nobody else ever sees
             return lambda: Later.of(OUTDATED)
         return self._placing(group_id, group, row, own)
+
+    def _taker_row(self, merged: GroupId, into: GroupId) -> GroupRow | None:
+        """What to report of a merge. Also if the group is not listed: its first report may be in flight."""
+        table, taker = self._router.table, self._host.groups.get(into)
+        if merged in table.united or table.is_dropped(merged):
+            return None
+        if table.is_dropped(into):
+            return dropped_row(into)
+        if taker is not None and is_member(taker):
+            return self._own_row(taker)  # it may have divided again since
+        row = table.groups.get(merged)  # the taker has moved on, and its row may be one from before
+        return table.group(into) if row is None or table.is_covered(row) else None
+
+    def _is_doubted(self, row: GroupRow) -> bool:
+        """Whether a report might list a part of a dropped range."""
+        return row.id not in self._router.table.groups and self.provisioning.rival(row) is not None
 
     def _placing(
         self, group_id: GroupId, group: Group | None, row: GroupRow | None, own: HostRow
@@ -317,6 +328,8 @@ class Reconciler:
                 self._due[group_id] = now + AGAIN_S
             if row is not None and moves:
                 return lambda: self._lead(row, group)
+            if known is not None and (rival := self.provisioning.rival(known)) is not None:
+                return lambda: self.provisioning.drop_if_stray(group, known.key_range.start, rival)
         elif row is not None and row.target and leaves_out(row, stamp(group, row), group.member_id):
             return lambda: self._delete(row, group)
         self._done(group_id)
@@ -632,12 +645,16 @@ class Reconciler:
                 continue
             united, rows = self._news.first(min(ROWS_BYTES_MAX, directory.largest_proposal // 2))
             if rows or united:
-                # Unions first, or for a moment a key would be in both groups.
-                news = {
-                    "united": [(id_, into.encoded()) for id_, into in united],
-                    "groups": [row.encoded() for _, row in rows],
-                }
                 try:
+                    if any(row.id not in self._router.table.groups for _, row in (*united, *rows)):
+                        await directory.read_barrier()  # this host may have missed a drop
+                    # Unions first, or for a moment a key would be in both groups.
+                    news = {
+                        "united": [
+                            (id_, into.encoded()) for id_, into in united if not self._is_doubted(into)
+                        ],
+                        "groups": [row.encoded() for _, row in rows if not self._is_doubted(row)],
+                    }
                     for what, told in news.items():
                         if told:
                             await propose(self._router, what, told)

@@ -178,6 +178,11 @@ def key_range(group: Group) -> KeyRange | None:
     return group.membership.key_range
 
 
+def merged_into(group: Group) -> list[GroupId]:
+    """The groups that ended in this one on its host, the latest first."""
+    return [each for each in reversed(group.host.merged) if group.host.taken_into(each) == group.id]
+
+
 def reclaim_leaders(group: Group, *, wanted: bool) -> None:
     """Set whether the group's host asks for its share of leaderships, if `balance_leaders` is on."""
     group.host.reclaims_leaders = wanted

@@ -221,6 +221,19 @@ class Table:
             row.key_range.start in each.key_range for each in self.groups.values() if each.id != row.id
         )
 
+    def rival(self, row: GroupRow) -> GroupRow | None:
+        """The range that is listed with this one's first key, if that may have been dropped and reused."""
+        allocation, start = self.allocation, row.key_range.start
+        if not allocation.dropped or row.id in allocation.created or row.stamp[0]:
+            return None
+        order = self._ordered()
+        place = bisect_right(order, start, key=lambda each: each[0])
+        before = [self.groups[id_] for _, id_ in order[max(place - 2, 0) : place] if id_ != row.id]
+        if not before or start not in (other := before[-1]).key_range or other.stamp[0]:
+            return None
+        # Of two listed ranges, either may have been reported late, unless the directory itself made it.
+        return other if row.id not in self.groups or other.id in allocation.created else None
+
     def _now(self, id_: GroupId) -> GroupId:
         while id_ in self.united:
             id_ = self.united[id_]
@@ -638,6 +651,11 @@ def coming(row: GroupRow, places: Mapping[str, int]) -> list[int]:
     if voting < voters_for(len(row.target)):
         return [number for number in row.target if roles.get(number) is not Role.VOTER]
     return [number for number in row.target if number not in roles]
+
+
+def dropped_row(id_: GroupId) -> GroupRow:
+    """For `Table.unite`, which reads only the id of a dropped group."""
+    return GroupRow(id_, KeyRange(), (0, 0), ())
 
 
 def first_rows(rows: Mapping[GroupId, GroupRow], limit: int) -> list[tuple[GroupId, GroupRow]]:

@@ -1,0 +1,104 @@
+"""Reports of a range that reach the directory group after its keys were dropped and created again."""
+
+import pytest
+import trio
+
+from multiraft.cluster.control import provisioning, reconciler
+from multiraft.cluster.machine.standing import key_range
+from multiraft.cluster.model.news import News
+from tests.cluster.tenant_fleet import restart, revive, start
+from tests.ranges.hosts import reshape, until
+from tests.ranges.simulated_cluster import simulated
+
+
+def listed(host):
+    return [each.id for each in host.node.status().groups]
+
+
+def hold_reports(patch):
+    patch.setattr(News, "first", lambda *_: ([], []))
+
+
+async def split(host, key):
+    """Returns the new range's first report."""
+    await reshape(host.node.split, key)
+    await host.node.query(key, key)
+    await trio.sleep(2)
+    (group,) = (each for each in host.node.host.groups.values() if key in (key_range(each) or ()))
+    return host.node.router.row_of(group, key_range(group)).encoded()
+
+
+@pytest.mark.parametrize("begins", [b"a", b"m"])
+@pytest.mark.parametrize("is_older", [False, True])
+@simulated
+async def test_reports_of_merged_ranges_leave_no_row(fleet, monkeypatch, begins, is_older):
+    a, *_ = hosts = await start(fleet, 3)
+    await a.node.create_range(b"a", b"z")
+    with monkeypatch.context() as patch:
+        hold_reports(patch)
+        if is_older:  # 0.4 reports no merge before the seal, so the row comes and has to be removed
+            patch.setattr(provisioning, "merged_into", lambda _: [])
+        in_flight = [await split(a, key) for key in (b"m", b"t")]
+        for key in (b"t", b"m"):
+            await reshape(a.node.merge, key)
+        await reshape(a.node.drop_range, b"a")
+        new = await a.node.create_range(begins, b"z")
+        await provisioning.propose(a.node.router, "groups", in_flight)
+        assert len(listed(a)) == (3 if is_older else 1)
+        if is_older:
+            await restart(*hosts)
+    await trio.sleep(10)
+    assert all(listed(host) == [new] and host.node.router.table.complete for host in hosts)
+    assert await a.node.propose(b"u", b"u:1") == 1
+
+
+@pytest.mark.parametrize("begins", [b"a", b"m"])
+@pytest.mark.parametrize("is_in_flight", [False, True])
+@simulated
+async def test_an_unreported_part_of_a_force_dropped_range_is_deleted(
+    fleet, monkeypatch, begins, is_in_flight
+):
+    a, _, c = await start(fleet, 3)
+    await a.node.configure(copies=1)
+    old = await a.node.create_range(b"a", b"z")
+    await a.node.move(old, [c.address])
+    await until(lambda: a.node.host.hosts_of(old) == [c.address])
+    await c.node.propose(b"p", b"p:old")
+    with monkeypatch.context() as patch:
+        hold_reports(patch)
+        report = await split(c, b"m")
+        c.stop(power_lost=False)
+    await trio.sleep(5)
+    await a.node.drop_range(b"a", force=True)
+    new = await a.node.create_range(begins, b"z")
+    if is_in_flight:
+        await provisioning.propose(a.node.router, "groups", [report])
+    divisions = a.node.router.table.divisions
+    await revive(c)
+    await until(lambda: ("discard", report[0]) in c.calls)
+    await trio.sleep(3)
+    assert listed(a) == [new]
+    assert a.node.router.table.divisions == divisions + 1, "it was not listed meanwhile"
+    assert await c.node.query(b"p", b"p") == []
+
+
+@simulated
+async def test_a_range_stays_whose_parent_is_elsewhere_and_has_not_reported_the_split(fleet, monkeypatch):
+    async def without_parent(router, what, *told):
+        told = [[row for row in told[0] if row[0] != parent]] if what == "groups" else told
+        return await provisioning.propose(router, what, *told)
+
+    hosts = await start(fleet, 3)
+    node = hosts[0].node
+    await node.configure(copies=1)
+    await node.create_range(b"a", b"z")
+    await node.drop_range(b"a")
+    parent = await node.create_range(b"a", b"z")
+    *_, other, home = sorted(hosts, key=lambda each: parent in each.node.host.groups)
+    await node.propose(b"p", b"p:1")
+    monkeypatch.setattr(reconciler, "propose", without_parent)
+    right, *_ = await split(home, b"m")
+    await until(lambda: right in listed(home))
+    await node.move(right, [other.address])
+    await until(lambda: "still listed" in other.node.reconciler.waits.get(right, ""))
+    assert await node.propose(b"p", b"p:2") == 2
