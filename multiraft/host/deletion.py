@@ -1,7 +1,8 @@
 """Deletes what a host keeps of a group that has left it.
 
-The machine's state goes first: without its log, a later group would take it for applied. Then the log goes,
-and only then the files, as a group in the log must have the snapshot that it starts from.
+The removal is recorded first. Then the machine's state goes: without its log, a later group would take it for
+applied. Then the log goes, and only then the files, as a group in the log must have the snapshot that it
+starts from.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ AGAIN_S_MAX: Final = 16.0
 """A failed `discard` is repeated until it succeeds, after twice as long each time."""
 
 PARTLY_DELETED: Final = "its removal began, and failed"
-"""As `GroupMeta.forgotten`: the next start goes on deleting the group."""
+"""As `GroupMeta.forgotten`: the next start goes on deleting the group. This exact text is in logs."""
 
 
 class Nobody:
@@ -70,7 +71,27 @@ class Deletion:
         self.failure: str | None = None
         scheduler.pending_calls[waiter] = True
 
-    def attempt(self) -> None:
+    def begin(self) -> None:
+        """Record the removal, or a crash in `discard` would bring the group back with a part of its state."""
+        group = self.group
+        if group.meta.forgotten == PARTLY_DELETED or group.log.damage or group.id in self._scheduler.merged:
+            self._attempt()  # it already stays stopped at a restart
+            return
+        # An empty batch goes first: the log shows a compaction that is on its way only once it is durable.
+        self._scheduler.submit(self._env.store.batch(), self._write_removal)
+
+    def _write_removal(self) -> None:
+        group, batch = self.group, self._env.store.batch()
+        group.meta = attrs.evolve(group.meta, forgotten=PARTLY_DELETED)
+        batch.meta(group.id, group.meta.encode())
+        point = group.log.snapshot_point
+        if point.data and (keys := group.membership.key_range) is not None:
+            # Its log is never replayed, and the keys from before a split would include another group's.
+            data = attrs.evolve(Membership.decode(point.data), key_range=keys).encode()
+            batch.compact(group.id, attrs.evolve(point, data=data), group.log.first_index() - 1)
+        self._scheduler.submit(batch, self._attempt)
+
+    def _attempt(self) -> None:
         if isinstance(self._machine, Unmade):
             self._access.when_idle(self._make_machine)
         else:
@@ -115,35 +136,9 @@ class Deletion:
         failure.__cause__ = error
         self._scheduler.guard.note(group_id, "discard", said)
         self._registry.deletion_failed(group_id, failure)
-        self._record_removal()
         self._scheduler.pending_calls.fail(self._waiter, failure)
-        self._access.after(self._again_s, self.attempt)
+        self._access.after(self._again_s, self._attempt)
         self._again_s = min(2 * self._again_s, AGAIN_S_MAX)
-
-    def _record_removal(self) -> None:
-        """Otherwise a restart would bring the group back to serve from what is left of its state."""
-        group = self.group
-        if group.meta.forgotten == PARTLY_DELETED or group.log.damage or group.id in self._scheduler.merged:
-            return
-        group.meta = attrs.evolve(group.meta, forgotten=PARTLY_DELETED)
-        # An empty batch goes first: the log shows a compaction that is on its way only once it is durable.
-        pending, step = self._scheduler.pending_calls, Nobody()
-        pending[step] = True
-        write = partial(self._write_removal, partial(pending.resolve, step, None))
-        self._scheduler.submit(self._env.store.batch(), write)
-
-    def _write_removal(self, done: Callable[[], None]) -> None:
-        if self.failure is None:
-            done()  # a retry has succeeded, and the log goes
-            return
-        group, batch = self.group, self._env.store.batch()
-        batch.meta(group.id, group.meta.encode())
-        point = group.log.snapshot_point
-        if point.data and (keys := group.membership.key_range) is not None:
-            # Its log is never replayed, and the keys from before a split would include another group's.
-            data = attrs.evolve(Membership.decode(point.data), key_range=keys).encode()
-            batch.compact(group.id, attrs.evolve(point, data=data), group.log.first_index() - 1)
-        self._scheduler.submit(batch, done)
 
     def _discarded(self, _: None, error: BaseException | None) -> None:
         if error is not None:

@@ -367,15 +367,7 @@ class Registry:
             return
         self._scheduler.drop_group(group, GroupNotFound(group_id))
         self.keep(group)
-        if group.removed is None or not group.machine.snapshot_on_demand:
-            self.delete(group, waiter)
-            return
-        # The removal is durable before the state goes. Otherwise a power cut brings back a member that takes
-        # itself for damaged, not for removed.
-        self._scheduler.pending_calls[waiter] = True
-        batch = self._env.store.batch()
-        batch.meta(group_id, group.meta.encode())
-        self._scheduler.submit(batch, partial(self.delete, group, waiter))
+        self.delete(group, waiter)
 
     def keep(self, group: Group) -> None:
         """A group that is not here any more is to be deleted: until then nobody makes one of its id."""
@@ -388,7 +380,7 @@ class Registry:
     def delete(self, group: Group, waiter: Waiter, then: Callable[[], None] = lambda: None) -> None:
         """Delete the data of a group that has left. See `Deletion`."""
         self._deletions[group.id] = deletion = Deletion(self._scheduler, self._env, self, group, waiter, then)
-        deletion.attempt()
+        deletion.begin()
 
     def _remove_later(self, group_id: GroupId, waiter: Waiter) -> None:
         parked = self._parked.get(group_id, [])

@@ -5,6 +5,7 @@ import threading
 from collections import Counter
 from contextlib import nullcontext
 from functools import partial
+from itertools import cycle
 
 import attrs
 import pytest
@@ -130,6 +131,22 @@ def test_a_failed_removal_is_retried_with_backoff_and_keeps_the_log_until_it_suc
     assert 1 not in host.store.groups()
     assert not host.scheduler.guard.warnings()
     assert host.create(1).failed is None
+
+
+@pytest.mark.parametrize("attributes", [{}, {"blocking": True}, {"snapshot_on_demand": True}])
+def test_a_crash_in_discard_brings_no_group_back(attributes):
+    machines = Machines(**attributes)
+    host = bench(machines, 1, 2)
+    host.registry.remove_group(1, Answer())
+    for times in (1, 2):  # also in the discard after the restart
+        steps = cycle([host.passes, host.writer.sync, host.apply_executor.run, host.snapshot_executor.run])
+        while machines.calls.count((1, "discard")) < times:
+            next(steps)()
+        host = BenchHost(host.power_cut(), machines)
+        assert [*host.scheduler.groups] == [2]
+    host.settle()
+    assert machines.calls.count((1, "discard")) == 3
+    assert [*host.store.groups()] == [2]
 
 
 async def test_a_merged_group_whose_discard_fails_is_deleted_later(tmp_path):
@@ -403,21 +420,23 @@ async def test_by_default_one_thread_reads_chunks_and_makes_the_store_calls(tmp_
 
 
 @pytest.mark.slow
-async def test_a_stuck_snapshot_of_a_machine_in_memory_spares_others_by_default(tmp_path):
+@pytest.mark.parametrize(("threads", "overlaps"), [(1, False), (2, True)])
+async def test_lazy_snapshots_in_memory_overlap_only_with_machine_threads(tmp_path, threads, overlaps):
     machines = Machines()
     machines.held = {(1, "chunk")}
 
     class InMemory(Machine):
         sync, discard = StateMachine.sync, StateMachine.discard
 
-    config = host_config(tmp_path, "a")
+    config = host_config(tmp_path, "a", machine_threads=threads)
     async with open_host(config, partial(InMemory, machines)) as host, trio.open_nursery() as nursery:
         try:
             nursery.start_soon((await host.create_group(1)).snapshot)
             await until(lambda: (1, "chunk") in machines.calls)
-            with trio.fail_after(60):
-                await (await host.create_group(2)).snapshot()
-                await host.remove_group(2)
+            nursery.start_soon((await host.create_group(2)).snapshot)
+            await until(lambda: (2, "chunk") in machines.calls if overlaps else host.slow_groups)
+            assert ((2, "chunk") in machines.calls) == overlaps
+            await host.remove_group((await host.create_group(3)).id)
         finally:
             machines.go_on.set()
 

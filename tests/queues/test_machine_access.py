@@ -76,6 +76,9 @@ def test_no_machine_is_made_while_the_worker_discards_another_in_their_store() -
     """The factory may use the one connection, and would commit half of that."""
     host = BenchHost(machines=SharedJournals())
     host.registry.remove_group(host.create().id, Answer())
+    while not host.apply_executor.jobs:  # the removal is recorded first
+        host.writer.sync()
+        host.passes()
     made: list[None] = []
     host.scheduler.machine_access.when_idle(lambda: made.append(None))
     assert not made
