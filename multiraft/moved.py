@@ -1,4 +1,4 @@
-"""Keeps the former modules of public classes importable, because pickles name them."""
+"""Keeps pickles of earlier releases loadable: they name former modules, and lack later fields."""
 
 from __future__ import annotations
 
@@ -6,13 +6,43 @@ import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
+from typing import Any, TypeVar
+
+T = TypeVar("T", bound=type[Any])
 
 MOVED = {
     "multiraft.cluster.config": "multiraft.cluster.model.config",
+    "multiraft.cluster.overseer": "multiraft.cluster.control.overseer",
     "multiraft.cluster.partition": "multiraft.cluster.model.partition",
+    "multiraft.cluster.settings": "multiraft.cluster.model.settings",
     "multiraft.cluster.site": "multiraft.cluster.model.site",
+    "multiraft.cluster.status": "multiraft.cluster.planning.status",
+    "multiraft.cluster.table": "multiraft.cluster.model.table",
+    "multiraft.engine": "multiraft.host.host",
     "multiraft.ranges.requests.scans": "multiraft.ranges.reads.scans",
+    "multiraft.ranges.scans": "multiraft.ranges.reads.scans",
+    "multiraft.ranges.values": "multiraft.ranges.model.values",
 }
+
+
+def gained_fields(kind: T) -> T:
+    """Decorates an attrs class: fields that a pickle lacks get their default, or the metadata "formerly"."""
+    import attrs  # here, as `import multiraft` loads no library
+
+    restore = kind.__setstate__
+
+    def __setstate__(self: object, state: object) -> None:  # noqa: N807
+        restore(self, state)
+        for field in attrs.fields(kind):
+            if not hasattr(self, field.name):
+                value = field.metadata.get("formerly", field.default)
+                if isinstance(value, attrs.Factory):  # type: ignore[arg-type]
+                    value = value.factory(self) if value.takes_self else value.factory()
+                if value is not attrs.NOTHING:
+                    object.__setattr__(self, field.name, value)
+
+    kind.__setstate__ = __setstate__
+    return kind
 
 
 class MovedModules:

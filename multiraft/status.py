@@ -8,6 +8,7 @@ from typing import Literal
 
 import attrs
 
+from multiraft.moved import gained_fields
 from multiraft.types import GroupId, Index, Member, MemberId, Term
 
 
@@ -39,6 +40,7 @@ class StagingStatus:
     """What the promotion is waiting for."""
 
 
+@gained_fields
 @attrs.frozen
 class GroupStatus:
     """A group as this host sees it, at one moment."""
@@ -159,6 +161,7 @@ class HostShare:
     """Why a running host cannot communicate, such as an expired certificate, or None."""
 
 
+@gained_fields
 @attrs.frozen
 class HostHealth:
     """One host's view of its groups' health. Only leaders know the lag, so ask several hosts."""

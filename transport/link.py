@@ -20,6 +20,7 @@ from multiraft.config import has_dns_name
 from multiraft.interfaces import Random, Receiver
 from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane, entry_bytes
+from multiraft.moved import gained_fields
 from multiraft.transport import handshake
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.client import ClientSession, Dialer
@@ -65,6 +66,7 @@ class Pace:
         self.under_way.add(link)
 
 
+@gained_fields
 @attrs.frozen
 class LinkStatistics:
     """One lane to one peer since the link was made."""
@@ -72,7 +74,7 @@ class LinkStatistics:
     address: str
     lane: Lane
     up: bool
-    version: int
+    version: int = attrs.field(metadata={"formerly": 0})
     """Of the protocol that is spoken, or was last; 0: it was never open."""
     frames: int
     """Handed to the lane."""

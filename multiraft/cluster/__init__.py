@@ -6,8 +6,6 @@ of them is asked for, as in `multiraft`: the command line knows a module here, a
 
 from typing import TYPE_CHECKING, Any
 
-from multiraft import moved as _moved  # noqa: F401 - makes the former modules importable
-
 __all__ = [
     "FIRST_GROUP",
     "GROUPS_MAX",

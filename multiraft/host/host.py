@@ -36,6 +36,7 @@ from multiraft.host.upper import UpperField, WhyClosed
 from multiraft.interfaces import Tracer
 from multiraft.liveness.stalls import StateStore
 from multiraft.logs import get_logger
+from multiraft.moved import gained_fields
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.statistics import SchedulerStatistics, Timings
 from multiraft.status import TROUBLES_MAX, CheckResult, GroupLoad, HostHealth
@@ -52,6 +53,7 @@ SAMPLED = frozenset("13579bdf")
 log = get_logger("multiraft")
 
 
+@gained_fields
 @attrs.frozen
 class HostStatistics:
     """A host's counters since it was opened."""

@@ -56,6 +56,7 @@ from multiraft.cluster.sizing.uniter import Uniter
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
+from multiraft.moved import gained_fields
 from multiraft.runtime.threads import run_in_thread
 from multiraft.statistics import Durations, Timings
 from multiraft.types import GroupId, MemberId, Role
@@ -95,6 +96,7 @@ ROOM_MIN_SHARE: Final = 0.2
 log = get_logger("multiraft.cluster")
 
 
+@gained_fields
 @attrs.frozen
 class HostOverview:
     """A host, as the directory's leader knows it."""
@@ -110,6 +112,7 @@ class HostOverview:
     """Operations a second, of the groups that it leads."""
 
 
+@gained_fields
 @attrs.frozen
 class Overview:
     """What only the directory's leader knows."""

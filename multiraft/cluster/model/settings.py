@@ -9,6 +9,7 @@ import attrs
 
 from multiraft.cluster.model.site import NAME_MAX
 from multiraft.errors import ConfigError
+from multiraft.moved import gained_fields
 
 COPIES_MAX: Final = 15
 ZONES_MAX: Final = 64
@@ -46,6 +47,7 @@ def _zones(value: object) -> tuple[str, ...]:
     return tuple(dict.fromkeys(value))
 
 
+@gained_fields
 @attrs.frozen(kw_only=True)
 class Settings:
     """Settings of a cluster. Changed by `Cluster.configure` and `multiraft cluster set`."""

@@ -1,3 +1,9 @@
 """The way of a request to one range: batching, proposing, waiting for locks, retries and recovery."""
 
-from multiraft import moved as _moved  # noqa: F401 - makes the former modules importable
+
+def __getattr__(name: str) -> object:
+    if name != "Seen":  # pickles of 0.2 look for it here
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from multiraft.ranges.requests.request import Seen
+
+    return Seen
