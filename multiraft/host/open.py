@@ -10,8 +10,8 @@ from __future__ import annotations
 import os
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 
 import attrs
@@ -122,6 +122,16 @@ async def open_host(
     except BaseExceptionGroup as group:
         error = bare(group)
         raise error from error.__cause__
+
+
+@contextmanager
+def locked(data_dir: str) -> Iterator[None]:
+    """Hold a data directory's lock without a host. Raises: DataDirInUse, OSError."""
+    unlock = OsFiles().lock(f"{data_dir}/lock")
+    try:
+        yield
+    finally:
+        unlock()
 
 
 class _Opening:

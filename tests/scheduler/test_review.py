@@ -87,8 +87,9 @@ def test_snapshots_of_a_removed_group_do_not_come_back_with_its_id() -> None:
     host.scheduler.want_snapshot(group, Answer())
     host.settle()
     host.registry.remove_group(7, Answer())
-    host.passes()
-    host.writer.sync()  # the removal is on disk; the power fails before the files are deleted
+    while 7 in host.store.groups():
+        host.passes()
+        host.writer.sync()  # the removal is on disk; the power fails before the files are deleted
     with pytest.raises(GroupExists):
         host.start_creating(Answer(), 7)
     host = BenchHost(host.power_cut())
@@ -373,6 +374,7 @@ def test_a_machine_that_cannot_be_discarded_fails_the_removal() -> None:
     host.create(7)
     answer = Answer()
     host.registry.remove_group(7, answer)
+    host.settle()
     assert isinstance(answer.error, StorageFailed)
 
 

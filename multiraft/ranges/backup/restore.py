@@ -8,10 +8,10 @@ from pathlib import Path
 
 from multiraft.backup import STAGING, read_manifest
 from multiraft.errors import ConfigError
+from multiraft.host.open import locked
 from multiraft.host.saved import why_incomplete
 from multiraft.ranges.backup.chain import Chain
 from multiraft.runtime.system import sync_directory
-from multiraft.storage.files import OsFiles
 
 
 def stage(backup: str | None, data_dir: str) -> str | None:
@@ -41,12 +41,9 @@ def stage(backup: str | None, data_dir: str) -> str | None:
         (staging / name).mkdir(0o700, parents=True, exist_ok=True)
         if manifest is None or manifest.base is None:
             return backup
-        unlock = OsFiles().lock(str(Path(data_dir, "lock")))  # another start may be writing the same files
-        try:
+        with locked(data_dir):  # another start may be writing the same files
             if read_manifest(staging / name) is None:
                 Chain(folder).write_full(staging / name)
-        finally:
-            unlock()
     except OSError as error:
         raise ConfigError("restore", f"cannot write to {staging}: {error}") from error
     return str(staging / name)
