@@ -17,6 +17,7 @@ from tests.sim.fleet_scenes import (
     SCENES,
     FleetStage,
     a_copy_goes_that_others_united_while_its_host_was_away,
+    a_half_gets_the_votes_that_its_learners_were_about_to_get,
     a_replica_that_stopped_during_a_merge_is_rebuilt,
     groups_move_and_disks_are_lost,
 )
@@ -81,6 +82,7 @@ def test_a_host_may_die_wherever_its_reconciler_waits(part: int) -> None:
         groups_move_and_disks_are_lost,
         a_copy_goes_that_others_united_while_its_host_was_away,
         a_replica_that_stopped_during_a_merge_is_rebuilt,
+        a_half_gets_the_votes_that_its_learners_were_about_to_get,
     ):
         if left:
             stage = FleetStage(play, deadly_lines=left)
