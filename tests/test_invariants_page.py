@@ -55,6 +55,7 @@ CAUGHT_BY: dict[str, str] = {
     "Finish reading a machine's snapshot": "test_stuck_snapshots_spare_other_groups",
     "Discard a replica that left": "test_a_blank_member_keeps_its_id_until_its_leftovers_are_discarded",
     "Persist that a member was removed": "test_a_removal_is_durable_before_the_members_state_is_discarded",
+    "Lock the data directory": "test_a_store_is_open_only_under_the_lock",
     "Submit a group's pending records": "test_a_group_is_removed_behind_what_the_pass_has_of_it",
     "Record an initial member in `departed.json`": "test_a_group_stays_whose_removal_cannot_be_noted",
     "Take a new host id after log loss": (

@@ -156,10 +156,7 @@ class _Opening:
         # The log holds the directory's lock, so the application's store opens after it and closes before it.
         factory = self._stack.enter_context(opened_factory(machines, config.data_dir))
         identity = await self._start_identity(store)
-        self._receiver.end_for_good = self._end_for_good
-        ours = identity.cluster_id, identity.host_id, identity.epoch
-        hello = Hello(*ours, "", self._settings, starts=identity.starts)
-        transport = await self._open_transport(hello, tls)
+        transport, hello = await self._open_transport(identity, tls)
         after_workers = await self._stack.enter_async_context(AsyncExitStack())
         threads = config.machine_threads
         snapshots = await run_in_thread(SnapshotFiles, files, data_dir, 2 * store.reserve.low)
@@ -287,8 +284,11 @@ class _Opening:
     def _end_for_good(self, reason: str) -> None:
         self._runner.fail(give_up(self._files, self._data_dir, reason))
 
-    async def _open_transport(self, hello: Hello, tls: Tls | None) -> HttpTransport:
+    async def _open_transport(self, identity: Identity, tls: Tls | None) -> tuple[HttpTransport, Hello]:
         config, files, data_dir = self._config, self._files, self._data_dir
+        self._receiver.end_for_good = self._end_for_good
+        ours = identity.cluster_id, identity.host_id, identity.epoch
+        hello = Hello(*ours, "", self._settings, starts=identity.starts)
         met = await run_in_thread(read_values, files, f"{data_dir}/{MET}")
         advertise = None if config.advertise is None else normalize_address(config.advertise, "advertise")
         transport = await self._stack.enter_async_context(
@@ -309,7 +309,7 @@ class _Opening:
         if fault is not None:
             # Not refused: in the middle of a change of authorities it is the others that are to change.
             log.error("this host's own certificate is invalid", address=transport.address, reason=fault)
-        return transport
+        return transport, hello
 
     def _executor(self, name: str, threads: int = 1) -> Executor:
         executor = ThreadExecutor(f"multiraft-{name}", self._deliver, threads)
