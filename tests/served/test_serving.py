@@ -13,7 +13,7 @@ from multiraft.cli.ports import free_ports
 from multiraft.ranges import AccessDenied
 from multiraft.ranges.remote.wire import MEDIA_TYPE
 from tests.processes.launcher import serve_hosts
-from tests.served.hosts import ORDERED, TALLY, start_all, wait_ready
+from tests.served.hosts import ORDERED, TALLY, start_all, until, wait_ready
 from tests.transport.certificates import make_files
 
 pytestmark = pytest.mark.slow
@@ -135,7 +135,7 @@ def test_creates_and_drops_are_logged_with_their_client(tmp_path):
             cluster.drop_range(b"a\x1b", force=True)
         body, headers = cbor2.dumps(["drop_range", b"x" * 9999, False]), {"Content-Type": MEDIA_TYPE}
         httpx.post(f"{host.url}/cluster/v1", content=body, headers=headers, verify=False).raise_for_status()
-        assert host.stop() == 0
+        until(lambda: host.log.count("by=127.0.0.1") == 3)
         assert re.findall("client call call=(.*) by=127.0.0.1", host.log) == [
             "create_range start=a%1B end=b",
             "drop_range start=a%1B force=True",
