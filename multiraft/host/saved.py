@@ -123,7 +123,10 @@ def label_of_backup(folder: Path) -> Label:
         if head.startswith(ROWS_MAGIC):
             return Label(DATABASE)
         # Splits and merges leave the lowest keys in group 1. With only random ids, ranges were created.
-        return Label(MACHINES, ranges="explicit" if min(files) >= RANDOM_ID_MIN else "auto")
+        if min(files) >= RANDOM_ID_MIN:
+            return Label(MACHINES, ranges="explicit")
+        heads = saved_heads(files)  # `create_replica` takes the id as the generation
+        return Label(MACHINES, created=tuple(group for group in heads if heads[group][0] == group))
     return Label()
 
 

@@ -56,8 +56,11 @@ def layout(cluster):
     ("ranges", "end", "how"),
     [
         *((ranges, end, "plain") for ranges in ("auto", "explicit") for end in (None, b"z")),
-        *((ranges, None, how) for ranges in ("auto", "explicit") for how in ("per-group", "interrupted")),
-        ("explicit", None, "unlabelled"),
+        *(
+            (ranges, None, how)
+            for ranges in ("auto", "explicit")
+            for how in ("per-group", "interrupted", "unlabelled")
+        ),
     ],
 )
 def test_restored_ranges_stay_apart(tmp_path, monkeypatch, ranges, end, how):
