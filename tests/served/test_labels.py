@@ -82,7 +82,11 @@ def test_restored_ranges_stay_apart(tmp_path, monkeypatch, ranges, end, how):
         with machines(tmp_path / "b", restore=saved) as cluster:
             until(lambda: cluster._target.router.table.complete)
             assert (layout(cluster), cluster.query(b"m", b"m")) == (before, 1)
-            cluster.host.group(2**63 - 1).snapshot()
+            directory = cluster.host.group(2**63 - 1)
+            if ranges == "auto":  # what a host of 0.4 needs
+                assert cluster._target.router.table.allocation.dropped
+                assert directory.status().snapshot_index > 1
+            directory.snapshot()
     assert read_label(tmp_path / "b") == Label(MACHINES, ranges=ranges)
 
 

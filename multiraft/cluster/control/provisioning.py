@@ -96,6 +96,8 @@ class Provisioning:
                 joined.vacate(keys)
             spans = [(each.start, each.end) for each in joined.vacant]
             await self._repeat(*(("explicit", spans) if explicit else ("restored", spans, created)))
+            if not explicit:
+                await directory.snapshot()  # 0.4 can read this table, but cannot replay that command
 
     async def create(self, keys: KeyRange) -> GroupId:
         """See `Cluster.create_range`."""

@@ -28,7 +28,7 @@ class Allocation:
     """Kept permanently, because a host with a replica may return at any time."""
 
     def __bool__(self) -> bool:
-        return self.explicit or bool(self.dropped or self.created or self.vacant)
+        return self.explicit or bool(self.dropped)
 
     def is_fixed(self, group: GroupId) -> bool:
         """Whether the range is never split or merged automatically."""

@@ -457,7 +457,8 @@ class Table:
     def allocate(self, taken: Iterable[KeyRange], created: Iterable[GroupId], *, explicit: bool) -> None:
         """In a new table, make all keys vacant but these."""
         if self.is_new:
-            self.allocation = Allocation(explicit, [KeyRange()], {*created})
+            # Every release ignores an automatic allocation without a dropped group. No group has the id 0.
+            self.allocation = Allocation(explicit, [KeyRange()], {*created}, set() if explicit else {0})
             for keys in taken:
                 self.allocation.occupy(keys)
 
