@@ -6,7 +6,9 @@ raises; who serves it makes statuses of that (failures.py), and sees to timeouts
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote_to_bytes
 
@@ -23,9 +25,11 @@ from multiraft.admin.status import (
     plain,
     with_keys,
 )
-from multiraft.errors import GroupNotFound
+from multiraft.errors import ConfigError, GroupNotFound, SnapshotInvalid
 from multiraft.groups.group import Group
 from multiraft.host.host import Host
+from multiraft.label import read_label
+from multiraft.runtime.threads import run_in_thread
 from multiraft.types import GroupId, Member, Role
 
 
@@ -108,6 +112,11 @@ async def remove_group(call: Call) -> object:
 
 async def restore_group(call: Call) -> object:
     values = call.values
+    own = found = call.host.upper.label
+    with suppress(ConfigError):  # a damaged label must not prevent a rescue
+        found = await run_in_thread(read_label, os.path.dirname(values["snapshot"])) or own
+    if owner := own.other_layer(found, is_backup=True) or own.other_application(found):
+        raise SnapshotInvalid(f"{values['snapshot']} is in a backup of {owner}")
     group = await call.host.restore_group(call.group_id, snapshot=values["snapshot"], **_limits(values))
     return group_status(group)
 

@@ -196,3 +196,13 @@ def test_a_host_that_knows_no_label_is_backed_up_without_one(tmp_path, monkeypat
     monkeypatch.setattr(admin, "label_for_groups", as_in_0_4)
     with machines(tmp_path / "a") as cluster:
         assert read_label(back_up(cluster, tmp_path / "saved", "--per-group")) is None
+
+
+def test_a_running_host_restores_no_backup_of_another_application(tmp_path, capsys):
+    with machines(tmp_path / "a", application="shop", ranges="explicit") as cluster:
+        group = cluster.create_range(b"", None)
+        saved = back_up(cluster, tmp_path / "saved")
+    with machines(tmp_path / "b", application="bank") as cluster:
+        for command in (["restore", saved], ["recover", "restore", "1", f"--snapshot={saved}/{group}.snap"]):
+            assert run([*command, "--host", cluster.host.http_address]) == 1
+            assert "'shop', not 'bank'" in "".join(capsys.readouterr())
