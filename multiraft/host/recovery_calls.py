@@ -13,7 +13,14 @@ import trio
 
 from multiraft.backup import RECEIPTS_MARK
 from multiraft.config import HostConfig
-from multiraft.errors import ConfigError, GroupFailed, GroupNotFound, NotMember, StateMachineFailed
+from multiraft.errors import (
+    ConfigError,
+    GroupFailed,
+    GroupNotFound,
+    MembershipRejected,
+    NotMember,
+    StateMachineFailed,
+)
 from multiraft.groups.forced import point_of
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
@@ -29,6 +36,7 @@ from multiraft.host.registry import Registry
 from multiraft.host.tombstones import Tombstones
 from multiraft.host.upper import KeysTaken, Replaced, UpperField, UpperLayers
 from multiraft.logs import get_logger
+from multiraft.membership.merges import changes_above
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.importer import Importer
 from multiraft.transport.http import HttpTransport
@@ -281,10 +289,11 @@ class RecoveryCalls(GroupCalls):
             NotMember: This host was still joining and has no data.
             GroupFailed: The log is damaged, or ends by merging a group that has since continued, or a
                 merge is not durable here within `leader_wait_s`. Nothing was changed.
-            MembershipRejected: The group belongs to a cluster and has a leader.
+            MembershipRejected: The group belongs to a cluster, and has a leader or keys that were dropped.
             SnapshotInvalid, StateMachineFailed: Its state cannot be rebuilt. It is unchanged and stopped.
             StorageFailed, HostClosed: The host has stopped.
         """
+        dropped = () if self.upper.dropped_keys is None else await self.upper.dropped_keys(group_id)
         await self._merge_is_durable(group_id)
         await self._settled([group_id])
         self._scheduler.check_call()
@@ -307,6 +316,7 @@ class RecoveryCalls(GroupCalls):
             # It is at work. The others would go on as well, and a cluster's router find either.
             self._scheduler.check_kept(group_id)
         self._scheduler.splits.merges.check_forced(group)
+        _check_not_dropped(group, dropped)
         # A removed member's id stays removed.
         own = pick_id(group.membership.spent) if group.meta.removed else group.member_id
         waiter = TaskWaiter()
@@ -328,6 +338,20 @@ class RecoveryCalls(GroupCalls):
             while group is not None and group.failed is None and self._registry.is_taking_in(group_id):
                 self._scheduler.check_call()
                 await trio.sleep(self.config.tick_interval_s)
+
+
+def _check_not_dropped(group: Group, dropped: Sequence[KeyRange]) -> None:
+    """Dropping a range that had such keys would delete the ranges that were created there."""
+    if (keys := group.membership.key_range) is None or not any(map(keys.meets, dropped)):
+        return
+    for change, _ in changes_above(group.log, group.applied):
+        if change.split and change.split.at and change.split.at in keys:
+            keys = KeyRange(keys.start, change.split.at)
+    if any(map(keys.meets, dropped)):
+        raise MembershipRejected(
+            f"this replica of group {group.id} has keys that were dropped since. Use a later replica, or "
+            "restore a snapshot of this one on a host that is in no cluster"
+        )
 
 
 def _path_of(snapshot: object) -> str:

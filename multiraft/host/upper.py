@@ -52,6 +52,8 @@ class UpperLayers:
     replaced: Replaced | None = None
     vacant: Vacant | None = None
     """Keys that a restored group must not have."""
+    dropped_keys: Vacant | None = None
+    """Keys that a forced group must not have."""
     why_not_bootstrap: Callable[[], Awaitable[str | None]] | None = None
     """Asked by `found_groups` once all peers have agreed."""
     label: Label = attrs.Factory(Label)
@@ -83,8 +85,10 @@ class UpperLayers:
     def attach_node(self, why_closed: WhyClosed, is_barred: IsBarred) -> None:
         self.why_closed, self.is_barred = why_closed, is_barred
 
-    def attach_router(self, keys_taken: KeysTaken, replaced: Replaced, vacant: Vacant) -> None:
-        self.keys_taken, self.replaced, self.vacant = keys_taken, replaced, vacant
+    def attach_router(
+        self, keys_taken: KeysTaken, replaced: Replaced, vacant: Vacant, dropped: Vacant
+    ) -> None:
+        self.keys_taken, self.replaced, self.vacant, self.dropped_keys = keys_taken, replaced, vacant, dropped
 
     def attach_cluster(
         self, stopped: StoppedElsewhere, missing: MissingFunctions, is_excused: IsExcused, rebuilds: Rebuilds

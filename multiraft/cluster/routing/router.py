@@ -74,7 +74,7 @@ class Router(Routes):
         self._expected: Mapping[GroupId, KeyRange] = {}
         self.register(RELAY, self._relay)
         self._patience_s = WHERE_S
-        host.upper.attach_router(self._keys_taken, self._replaced, self._vacant)
+        host.upper.attach_router(self._keys_taken, self._replaced, self._vacant, self._dropped_keys)
         host.answer(WHERE, self._where)
 
     async def _keys_taken(self, group: GroupId) -> Mapping[GroupId, KeyRange]:
@@ -119,6 +119,19 @@ class Router(Routes):
             if self._needs_directory():  # else the loss of its leader had not been noticed yet
                 raise
         return tuple(self.table.allocation.vacant)
+
+    async def _dropped_keys(self, group: GroupId) -> Sequence[KeyRange]:
+        """Vacant keys, and later ranges that may have been created since the replica here fell behind."""
+        if group == DIRECTORY or not self.table.allocation:
+            return ()
+        if self.host.group(DIRECTORY).leader:
+            with suppress(NoLeader):  # `force-new --all` comes to a lost directory group last
+                await self.confirm_table("")
+        table, row = self.table, self.table.groups.get(group)
+        if row is None or row.stamp[1] <= self.host.group(group).membership.version:
+            return table.allocation.vacant  # the table may lack a merge with a created range
+        created = (each.key_range for each in table.groups.values() if each.id in table.allocation.created)
+        return [*table.allocation.vacant, *(each for each in created if each.start > row.key_range.start)]
 
     def _needs_directory(self) -> bool:
         """Unless some were created or dropped, ranges can be recovered before a lost directory group."""

@@ -11,7 +11,7 @@ from multiraft.cluster.bootstrap.identity import PROGRAM, RUNS, check_alike
 from multiraft.groups.later import Later
 from multiraft.label import MACHINES, NAMES_MAX, Label
 from multiraft.types import DIRECTORY
-from tests.cluster.tenant_fleet import isolate, start
+from tests.cluster.tenant_fleet import isolate, revive, start
 from tests.cluster.test_operators import export
 from tests.ranges.simulated_cluster import simulated
 
@@ -122,3 +122,29 @@ async def test_a_range_is_recovered_after_the_directory_has_lost_its_quorum(flee
         await survivor.node.host.force_new_group(DIRECTORY)
     await survivor.node.host.restore_group(group, snapshot="/export/saved")
     assert await survivor.node.propose(b"a", b"a:2") == 2
+
+
+@simulated
+async def test_a_forced_range_takes_no_dropped_keys(fleet):
+    a, _, lagging, *others = await start(fleet, 5)
+    group = await a.node.create_range(b"a", b"z")
+    await fleet.place(group, lagging, *others)
+    await a.node.propose(b"a", b"a:1")
+    lagging.stop(power_lost=False)
+    await trio.sleep(4)
+    await a.node.split(b"m")
+    await trio.sleep(4)
+    await a.node.drop_range(b"m")
+    for host in others:
+        host.stop(power_lost=True)
+    await revive(lagging)
+    await trio.sleep(8)
+    for _ in ("vacant", "created again"):
+        with pytest.raises(MembershipRejected, match="were dropped"):
+            await lagging.node.host.force_new_group(group)
+        await a.node.create_range(b"m", b"z")
+    await lagging.node.host.group(group).snapshot()
+    lagging.stop(power_lost=True)
+    await revive(others[0])
+    await others[0].node.host.force_new_group(group)
+    assert await others[0].node.propose(b"a", b"a:2") == 2
