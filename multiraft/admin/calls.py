@@ -112,10 +112,10 @@ async def remove_group(call: Call) -> object:
 
 async def restore_group(call: Call) -> object:
     values = call.values
-    own = found = call.host.upper.label
+    own, found = call.host.upper.label, None
     with suppress(ConfigError):  # a damaged label must not prevent a rescue
-        found = await run_in_thread(read_label, os.path.dirname(values["snapshot"])) or own
-    if owner := own.other_layer(found, is_backup=True) or own.other_application(found):
+        found = await run_in_thread(read_label, os.path.dirname(values["snapshot"]))
+    if found and (owner := own.other_layer(found, is_backup=True) or own.other_application(found)):
         raise SnapshotInvalid(f"{values['snapshot']} is in a backup of {owner}")
     group = await call.host.restore_group(call.group_id, snapshot=values["snapshot"], **_limits(values))
     return group_status(group)
