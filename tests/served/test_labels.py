@@ -123,10 +123,11 @@ def test_a_refused_start_can_be_corrected(tmp_path, caplog, right, wrong, flags)
 
 
 def test_an_application_is_named_renamed_and_rolled_back(tmp_path):
+    listen = f"127.0.0.1:{free_ports(1)[0]}"
     for names in ((), "shop", ["mall", "shop"], "mall", "shop", ()):
-        with machines(tmp_path / "a", application=names) as cluster:
+        with machines(tmp_path / "a", listen=listen, application=names) as cluster:
             cluster.propose(b"a", b"")
-    with machines(tmp_path / "a") as cluster:
+    with machines(tmp_path / "a", listen=listen) as cluster:
         join = [cluster.host.address]
         refused(machines(tmp_path / "b", application="bank", join=join), "not 'bank'", ClusterMismatch)
         with machines(tmp_path / "b", application="mall", join=join) as other:
