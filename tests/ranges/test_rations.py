@@ -3,7 +3,7 @@
 import threading
 import time
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from math import inf
 
@@ -91,6 +91,42 @@ def clock(monkeypatch):
     return now
 
 
+@pytest.mark.parametrize(("seconds", "gap_s", "runs"), [(0.5, 7, 4), (0.5, 1, 2), (2, 1, 1)])
+async def test_lone_short_pauses_leave_a_function_on_the_event_loop(clock, seconds, gap_s, runs):
+    @function("work")
+    def work(_, seconds):
+        clock[0] += seconds
+
+    with closing(runner.Runner()) as own, suppress(runner.Diverted):
+        own.start(0.25)
+        own.in_worker(lambda worker: worker.call(work, Item(b"k"), [0]))
+        for _ in range(4):
+            own.call(work, Item(b"k"), [seconds])
+            clock[0] += gap_s
+    assert own.usage["work"].calls == 1 + runs
+
+
+async def test_first_runs_of_two_functions_do_not_see_their_cache_half_filled(monkeypatch):
+    monkeypatch.setattr(runner, "OTHER_FIRST_RUN_S", 60)
+    prices, seen = [], []
+
+    def look(_):
+        for number in () if prices else range(10):
+            prices.append(number)
+            time.sleep(0.01)
+        seen.append(len(prices))
+
+    def run(name):
+        own.in_worker(lambda worker: worker.call(function(name)(look), Item(b"k"), []))
+
+    with closing(runner.Runner()) as own:
+        own.start(60)
+        async with trio.open_nursery() as nursery:
+            for name in ("charge", "refund"):
+                nursery.start_soon(trio.to_thread.run_sync, run, name)
+    assert seen == [10, 10]
+
+
 def on_loop():
     return threading.current_thread() is threading.main_thread()
 
@@ -151,9 +187,9 @@ async def test_a_function_runs_on_the_event_loop_only_while_it_is_quick(tmp_path
 
     async with open_database(config(tmp_path, boundaries=[b"m"]), [work, add]) as db:
         await db.batch([(add, b"a", 0), (add, b"z", 0)])
-        for number, seconds in enumerate((1, 0, 0, 1, 0, 1, 0)):
+        for number, seconds in enumerate((3, 0, 0, 3, 0, 3, 0)):
             await WAYS[way](db, work, b"a%d" % number, seconds)
-        clock[0] += 13
+        clock[0] += 37
         for _ in range(2):
             await WAYS[way](db, work, b"a", 0)
     assert places == [False, False, True, True, False, False, False, False, True]

@@ -89,13 +89,18 @@ class Pace:
 
     def __init__(self, *, is_ours: bool = False) -> None:
         self.is_quick = self.has_run = self._is_ours = is_ours
-        self.until = -inf
+        self.until = self._forgives_at = -inf
         self._holds = 0
 
     def ran_quickly(self, now: float) -> None:
         self.has_run = True
         if now >= self.until:
             self.is_quick = True
+
+    def forgives(self, now: float, took_s: float) -> bool:
+        """Whether a short hold of the loop is a lone one, as from a garbage collection or a busy machine."""
+        is_lone, self._forgives_at = now >= self._forgives_at, now + PENALTY_FACTOR * took_s
+        return is_lone
 
     def ran_slowly(self, now: float, took_s: float, *, on_loop: bool, timed_out: bool) -> None:
         # A first run may fill caches. A quick function is in a worker because that call is large.

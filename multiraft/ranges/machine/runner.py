@@ -9,7 +9,7 @@ import threading
 import traceback
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from math import inf
 from time import perf_counter
 from typing import Any, Final
@@ -32,6 +32,10 @@ from multiraft.types import GroupId
 TICK_S: Final = 0.05
 HOLD_FACTOR, HOLD_S = 1.25, 1.0
 """A function can hold a host for so many times its timeout and so much more, as the watchdog is late."""
+SHORT_FACTOR: Final = 4
+"""So many times the limit of a quick run are an election timeout."""
+OTHER_FIRST_RUN_S: Final = 2.0
+"""How long a first run waits for that of another function, which may share its cache or be endless."""
 DIVERTED_S: Final = 10.0
 MESSAGE_MAX: Final = 1000
 FRAMES_MAX: Final = 12
@@ -74,7 +78,7 @@ class Runner:
         """Functions that are being run only to time them."""
         self._diverted_at = -inf
         self._paces: dict[str, Pace] = {}
-        self._first_runs: dict[str, threading.Lock] = {}
+        self._first_runs: dict[str | None, threading.Lock] = {}
         self._loop: trio.lowlevel.TrioToken | None = None
 
     def start(self, limit_s: float) -> None:
@@ -147,7 +151,7 @@ class Runner:
             if took_s >= self._quick_s or not pace.is_quick:
                 self._note_run(function, pace, took_s)
             if first_run is not None:
-                first_run.release()
+                first_run.close()
             if self._loop is not None:
                 before_s = turns.spent_s
                 turns.spent_s += took_s
@@ -162,20 +166,25 @@ class Runner:
             now = self._diverted_at = perf_counter()
             raise Diverted(None if pace.is_quick or now < pace.until else function.name)
 
-    def _await_first_run(self, function: AnyFunction, pace: Pace) -> threading.Lock | None:
-        """No other run may see a cache that the first has half filled. The first gets a lock to release."""
-        lock = self._first_runs.setdefault(function.name, threading.Lock())
-        if lock.acquire(timeout=min(_longest_s(function), threading.TIMEOUT_MAX)):
-            if not pace.has_run:
-                return lock
-            lock.release()
-        return None
+    def _await_first_run(self, function: AnyFunction, pace: Pace) -> ExitStack | None:
+        """No other run may see a cache that the first has half filled. The first gets locks to release."""
+        with ExitStack() as held:
+            for name, wait_s in ((function.name, _longest_s(function)), (None, OTHER_FIRST_RUN_S)):
+                lock = self._first_runs.setdefault(name, threading.Lock())
+                if lock.acquire(timeout=min(wait_s, threading.TIMEOUT_MAX)):
+                    held.callback(lock.release)
+                if pace.has_run:
+                    return None
+            return held.pop_all()
 
     def _note_run(self, function: AnyFunction, pace: Pace, took_s: float) -> None:
         if took_s < self._quick_s:
             pace.ran_quickly(perf_counter())
         else:
             on_loop, timed_out = self._loop is not None, took_s >= function.timeout_s
+            is_short = on_loop and not timed_out and took_s < SHORT_FACTOR * self._quick_s
+            if is_short and pace.forgives(perf_counter(), took_s):
+                return
             took_s = min(took_s, _longest_s(function))  # the process may have been suspended
             pace.ran_slowly(perf_counter(), took_s, on_loop=on_loop, timed_out=timed_out)
 
