@@ -93,18 +93,22 @@ class ConfChanges:
         is_early = group.machine.blocking and Change.place_in(run.payloads[0]) is not None
         # Several at once made a joint configuration.
         self.members_changed(group, membership, len(change.changes) <= 1, tell_machine=not is_early)
-        if raft.log.unstable.snapshot is None:
-            # What is in force here must be in force after a restart, too: who was removed stops voting,
-            # and a member that knew only the configuration before might need that vote for ever. Up
-            # to where the log is on disk, or in a batch.
-            commit = min(raft.committed, raft.log.unstable.offset_in_progress - 1)
-            self._log.batch.hard_state(group.id, HardState(raft.term, raft.vote, commit))
+        # What is in force here must be in force after a restart, too: who was removed stops voting,
+        # and a member that knew only the configuration before might need that vote for ever.
+        self.record_commit(group)
         if led:
             for id_ in before.keys() & membership.members.keys() - raft.progress.keys():
                 self._removals.tell_later(group, id_, before[id_].address)
             _hand_to_new_voter(group, voted, learners)
         self._steps.moved(group)  # called at the end of a pass: the next one handles what follows from it
         return None
+
+    def record_commit(self, group: Group) -> None:
+        """Write the commit index, up to where the log is on disk or in a batch."""
+        raft = group.raft
+        if raft.log.unstable.snapshot is None:
+            commit = min(raft.committed, raft.log.unstable.offset_in_progress - 1)
+            self._log.batch.hard_state(group.id, HardState(raft.term, raft.vote, commit))
 
     def members_changed(
         self, group: Group, membership: Membership, complete: bool, *, tell_machine: bool = True

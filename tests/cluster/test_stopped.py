@@ -327,10 +327,12 @@ async def test_old_code_waits_at_the_proposal_that_stopped_it(fleet, monkeypatch
     assert len(await victim.node.query(b"k", b"k")) == 2
 
 
+@pytest.mark.parametrize("place", [0, 1], ids=["leader", "follower"])
 @simulated
-async def test_a_restart_does_not_carry_old_code_past_that_proposal(fleet, monkeypatch):
+async def test_a_restart_does_not_carry_old_code_past_that_proposal(fleet, monkeypatch, place):
     """By then the leader can only offer a snapshot."""
-    group, (a, victim, c), _ = await tenant(fleet, 3, snapshot_keep_entries=0)
+    group, hosts, _ = await tenant(fleet, 3, snapshot_keep_entries=0)
+    victim, (a, c) = hosts.pop(place), hosts
     apply = Lists.apply
 
     def old(self, entries):
@@ -339,7 +341,7 @@ async def test_a_restart_does_not_carry_old_code_past_that_proposal(fleet, monke
         return apply(self, entries)
 
     monkeypatch.setattr(Lists, "apply", old)
-    await a.node.propose(b"k", b"k:new")
+    await outcome_of(a.node.propose(b"k", b"k:new"))
     await trio.sleep(3)
     await a.node.propose_many([(b"k", b"k:3")] * 10)
     await trio.sleep(1)
