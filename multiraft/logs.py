@@ -12,6 +12,7 @@ structlog takes a quarter of a second to import, so only functions that need it 
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import json
 import logging
@@ -113,6 +114,7 @@ def log_to_stderr(level: str = "info", *, json: bool = False) -> None:
     if _writer is None:
         # Not `sys.stderr`: its lock would be held by a write that never ends.
         _writer = LogWriter(2)
+        atexit.register(_writer.finish)
     structlog.configure(
         processors=[
             structlog.processors.add_log_level,

@@ -127,3 +127,12 @@ def test_the_library_never_uses_structlogs_default_logger():
 def test_an_unknown_level_is_named() -> None:
     with pytest.raises(ConfigError, match="'loud' is none of debug, info, warning, error"):
         logs.log_to_stderr("loud")
+
+
+def test_the_last_lines_are_written_at_exit() -> None:
+    program = (
+        "from multiraft import logs; logs.PAUSE_S = 60; logs.LogWriter.finish.__defaults__ = (30,);"
+        "logs.log_to_stderr(); logs.tell('first'); logs.get_logger().info('last')"
+    )
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
+    assert done.stderr.endswith(b"last\n")
