@@ -42,6 +42,8 @@ def _signature(machines: Any) -> inspect.Signature:
     if _is_variadic(outer):
         return shown
     own = inspect.signature(outer, follow_wrapped=False)
+    if [*own.parameters][:1] == ["data_dir"]:  # even with a default, it cannot be meant for the group's id
+        return shown
     names, wanted = [each.name for each in _without_default(own)], _without_default(shown)
     only_renames = len(names) == len(wanted) and not all(map(_GROUP_NAME.fullmatch, names))
     return shown if only_renames or len(names) > len(wanted) else own

@@ -100,6 +100,7 @@ PASSING = [
     store,
     cache(make),
     wraps(store)(lambda path: store(path)),
+    wraps(store)(lambda data_dir=None: store(data_dir)),
     Decorated().make,
     Decorated().store,
 ]
