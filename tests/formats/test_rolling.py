@@ -139,6 +139,7 @@ class Hosts:
         assert sorted((c.key, c.value) for c in changes if c.key in keys) == [(k, b"%d+" % n) for k in keys]
 
 
+@pytest.mark.timeout(900)  # eight process starts under load; each wait has its own limit
 @pytest.mark.parametrize("release", WITH_CLUSTERS)
 def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tmp_path, release, source):
     has_database = release in WITH_DATABASE
