@@ -68,7 +68,7 @@ class TenantHost(NodeProcess):
         return super()._running(host, attrs.evolve(config, ranges=self.ranges))
 
 
-async def start(fleet, count, ranges="explicit", **config):
+async def start(fleet, count, ranges="explicit", running=None, **config):
     fleet.boundaries, fleet.hosts = (), [TenantHost(fleet, number + 1) for number in range(count)]
     for host in fleet.hosts:
         vars(host).update(wall_clock=fleet, join=("h1:1",) * (host.number > 1), calls=[], ranges=ranges)
@@ -81,7 +81,7 @@ async def start(fleet, count, ranges="explicit", **config):
             **config,
         )
         fleet.network.add(host)
-    for host in fleet.hosts:
+    for host in fleet.hosts[:running]:
         await revive(host)
     await fleet.hosts[0].node.configure(paused=True, ready_after_s=0)
     await trio.sleep(6)  # the directory group gets its voters

@@ -6,7 +6,8 @@ import trio
 from multiraft.cluster.control import provisioning, reconciler
 from multiraft.cluster.machine.standing import key_range
 from multiraft.cluster.model.news import News
-from tests.cluster.tenant_fleet import restart, revive, start
+from multiraft.cluster.model.table import GroupRow
+from tests.cluster.tenant_fleet import isolate, restart, revive, start
 from tests.ranges.hosts import reshape, until
 from tests.ranges.simulated_cluster import simulated
 
@@ -71,9 +72,9 @@ async def test_an_unreported_part_of_a_force_dropped_range_is_deleted(
     await trio.sleep(5)
     await a.node.drop_range(b"a", force=True)
     new = await a.node.create_range(begins, b"z")
+    divisions = a.node.router.table.divisions + is_in_flight
     if is_in_flight:
         await provisioning.propose(a.node.router, "groups", [report])
-    divisions = a.node.router.table.divisions
     await revive(c)
     await until(lambda: ("discard", report[0]) in c.calls)
     await trio.sleep(3)
@@ -102,3 +103,64 @@ async def test_a_range_stays_whose_parent_is_elsewhere_and_has_not_reported_the_
     await node.move(right, [other.address])
     await until(lambda: "still listed" in other.node.reconciler.waits.get(right, ""))
     assert await node.propose(b"p", b"p:2") == 2
+
+
+async def force_drop_with_a_part(fleet, monkeypatch):
+    """Returns the range that has the keys now, and the part's report. The third host has it, and is down."""
+    a, _, c, _ = await start(fleet, 4, running=3)
+    await a.node.configure(copies=1)
+    old = await a.node.create_range(b"a", b"z")
+    await a.node.move(old, [c.address])
+    await until(lambda: a.node.host.hosts_of(old) == [c.address])
+    with monkeypatch.context() as patch:
+        hold_reports(patch)
+        report = await split(c, b"m")
+        c.stop(power_lost=False)
+    await trio.sleep(5)
+    await a.node.drop_range(b"a", force=True)
+    new = await a.node.create_range(b"a", b"z")
+    await a.node.propose(b"u", b"u:new")
+    return new, report
+
+
+@simulated
+async def test_hosts_join_and_keys_are_served_though_a_late_part_never_returns(fleet, monkeypatch):
+    new, report = await force_drop_with_a_part(fleet, monkeypatch)
+    a, *_, d = fleet.hosts
+    second = [report[0] + 1, b"t", *report[2:]]
+    await provisioning.propose(a.node.router, "groups", [report, second])
+    await revive(d)
+    assert listed(d) == [new]
+    assert await d.node.propose(b"u", b"u:2") == 2
+
+
+@pytest.mark.parametrize("key", [b"m", b"p"])
+@simulated
+async def test_a_late_part_deletes_no_part_of_the_new_range(fleet, monkeypatch, key):
+    new, report = await force_drop_with_a_part(fleet, monkeypatch)
+    a, b, c, _ = fleet.hosts
+    home = a if new in a.node.host.groups else b
+    with monkeypatch.context() as patch:
+        hold_reports(patch)
+        right, *_ = await split(home, key)
+        await provisioning.propose(a.node.router, "groups", [report])
+    await revive(c)
+    await trio.sleep(10)
+    assert ("discard", right) not in home.calls
+    if key == b"p":
+        assert listed(a) == [new, right]
+        assert await c.node.propose(b"u", b"u:2") == 2
+
+
+@simulated
+async def test_a_replica_that_missed_a_split_unlists_nothing(fleet):
+    a, _, c = await start(fleet, 3)
+    await a.node.create_range(b"a", b"z")
+    await a.node.drop_range(b"a")
+    parent = await a.node.create_range(b"a", b"z")
+    lagging = await c.node.host.wait_group(parent)
+    isolate(fleet, c)
+    await trio.sleep(5)
+    right = GroupRow.decoded(await split(a, b"m"))
+    fleet.network.heal()
+    assert "still listed" in await c.node.reconciler.provisioning.unlist_if_stray(right, lagging, list)

@@ -279,6 +279,8 @@ class Provisioning:
     async def drop_if_stray(self, group: Group, start: bytes, rival: GroupRow) -> str | None:
         """Drop a group if another owns its first key at the same time. Only a forced drop leads to that."""
         router = self._router
+        if rival.id not in router.table.allocation.created:  # it may be the stray one, reported late
+            return f"group {rival.id} is still listed with its keys"
         answer = await router.at_group(rival.id, SEAL, (rival.key_range.start, None), again=True)
         owner = GroupRow.decoded(answer)
         if owner.id == rival.id and start in owner.key_range and not owner.stamp[0]:
@@ -289,6 +291,21 @@ class Provisioning:
                 await propose(router, "united", [(group.id, dropped.encoded())])
                 return None
         return f"group {rival.id} is still listed with its keys"
+
+    async def unlist_if_stray(
+        self, row: GroupRow, owner: Group, look_again: Callable[[], None]
+    ) -> str | None:
+        """Remove a row whose first key a created range owns. Its own hosts may never return to do that."""
+        router = self._router
+        await owner.read_barrier()  # this replica may have yet to apply the split that made the row
+        known = router.row_of(owner, key_range(owner) or KeyRange())
+        if known.stamp[0] or not is_settled(owner) or row.key_range.start not in known.key_range:
+            return f"group {owner.id} is still listed with its keys"
+        # Unless the owner has never changed, it may have got the key by a merge.
+        into = known if known.stamp[1] else dropped_row(min(router.table.allocation.dropped))
+        await propose(router, "united", [(row.id, into.encoded())])
+        look_again()  # the next row may be stray too
+        return None
 
     def _founds(self, row: GroupRow, own: HostRow) -> bool:
         """Whether this host is an initial member. One that misses a membership change joins as usual."""

@@ -332,6 +332,10 @@ class Reconciler:
                 return lambda: self.provisioning.drop_if_stray(group, known.key_range.start, rival)
         elif row is not None and row.target and leaves_out(row, stamp(group, row), group.member_id):
             return lambda: self._delete(row, group)
+        if row is not None and (created := self.provisioning.rival(row)) is not None:
+            owner = self._host.groups.get(created.id)
+            if owner is not None and is_member(owner):
+                return lambda: self.provisioning.unlist_if_stray(row, owner, self._all_due)
         self._done(group_id)
         return None
 
