@@ -8,7 +8,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, TypeVar
 
-T = TypeVar("T", bound=type[Any])
+T = TypeVar("T", bound="type[Any]")
 
 MOVED = {
     "multiraft.cluster.config": "multiraft.cluster.model.config",
