@@ -65,6 +65,7 @@ class Runner:
     Attributes:
         limit_s: After this, a request on the event loop starts no further call. Infinite in a worker.
         peer_silent_s: Since a peer stopped answering, perhaps held by a function. Infinite if none has.
+        led_s: For how long this host has led each range, less the time for a deposed leader's retries.
     """
 
     def __init__(self) -> None:
@@ -74,6 +75,8 @@ class Runner:
         self.turns, self.limit_s = Turns(), inf
         self._watchdog: Watchdog | None = None
         self.peer_silent_s = self._quick_s = inf
+        self.led_s: dict[GroupId, float] = {}
+        self._evaluates = False
         self.on_trial: set[str] = set()
         """Functions that are being run only to time them."""
         self._diverted_at = -inf
@@ -102,6 +105,7 @@ class Runner:
 
     def admits(self, group: GroupId, *, returns: bool = False) -> bool:
         """Whether a range may start a request on the event loop now. See `Turns.admits`."""
+        self._evaluates = returns  # only a leader sends requests back
         return self.turns.admits(group, perf_counter(), returns)
 
     def has_diverted(self) -> bool:
@@ -162,7 +166,10 @@ class Runner:
     def _check_may_hold(self, function: AnyFunction, pace: Pace) -> None:
         """Raise `Diverted` if the call has to run in a worker."""
         # With a silent peer, this may be a retry of the call that holds it. Two held hosts can be a quorum.
-        if not pace.is_quick or (not function._is_ours and self.peer_silent_s < _longest_s(function)):
+        # But a write runs only at its leader, so it has held nobody if that was this host all along.
+        led_s = self.led_s.get(self.turns.group, 0.0) if self._evaluates else 0.0
+        may_be_retry = not function._is_ours and max(self.peer_silent_s, led_s) < _longest_s(function)
+        if may_be_retry or not pace.is_quick:
             now = self._diverted_at = perf_counter()
             raise Diverted(None if pace.is_quick or now < pace.until else function.name)
 

@@ -55,3 +55,7 @@ async def watch_held_peers(host: Host, runner: Runner) -> None:
                     asked.add(address)
                     nursery.start_soon(ask, address)
             runner.peer_silent_s = 0.0 if returned else look_s * min(silent.values(), default=inf)
+            led_s = runner.led_s
+            runner.led_s = {
+                each.id: led_s.get(each.id, -RETURN_LOOKS * look_s) + look_s for each in host.leading
+            }
