@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from multiraft import MembershipRejected
 from multiraft.cluster.control import provisioning, reconciler
 from multiraft.cluster.machine.standing import key_range
 from multiraft.cluster.model.news import News
@@ -164,3 +165,35 @@ async def test_a_replica_that_missed_a_split_unlists_nothing(fleet):
     right = GroupRow.decoded(await split(a, b"m"))
     fleet.network.heal()
     assert "still listed" in await c.node.reconciler.provisioning.unlist_if_stray(right, lagging, list)
+
+
+@pytest.mark.parametrize("key", [b"f", b"m"])
+@simulated
+async def test_a_report_in_flight_is_refused_after_its_keys_were_created_and_split(fleet, monkeypatch, key):
+    in_flight = []
+
+    async def delay(_, *command):
+        in_flight.append(command)
+        await trio.sleep_forever()
+
+    a, b, c = await start(fleet, 3)
+    await a.node.configure(copies=1)
+    old = await a.node.create_range(b"a", b"z")
+    await a.node.move(old, [c.address])
+    await until(lambda: a.node.host.hosts_of(old) == [c.address])
+    await trio.sleep(10)
+    with monkeypatch.context() as patch:
+        with monkeypatch.context() as held:
+            hold_reports(held)
+            await split(c, b"m")
+        patch.setattr(reconciler, "propose", delay)
+        await until(lambda: in_flight)
+        c.stop(power_lost=False)
+    await trio.sleep(5)
+    await a.node.drop_range(b"a", force=True)
+    new = await a.node.create_range(b"a", b"z")
+    await a.node.propose(b"u", b"u:new")
+    right, *_ = await split(a if new in a.node.host.groups else b, key)
+    with pytest.raises(MembershipRejected, match="since its report"):
+        await provisioning.propose(a.node.router, *in_flight[0])
+    assert listed(a) == [new, right]

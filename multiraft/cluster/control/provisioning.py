@@ -7,7 +7,7 @@ Drop: the group is first *sealed* in its own log, which orders the drop with its
 Only then does the directory free the keys. Otherwise hosts with an old table could still serve the old range
 beside a new one. Every host deletes its replica when it sees the directory entry.
 
-The directory cannot tell a late report of a dropped range's part from a split of the range that has the keys
+A late report of a dropped range's part looks to the directory like a split of the range that has the keys
 now. So merged parts are reported before the seal, and a part that outlives a forced drop finds that out
 itself. Both use the command "united", which hosts of every version apply alike.
 """

@@ -29,7 +29,7 @@ from multiraft.cluster.control.provisioning import Provisioning
 from multiraft.cluster.control.provisioning import propose as propose
 from multiraft.cluster.control.rebuilding import Rebuilding
 from multiraft.cluster.control.voters import keep_voters
-from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.cluster.machine.machines import DIRECTORY, PARENTS_PROTOCOL
 from multiraft.cluster.machine.reach import far
 from multiraft.cluster.machine.standing import (
     Stand,
@@ -653,21 +653,24 @@ class Reconciler:
                     if any(row.id not in self._router.table.groups for _, row in (*united, *rows)):
                         await directory.read_barrier()  # this host may have missed a drop
                     # Unions first, or for a moment a key would be in both groups.
-                    news = {
-                        "united": [
-                            (id_, into.encoded()) for id_, into in united if not self._is_doubted(into)
-                        ],
-                        "groups": [row.encoded() for _, row in rows if not self._is_doubted(row)],
-                    }
-                    for what, told in news.items():
-                        if told:
-                            await propose(self._router, what, told)
+                    for what, news in (("united", united), ("groups", rows)):
+                        if arguments := self._report_of(what, news, directory):
+                            await propose(self._router, what, *arguments)
                 except HostClosed:
                     return
                 except MultiraftError as error:
                     log.info("the directory group is not accepting reports", reason=str(error))
                     continue
                 self._news.reported(united, rows)
+
+    def _report_of(self, what: str, news: list[tuple[GroupId, GroupRow]], directory: Group) -> list[object]:
+        """The arguments of that command; none if there is nothing to tell."""
+        table = self._router.table
+        news = [(id_, row) for id_, row in news if not self._is_doubted(row)]
+        told = [(id_, row.encoded()) if what == "united" else row.encoded() for id_, row in news]
+        if all(row.id in table.groups for _, row in news) or directory.older_host(PARENTS_PROTOCOL):
+            return [told] if told else []
+        return [told, [table.parent_of(row) for _, row in news]]
 
     async def _save(self) -> None:
         """Keep the table on this disk: a host that starts without a quorum knows no more than that."""

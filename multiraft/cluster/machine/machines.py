@@ -29,6 +29,8 @@ FORMAT: Final = 1
 FORMAT_KEYED: Final = 2
 """Of proposals with an idempotency key."""
 KEYED_PROTOCOL: Final = 9
+PARENTS_PROTOCOL: Final = 11
+"""From this version on, hosts apply `Table.check_parents`."""
 MOVE: Final = "move"
 """The directory's command for a known host that comes to the address of another one."""
 
@@ -142,6 +144,9 @@ class Directory(StateMachine):
             number = table.register(*arguments, keeps_other=name == MOVE)
             self.changed.update((*table.groups, DIRECTORY))  # targets may name it now, or it has moved
             return number
+        if name in {"groups", "united"} and arguments[1:]:
+            rows = (each if name == "groups" else each[1] for each in arguments[0])
+            table.check_parents(map(GroupRow.decoded, rows), arguments[1])
         if name == "groups":
             for row in map(GroupRow.decoded, arguments[0]):
                 table.report(row)

@@ -234,6 +234,18 @@ class Table:
         # Of two listed ranges, either may have been reported late, unless the directory itself made it.
         return other if row.id not in self.groups or other.id in allocation.created else None
 
+    def parent_of(self, row: GroupRow) -> GroupId:
+        """The last range that starts at or before this one, or 0. Creating its keys again changes that."""
+        order = self._ordered()
+        place = bisect_right(order, row.key_range.start, key=lambda each: each[0])
+        return order[place - 1][1] if place else 0
+
+    def check_parents(self, rows: Iterable[GroupRow], parents: Iterable[GroupId]) -> None:
+        """Raises: Refusal, if the keys of a new row may have been dropped while its report was in flight."""
+        for row, parent in zip(rows, parents, strict=False) if self.allocation.dropped else ():
+            if row.id not in self.groups and self.parent_of(row) != parent:
+                raise Refusal(f"the ranges around group {row.id} have changed since its report")
+
     def _now(self, id_: GroupId) -> GroupId:
         while id_ in self.united:
             id_ = self.united[id_]
