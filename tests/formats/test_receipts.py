@@ -25,8 +25,13 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(params=WITH_STAMPS)
-def folder(request, tmp_path):
-    extract(request.param, tmp_path)
+def release(request):
+    return request.param
+
+
+@pytest.fixture
+def folder(release, tmp_path):
+    extract(release, tmp_path)
     return tmp_path / "receipts"
 
 
@@ -71,7 +76,7 @@ async def test_tenants_keep_their_receipts_and_dropped_ranges(folder, then, kind
                 await cluster.query(b"gone", None)
 
 
-def test_the_answers_show_each_kind_of_state(folder, then):
+def test_the_answers_show_each_kind_of_state(release, folder, then):
     refused, barred = ["Abort", [["short", -1]]], ["OutcomeUnknown", None]
     assert then["replies"] == [refused, [None, []], barred, barred, [None, [1100]], [None, [11_100, 1]]] * 2
     items = then["store"]["items"]
@@ -79,4 +84,5 @@ def test_the_answers_show_each_kind_of_state(folder, then):
     assert items[b"long-logged"].decode() == f"{LONG[:2000]}x{LONG[2001:]}end"
     log = b"".join(path.read_bytes() for path in folder.glob("store/wal/*.wal"))
     assert b"end" in log
-    assert f"{LONG[-8:]}end".encode() not in log, "the APPEND was logged as a splice"
+    is_splice = f"{LONG[-8:]}end".encode() not in log
+    assert is_splice == (release == "ca5d11cc"), "only 0.3 logs the APPEND as a splice"
