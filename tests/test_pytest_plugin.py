@@ -34,7 +34,8 @@ import sys
 
 def test_nothing_is_loaded():
     loaded = {name for name in sys.modules if name.startswith(("multiraft", "rocksdict", "cbor2"))}
-    assert loaded == {"multiraft", "multiraft.compiled", "multiraft.testing", "multiraft.testing.plugin"}
+    light = ("", ".compiled", ".moved", ".testing", ".testing.plugin")
+    assert loaded == {f"multiraft{each}" for each in light}
 """
 
 
