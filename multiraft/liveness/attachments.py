@@ -49,6 +49,10 @@ class Attachments:
             peer.silent_since = self._host.clock.now()
         return peer.session
 
+    def is_later_half(self, session: Session, half: int) -> bool:
+        """Whether this process gave out `half` after the one that the session has."""
+        return session.half < half < next(self._halves)
+
     def sessions(self) -> Iterator[Session]:
         return (peer.session for peer in self._sender.peers.values() if peer.session is not None)
 

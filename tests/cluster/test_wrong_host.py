@@ -7,7 +7,7 @@ import trio
 from multiraft import HostUnreachable, MultiraftError
 from multiraft.groups.later import Later
 from multiraft.groups.waiters import TaskWaiter
-from multiraft.messages import JoinRequest
+from multiraft.messages import JoinRequest, Lane, Pulse
 from multiraft.testing.simulator.database import DatabaseProcess
 from tests.ranges.hosts import until
 from tests.ranges.simulated_cluster import outcome_of, simulated
@@ -107,3 +107,16 @@ async def test_another_cluster_at_a_reused_address_gets_no_request(fleet, has_li
     b.restart()
     await trio.sleep(10)
     assert await a.server.get(b"k") == b"ours"
+
+
+@pytest.mark.parametrize("both_ways", [False, True])
+@simulated
+async def test_a_session_reopens_after_a_pulse_that_was_meant_for_another_host(fleet, both_ways):
+    _, a, b = await fleet.start(3)  # neither leads the other, so nothing else ends their session
+    await trio.sleep(10)
+    for source, target in [(a, b), (b, a)][: 1 + both_ways]:
+        half = next(source.scheduler._attachments._halves)
+        target.scheduler.receive(source.hello, Lane.LIVENESS, [(0, 0, Pulse(half, 0, 0, 0, 0, False, []))])
+    await trio.sleep(0.3)
+    assert not a.node.host.is_silent(b.address)
+    assert not b.node.host.is_silent(a.address)
