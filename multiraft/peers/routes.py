@@ -107,9 +107,12 @@ class Routes:
             if home is route:
                 continue
             self._point(group, {id_: home})
-            # While the link to a host that has moved was down, refusals went to its old address.
-            for group_id, _, refusal in route.refusals if home.connected else ():
-                if group_id == group.id and type(refusal) is ProposalRefused and refusal.to == id_:
+            # Refusals that took the old route may be lost. The new one keeps them until it has a link.
+            for item in route.refusals:
+                group_id, _, refusal = item
+                if group_id != group.id or type(refusal) is not ProposalRefused or refusal.to != id_:
+                    continue
+                if home.connected or item not in home.refusals:
                     self._sender.refuse(group, id_, refusal.sequence, refusal.reason)
             if id_ == raft.leader:
                 self._leader_found(group)

@@ -62,3 +62,7 @@ def test_a_run_ends_though_a_cleanup_waits_for_its_timeout():
 
     run_tasks(world := World(1), live)
     assert world.now == 5
+
+
+def test_a_refusal_that_took_another_route_is_repeated_when_the_right_link_opens():
+    assert simulate_calls(95187).calls
