@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from multiraft.errors import ConfigError
+from multiraft.groups.guard import shown
 from multiraft.interfaces import MachineFactory, StateMachine
 from multiraft.runtime import system
 from multiraft.runtime.application import load_callable
@@ -114,7 +115,7 @@ def opened_factory(machines: Any, data_dir: str) -> Iterator[MachineFactory]:
     try:
         store = bound()
     except Exception as error:
-        raise ConfigError("machines", f"opening them in {path} raised {error!r}") from error
+        raise ConfigError("machines", f"opening them in {path} raised {shown(error)}") from error
     if not callable(store):
         reason = f"a factory of only data_dir must return a function of the group id, not {store!r:.80}"
         raise ConfigError("machines", reason)

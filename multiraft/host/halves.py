@@ -28,12 +28,12 @@ from multiraft.groups.contract import applied_of, captured
 from multiraft.groups.group import Group
 from multiraft.groups.guard import FACTORY, failure_in, shown
 from multiraft.groups.halves import HALF_INDEX, Half, Split
+from multiraft.groups.logged import changes_above
 from multiraft.groups.members import Membership
 from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.host.deletion import AGAIN_S, AGAIN_S_MAX
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
 from multiraft.logs import get_logger
-from multiraft.membership.merges import changes_above
 from multiraft.membership.splits import Births
 from multiraft.messages import HardState, Snapshot
 from multiraft.raft.core import RaftRole

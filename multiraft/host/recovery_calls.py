@@ -24,6 +24,7 @@ from multiraft.errors import (
 from multiraft.groups.forced import point_of
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
+from multiraft.groups.logged import changes_above
 from multiraft.groups.members import check_group_id, pick_id, predefined, random_id
 from multiraft.groups.meta import GroupMeta
 from multiraft.groups.waiters import TaskWaiter
@@ -36,7 +37,6 @@ from multiraft.host.registry import Registry
 from multiraft.host.tombstones import Tombstones
 from multiraft.host.upper import KeysTaken, Replaced, UpperField, UpperLayers
 from multiraft.logs import get_logger
-from multiraft.membership.merges import changes_above
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.importer import Importer
 from multiraft.transport.http import HttpTransport

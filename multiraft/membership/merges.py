@@ -17,16 +17,15 @@ docs/invariants.md argues for the rules, and docs/spec/Merge.tla checks them:
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
-from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Final, cast
 
-from multiraft.errors import GroupFailed, LaterVersion, MembershipRejected
+from multiraft.errors import GroupFailed, MembershipRejected
 from multiraft.events import MergeAborted
 from multiraft.groups.group import Group
 from multiraft.groups.guard import shown
 from multiraft.groups.host_state import HostState
+from multiraft.groups.logged import changes_above, freezes_of, may_merge
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.proposals import QueuedChange
 from multiraft.groups.unions import (
@@ -61,9 +60,6 @@ MERGES_PROTOCOL: Final = 3
 
 FROZEN_MAX: Final = 4
 """Groups of one host that may be frozen at once: their callers wait."""
-
-CHECKED_BYTES: Final = 64 * 1024
-"""Entries read at a time where a log is looked through."""
 
 DRIVER_TIMEOUTS: Final = 2
 """Election timeouts after which another member is to lead a frozen group: it may see more."""
@@ -298,11 +294,22 @@ class Merges:
     def check_may_go(self, right: Group) -> None:
         """Before a group is deleted here. Raises: MembershipRejected when another is about to take it in."""
         freeze = right.membership.frozen
-        left = None if freeze is None else self._host.groups.get(freeze.left)
-        if left is not None and left.failed is left.removed is right.removed is None:
+        if freeze is None or (left := self._host.groups.get(freeze.left)) is None:
+            return
+        if left.failed is left.removed is right.removed is None and may_merge(left, [freeze]):
             raise MembershipRejected(
                 f"group {right.id} is merging into group {left.id}, which needs this replica"
             )
+
+    def may_be_emptied(self, right: Group) -> bool:
+        """Whether its machine may have been merged before a restart, while both logs are still replayed."""
+        lefts = (self._host.groups.get(freeze.left) for freeze in freezes_of(right))
+        return any(
+            unite.group == right.id and index <= left.machine_at
+            for left in lefts
+            if left is not None and left.applied < left.machine_at
+            for unite, index in _unions_above(left.log, left.applied)
+        )
 
     def check_forced(self, left: Group) -> None:
         """Before all that the log of `left` has here is taken for committed, unions among it.
@@ -407,17 +414,6 @@ def lagging(group: Group, protocol: int, what: str) -> str | None:
         if id_ != raft.id and progress.recent_active and behind:
             return f"member {id_} needs a snapshot first"
     return None
-
-
-def changes_above(log: GroupLog, index: Index) -> Iterator[tuple[Change, Index]]:
-    """The changes of members in a log behind `index`. What is none, or of a later version, is passed over."""
-    index = max(index, log.first_index() - 1)
-    while index < log.last_index():
-        for run in log.runs(index + 1, log.last_index(), CHECKED_BYTES):
-            index = run.last
-            if run.kind:
-                with suppress(MembershipRejected, LaterVersion, ValueError):
-                    yield Change.of(ConfChange.decode(run.payloads[0])), index
 
 
 def _unions_above(log: GroupLog, index: Index) -> list[tuple[Unite, Index]]:

@@ -9,6 +9,7 @@ import pytest
 
 from multiraft.errors import GroupFailed, GroupMerged, MembershipRejected
 from multiraft.groups.group import Group
+from multiraft.groups.logged import freezes_of, may_merge
 from multiraft.groups.members import Change
 from multiraft.groups.unions import Freeze, Merging, Thaw, Unite
 from multiraft.interfaces import StateMachine
@@ -115,6 +116,27 @@ def test_a_forced_right_group_goes_on_where_the_left_one_is_not() -> None:
     new = force(host, right)
     go_on(host)
     assert new.status().frozen is None
+
+
+def test_a_left_member_that_joined_after_the_freeze_does_not_need_the_right_replica():
+    host = BenchHost(machines=lambda _: Taking())
+    left, right = host.create(LEFT, hosts=3), host.create(RIGHT, hosts=3)
+    hear(host, right, Freeze(LEFT, left.generation, 0, (2, 3, 4)))
+    assert not may_merge(left, freezes_of(right))
+    host.scheduler.splits.merges.check_may_go(right)
+    hear(host, right, Thaw())
+    hear(host, right, Freeze(LEFT, left.generation, 0, (1, 2, 3)), committed=False)
+    assert may_merge(left, freezes_of(right))
+
+
+def test_a_replaying_group_is_not_captured_once_the_left_machine_has_merged_it():
+    host = BenchHost(machines=lambda _: Taking())
+    left, right = host.create(LEFT, hosts=3), host.create(RIGHT, hosts=3)
+    index = hear(host, right, Freeze(LEFT, left.generation, 0, (1, 2, 3)), committed=False)
+    merged_at = hear(host, left, Unite(RIGHT, right.generation, index, TERM, None), committed=False)
+    assert not host.scheduler.splits.holds(right)
+    left.machine_at = merged_at  # as a durable machine reports after a restart
+    assert host.scheduler.splits.holds(right)
 
 
 class _Nobody:

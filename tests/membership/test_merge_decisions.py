@@ -5,9 +5,9 @@ import pytest
 
 from multiraft.environment import Merged
 from multiraft.errors import GroupFailed, GroupMerged, GroupNotFound, MemberRemoved, OutcomeUnknown
+from multiraft.groups.logged import changes_above
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.unions import Freeze, Gone, Thaw, Union, Unite
-from multiraft.membership.merges import changes_above
 from multiraft.messages import MessageType, Run
 from multiraft.types import KeyRange
 from tests.host.test_forced_merges import LEFT, RIGHT, TERM, frozen_pair, hear

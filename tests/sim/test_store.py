@@ -53,3 +53,8 @@ def test_a_planted_bug_is_caught(plant, symptoms, monkeypatch):
                 return
             raise
     pytest.fail("no seed shows the bug")
+
+
+@pytest.mark.slow
+def test_a_merged_replica_is_deleted_although_its_host_has_joined_the_left_group_again():
+    assert simulate_store(95154).calls["merged"]

@@ -59,6 +59,7 @@ from multiraft.groups.checks import mismatch_reason
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
 from multiraft.groups.later import Later
+from multiraft.groups.logged import freezes_of, may_merge
 from multiraft.logs import get_logger
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
@@ -554,10 +555,12 @@ class Reconciler:
         """Whether the group was taken into one that was here, and moved on while this host was away."""
         if isinstance(group.removed, MemberRemoved) and not group.frozen:
             return True  # it left before the merge, so no replica of the merged group needs it
+        freezes = freezes_of(group) if group.failed is None else None  # a stopped one's log may be damaged
         here = {
             each.id: keys
             for each in self._host.groups.values()
-            if (each.removed is None or each is group) and (keys := self._key_ranges(each)) is not None
+            if each is group or (each.removed is None and (freezes is None or may_merge(each, freezes)))
+            if (keys := self._key_ranges(each)) is not None
         }
         table = self._router.table
         if group.id not in here or not table.is_left_over(group.id, here):
