@@ -300,6 +300,9 @@ async def test_a_quick_function_leaves_the_event_loop_while_it_may_hold_a_peer()
         own.led_s = {1: 60.0, 2: 1.0}
         own.admits(1, returns=True)
         assert own.call(add, Item(b"k"), [1]) == 1, "this write has had no other leader"
+        own.switch(1)  # a transaction in a convoy
+        with pytest.raises(Rejected):
+            own.call(add, Item(b"k"), [1])
         for group, is_write in ((1, False), (2, True)):
             own.admits(group, returns=is_write)
             with pytest.raises(Rejected):

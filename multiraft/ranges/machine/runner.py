@@ -108,6 +108,11 @@ class Runner:
         self._evaluates = returns  # only a leader sends requests back
         return self.turns.admits(group, perf_counter(), returns)
 
+    def switch(self, group: GroupId) -> None:
+        """Count the following calls for this range. Any of its replicas may run them."""
+        self._evaluates = False
+        self.turns.switch(group)
+
     def has_diverted(self) -> bool:
         """Whether locks may be those of calls that were `Diverted`."""
         return perf_counter() < self._diverted_at + DIVERTED_S

@@ -171,7 +171,7 @@ class Rider(HostTransaction):
             items[key] = own[key].cover(item) if key in own else item
         if time is None:
             raise Restart("an item has expired")
-        machines.runner.turns.switch(keys.group)
+        machines.runner.switch(keys.group)
         try:
             previewed = preview_items(
                 machines.functions, calls, items, time, keys, INLINE_FIELDS, machines.runner
