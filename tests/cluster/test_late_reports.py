@@ -197,3 +197,35 @@ async def test_a_report_in_flight_is_refused_after_its_keys_were_created_and_spl
     with pytest.raises(MembershipRejected, match="since its report"):
         await provisioning.propose(a.node.router, *in_flight[0])
     assert listed(a) == [new, right]
+
+
+@simulated
+async def test_a_part_that_returns_after_a_split_of_the_new_range_never_takes_its_keys(fleet, monkeypatch):
+    new, report = await force_drop_with_a_part(fleet, monkeypatch)
+    a, b, c, _ = fleet.hosts
+    right, *_ = await split(a if new in a.node.host.groups else b, b"f")
+    await revive(c)
+    await a.node.move(right, [c.address])
+    await trio.sleep(20)
+    for count, key in enumerate([b"g", b"h", b"i", b"j", b"k"], 2):
+        await reshape(a.node.split, key)
+        await trio.sleep(10.13)
+        assert await a.node.propose(b"u", b"u:more") == count
+    assert ("discard", report[0]) in c.calls
+
+
+@pytest.mark.parametrize("caller", [0, 2])
+@simulated
+async def test_a_part_that_stays_takes_no_write_while_the_new_range_splits(fleet, monkeypatch, caller):
+    new, _ = await force_drop_with_a_part(fleet, monkeypatch)
+    a, b, c, _ = fleet.hosts
+    right, *_ = await split(a if new in a.node.host.groups else b, b"m")
+    await revive(c)
+    await a.node.move(right, [c.address])
+    await trio.sleep(20)
+    async with trio.open_nursery() as nursery:
+        for count in range(2, 80):
+            if key := {5: b"p", 45: b"r"}.get(count):
+                nursery.start_soon(reshape, c.node.split, key)
+            assert await fleet.hosts[caller].node.propose(b"u", b"u:more") == count
+            await trio.sleep(0.1)

@@ -279,7 +279,9 @@ class Provisioning:
     async def drop_if_stray(self, group: Group, start: bytes, rival: GroupRow) -> str | None:
         """Drop a group if another owns its first key at the same time. Only a forced drop leads to that."""
         router = self._router
-        if rival.id not in router.table.allocation.created:  # it may be the stray one, reported late
+        # The rival may be the stray one, reported late. Then it overlaps a row, or starts at the same key.
+        fits = rival.key_range.start < start and router.table.complete
+        if not fits and rival.id not in router.table.allocation.created:
             return f"group {rival.id} is still listed with its keys"
         answer = await router.at_group(rival.id, SEAL, (rival.key_range.start, None), again=True)
         owner = GroupRow.decoded(answer)

@@ -193,7 +193,17 @@ class Routes:
 
     def _has(self, group: Group, key: bytes) -> bool:
         keys = self.key_ranges(group)
-        return keys is not None and key in keys and is_member(group)
+        return keys is not None and key in keys and is_member(group) and not self._is_stray(group, keys)
+
+    def _is_stray(self, group: Group, keys: KeyRange) -> bool:
+        """Whether a live range is listed in its place. A forced drop may leave such a replica."""
+        table = self.table
+        if not table.allocation.dropped or group.id in table.groups:
+            return False
+        rival = table.rival(self.row_of(group, keys))
+        if rival is None or rival.key_range.start != keys.start:
+            return False
+        return self._may_have(rival.id, keys.start)
 
     def serves(self, group: Group, stale: bool = False, may_write: bool = False) -> bool:
         """Whether requests are carried out by the group's member here. Else they go to another host.
