@@ -60,6 +60,7 @@ class Lists(StateMachine):
             if right._group not in fleet.invariants.groups:
                 fleet.splits._begin(self._host, self._group, right._group, entry, State())
                 self._model.split_at[right._group] = entry.data
+                self._model.split_from[right._group] = right.lists[entry.data][0]
                 self._model.happened(("split", entry.data))
         self._model.turns[self._group].add(entry.index)
 
@@ -123,6 +124,8 @@ class Model:
         self.turns = defaultdict(set)
         """By group: the indexes of its splits and merges."""
         self.split_at, self.seals = {}, defaultdict(list)
+        self.split_from = {}
+        """By group: the life of its first key when it was split off."""
         self.forced = set()
         """Keys of forced drops. Hosts that are cut off may go on serving them."""
         self.follows = {}

@@ -92,9 +92,10 @@ class TenantFleet(Fleet):
     def _accepted(self, table, command, result, gone):
         self.operators.commands.append(command)
         # A forced drop goes by the table. A half that it did not list yet follows once it is reported.
-        halves = (table.allocation.dropped - self.dropped).intersection(self.model.split_at)
-        freed = {key for key in self.model.forced if self.model.life(key) is None}
-        self.dropped.update(each for each in halves if self.model.split_at[each] in freed)
+        for half, key in self.model.split_at.items():
+            is_freed = key in self.model.forced and self.model.life(key) != self.model.split_from[half]
+            if is_freed and table.is_dropped(half) and half not in self.merges.merged:
+                self.dropped.add(half)
         match command:
             case ["create", group, *_] if result == group and group not in self.invariants.groups:
                 row = table.groups[group]

@@ -274,15 +274,18 @@ async def test_no_replica_is_made_until_the_dropped_one_is_discarded(hosts, auto
     assert "still being deleted" in await next_job()()
 
 
-@pytest.mark.parametrize("listed", [1, 4])
+@pytest.mark.parametrize(("listed", "frozen_for"), [(1, 1), (4, 1), (1, 4)])
 @pytest.mark.parametrize("split", ["not applied", "under way", "over"])
-async def test_a_merged_replica_stays_for_a_group_that_has_yet_to_split_off_here(split, listed):
+async def test_a_merged_replica_stays_for_a_group_that_has_yet_to_split_off_here(split, listed, frozen_for):
     """Elsewhere the group has split at "g", and its new half has taken in the group from "m" on."""
     paper, right, half = Paper(), GROUP + 1, GROUP + 2
     paper.table.report(GroupRow(GROUP, KeyRange(b"", b"g"), (0, VERSION), members(1, 2, 3)))
     paper.table.unite(right, GroupRow(half, KeyRange(b"g"), (0, VERSION), members(listed, 2, 3)))
     paper.group.membership = SimpleNamespace(version=VERSION, halves=[half] * (split == "under way"))
-    merged = paper.host.groups[right] = SimpleNamespace(id=right, removed=None, frozen=True)
+    merged = paper.host.groups[right] = SimpleNamespace(id=right, removed=None, frozen=True, failed=None)
+    merged.membership = SimpleNamespace(frozen=SimpleNamespace(members=(frozen_for, 2, 3)))
+    log = SimpleNamespace(has_conf_change=lambda *_: False)
+    merged.applied, merged.raft = LAST, SimpleNamespace(log=log, first_index=1, last_index=LAST)
     keys = {GROUP: KeyRange(b"", b"m" if split == "not applied" else b"g"), right: KeyRange(b"m")}
     paper.reconciler._key_ranges = lambda group: keys.get(group.id)
-    assert paper.reconciler._is_left_over(merged) == (split == "over" or listed != 1)
+    assert paper.reconciler._is_left_over(merged) == (split == "over" or listed != 1 or frozen_for != 1)
