@@ -626,6 +626,7 @@ class Reconciler:
         (lost,), members = arguments, present(group)
         if all(each.id != lost for each in members):
             return
+        version = stamp(group)[1]  # this replica may lag, and count a majority of former voters
         ready = set(await self._ask(group, members))
         voters = {each.id for each in members if each.role is Role.VOTER and each.id != lost}
         if lost in ready:
@@ -635,7 +636,7 @@ class Reconciler:
                 f"without member {lost}, group {group.id} would have no reachable majority"
             )
         with as_keeper():  # another host asks
-            await group.change_membership(remove=[lost], forget_removed=True)
+            await group.change_membership(remove=[lost], expected=version, forget_removed=True)
 
     # --- the directory ------------------------------------------------------------------------------------
 

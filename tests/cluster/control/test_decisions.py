@@ -125,7 +125,7 @@ async def test_a_lost_member_is_removed_only_if_it_is_silent_and_a_majority_of_t
             assert not paper.done
         else:
             await paper.reconciler.forget(paper.group, [lost])
-            assert [each["remove"] for each in paper.done] == [[lost]]
+            assert [(each["remove"], each["expected"]) for each in paper.done] == [([lost], VERSION)]
 
 
 MEANWHILE = {
