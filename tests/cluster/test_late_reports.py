@@ -3,12 +3,12 @@
 import pytest
 import trio
 
-from multiraft import MembershipRejected
+from multiraft import KeyRange, MembershipRejected, MultiraftError
 from multiraft.cluster.control import provisioning, reconciler
 from multiraft.cluster.machine.standing import key_range
 from multiraft.cluster.model.news import News
-from multiraft.cluster.model.table import GroupRow
-from tests.cluster.tenant_fleet import isolate, restart, revive, start
+from multiraft.cluster.model.table import GroupRow, Table
+from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
 from tests.ranges.hosts import reshape, until
 from tests.ranges.simulated_cluster import simulated
 
@@ -55,11 +55,13 @@ async def test_reports_of_merged_ranges_leave_no_row(fleet, monkeypatch, begins,
 
 
 @pytest.mark.parametrize("begins", [b"a", b"m"])
-@pytest.mark.parametrize("is_in_flight", [False, True])
+@pytest.mark.parametrize(("is_in_flight", "is_older"), [(False, False), (False, True), (True, False)])
 @simulated
 async def test_an_unreported_part_of_a_force_dropped_range_is_deleted(
-    fleet, monkeypatch, begins, is_in_flight
+    fleet, monkeypatch, begins, is_in_flight, is_older
 ):
+    if is_older:  # 0.4 does not record the keys
+        monkeypatch.setattr(Table, "announce_unsealed", lambda *_: None)
     a, _, c = await start(fleet, 3)
     await a.node.configure(copies=1)
     old = await a.node.create_range(b"a", b"z")
@@ -229,3 +231,141 @@ async def test_a_part_that_stays_takes_no_write_while_the_new_range_splits(fleet
                 nursery.start_soon(reshape, c.node.split, key)
             assert await fleet.hosts[caller].node.propose(b"u", b"u:more") == count
             await trio.sleep(0.1)
+
+
+@pytest.mark.parametrize("key", [b"f", b"m", b"p"])
+@pytest.mark.parametrize("restarts", [False, True])
+@simulated
+async def test_a_part_that_returns_during_a_half_reported_split_takes_nothing(
+    fleet, monkeypatch, key, restarts
+):
+    """The table has a gap then, which the part may fit exactly."""
+    new, report = await force_drop_with_a_part(fleet, monkeypatch)
+    a, b, c, _ = fleet.hosts
+    home = a if new in a.node.host.groups else b
+
+    async def without_the_new_half(router, what, *told):
+        if what == "groups" and router.host.address == home.address:
+            told = [[row for row in told[0] if row[0] == new]]
+        return await provisioning.propose(router, what, *told)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(reconciler, "propose", without_the_new_half)
+        right, *_ = await split(home, key)
+        await until(lambda: not a.node.router.table.complete)
+        if restarts:
+            await restart(a, b)
+        c.start()
+        await trio.sleep(10)
+        assert listed(a) == [new]
+    await trio.sleep(10)
+    assert listed(a) == [new, right]
+    assert ("discard", report[0]) in c.calls
+    assert await c.node.propose(b"u", b"u:2") == 2
+
+
+@pytest.mark.parametrize("is_merging", [False, True])
+@simulated
+async def test_all_parts_are_discarded_before_a_new_range_with_their_keys_is_made(
+    fleet, monkeypatch, is_merging
+):
+    a, *_ = hosts = await start(fleet, 5)
+    await a.node.configure(copies=2)
+    old = await a.node.create_range(b"a", b"z")
+    lost = hosts[3:]
+    await a.node.move(old, [each.address for each in lost])
+    await until(lambda: {*a.node.host.hosts_of(old)} == {each.address for each in lost})
+    with monkeypatch.context() as patch:
+        hold_reports(patch)
+        parts = [(await split(lost[0], key))[0] for key in (b"f", b"m")]
+        if is_merging:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(reshape, lost[0].node.merge, b"f")
+                while not all(each.node.host.group(parts[0]).frozen for each in lost):  # noqa: ASYNC110
+                    await trio.sleep(0.0001)
+                nursery.cancel_scope.cancel()
+        for host in lost:
+            host.stop(power_lost=False)
+    await trio.sleep(5)
+    await a.node.drop_range(b"a", force=True)
+    new = await a.node.create_range(b"p", b"z")
+    await a.node.configure(copies=1)
+    await a.node.move(new, [lost[0].address])
+    await revive(lost[0])  # its parts have no quorum
+    await until(lambda: ("make", new) in lost[0].calls)
+    before = lost[0].calls[: lost[0].calls.index(("make", new))]
+    assert {("discard", each) for each in parts} <= {*before}
+    await until(lambda: ("discard", old) in lost[0].calls)
+
+
+@simulated
+async def test_a_part_outside_the_dropped_keys_survives_a_forced_drop(fleet, monkeypatch):
+    a, _, c = await start(fleet, 3)
+    await a.node.configure(copies=1)
+    old = await a.node.create_range(b"a", b"z")
+    await a.node.move(old, [c.address])
+    await until(lambda: a.node.host.hosts_of(old) == [c.address])
+    await c.node.propose(b"u", b"u:1")
+    with monkeypatch.context() as patch:
+        hold_reports(patch)
+        right, *_ = await split(c, b"m")
+        left = c.node.router.row_of(c.node.host.group(old), KeyRange(b"a", b"m"))
+        await provisioning.propose(a.node.router, "groups", [left.encoded()])
+        c.stop(power_lost=False)
+    await trio.sleep(5)
+    await a.node.drop_range(b"a", force=True)
+    new = await a.node.create_range(b"a", b"m")
+    await revive(c)
+    await until(lambda: listed(a) == [new, right])
+    assert await a.node.propose(b"u", b"u:2") == 2
+
+
+@simulated
+async def test_a_replica_whose_discard_fails_condemns_no_later_range(fleet, monkeypatch):
+    def discard(machine):
+        if machine.group == old:
+            raise OSError("busy")
+
+    a, _, c = await start(fleet, 3)
+    await a.node.configure(copies=1)
+    old = await a.node.create_range(b"a", b"z")
+    await a.node.move(old, [c.address])
+    await until(lambda: a.node.host.hosts_of(old) == [c.address])
+    with monkeypatch.context() as patch:
+        hold_reports(patch)
+        await split(c, b"m")
+        c.stop(power_lost=False)
+    await trio.sleep(5)
+    await a.node.drop_range(b"a", force=True)
+    monkeypatch.setattr(Lists, "discard", discard)
+    await revive(c)
+    monkeypatch.setattr(provisioning, "choose_hosts", lambda *_: [c.number])
+    new = await a.node.create_range(b"m", b"z")
+    await a.node.propose(b"u", b"u:1")
+    with monkeypatch.context() as patch:
+        hold_reports(patch)
+        right, *_ = await split(c, b"p")
+        await restart(c)
+        await trio.sleep(10)
+    await until(lambda: listed(a) == [new, right])
+    assert await a.node.propose(b"u", b"u:2") == 2
+
+
+@simulated
+async def test_a_range_that_has_stopped_everywhere_is_dropped_without_its_listed_half(fleet, monkeypatch):
+    async def without_parent(router, what, *told):
+        told = [[row for row in told[0] if row[0] != parent]] if what == "groups" else told
+        return await provisioning.propose(router, what, *told)
+
+    a, *_ = hosts = await start(fleet, 3)
+    parent = await a.node.create_range(b"a", b"z")
+    await a.node.propose(b"u", b"u:1")
+    monkeypatch.setattr(reconciler, "propose", without_parent)
+    right, *_ = await split(a, b"m")
+    await until(lambda: right in listed(a))
+    with pytest.raises(MultiraftError):
+        await a.node.propose(b"b", b"no colon")
+    await until(lambda: all(each.node.host.group(parent).failed for each in hosts))
+    await a.node.drop_range(b"a")
+    assert listed(a) == [right]
+    assert await a.node.propose(b"u", b"u:2") == 2

@@ -8,8 +8,8 @@ Only then does the directory free the keys. Otherwise hosts with an old table co
 beside a new one. Every host deletes its replica when it sees the directory entry.
 
 A late report of a dropped range's part looks to the directory like a split of the range that has the keys
-now. So merged parts are reported before the seal, and a part that outlives a forced drop finds that out
-itself. Both use the command "united", which hosts of every version apply alike.
+now. So merged parts are reported before the seal, and the hosts of a range that had no seal report its parts
+(strays.py). Both use the command "united", which hosts of every version apply alike.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ import trio
 from multiraft.cluster.control.bulletin import Bulletin
 from multiraft.cluster.machine.machines import DIRECTORY, FORMAT, NOT_MINE
 from multiraft.cluster.machine.standing import is_settled, key_range, merged_into, present, stamp
+from multiraft.cluster.machine.strays import witnesses
 from multiraft.cluster.model.allocation import Allocation
 from multiraft.cluster.model.table import GroupRow, HostRow, HostState, dropped_row, first_rows
 from multiraft.cluster.planning.placement import choose_hosts
@@ -55,6 +56,8 @@ DELETED: Final = "cluster-deleted"
 NO_START: Final = "no range starts at"
 AT_ONCE: Final = 64
 """Calls of `create` and `drop` in progress on one host. Further calls wait."""
+STRAYS_AT_ONCE: Final = 64
+"""In one proposal."""
 POLL_S: Final = 0.01
 POLL_S_MAX: Final = 0.25
 
@@ -135,12 +138,12 @@ class Provisioning:
         async with self._calls:
             self._check_versions()
             await self._host.group(DIRECTORY).read_barrier()  # without a directory, seal nothing
-            row = router.table.find(start)
+            row, sealed = router.table.find(start), None
             try:
                 if not force or row is None:
-                    row = await self._seal_owner(start)
+                    sealed = await self._seal_owner(start)
                 else:
-                    row = await self._seal_if_possible(row, start)
+                    sealed = await self._seal_if_possible(start)
             except NoSuchRange:
                 pass
             except NoLeader:
@@ -150,18 +153,25 @@ class Provisioning:
             except StateMachineFailed as error:
                 if not error.everywhere or row is None:  # else it cannot be sealed, and serves nobody
                     raise
+            row = sealed or row
             if row is not None:
-                await self._free_keys(row, start)
+                await self._free_keys(row, start, is_sealed=sealed is not None)
         if row is not None:
             await self._await_deletion(row.id, [each.address for each in row.members])
         else:  # an earlier call may have failed
             hosts = [each.address for each in router.table.hosts.values() if each.state is HostState.UP]
             await self._await_deletion(start, hosts)
 
-    async def _free_keys(self, row: GroupRow, start: bytes) -> None:
-        _check_start(row.key_range, start)
+    async def _free_keys(self, row: GroupRow, start: bytes, *, is_sealed: bool) -> None:
+        keys, end = row.key_range, row.key_range.end
+        _check_start(keys, start)
         try:
-            await self._repeat("drop", row.id, start, row.key_range.end)
+            if not is_sealed:
+                await self._repeat("groups", [], [], [row.id])
+                # The table's row may predate a split, whose other half must survive if it is listed.
+                starts = (each.key_range.start for each in self._router.table.in_order())
+                end = next((each for each in starts if each > start and each in keys), end)
+            await self._repeat("drop", row.id, start, end)
         except NoLeader as error:
             raise OutcomeUnknown("the drop may complete when the directory group has a leader") from error
 
@@ -195,19 +205,16 @@ class Provisioning:
                 raise NoLeader(f"only a dropped range answers for key {start!r}")
             await trio.sleep(POLL_S_MAX)
 
-    async def _seal_if_possible(self, row: GroupRow, start: bytes) -> GroupRow:
-        """For a forced drop. The table's row may predate a split, whose other half must survive."""
+    async def _seal_if_possible(self, start: bytes) -> GroupRow | None:
+        """For a forced drop."""
         with trio.move_on_after(self._host.config.leader_wait_s):
             try:
                 return await self._seal_owner(start)
             except MultiraftError as error:
-                # The row may also predate a merge. Its keys then belong to a range that goes on.
+                # The table's row may predate a merge. Its keys then belong to a range that goes on.
                 if isinstance(error, MembershipRejected) and error.reason.startswith(NO_START):
                     raise
-        keys = row.key_range
-        starts = (each.key_range.start for each in self._router.table.in_order())
-        end = next((each for each in starts if each > keys.start and each in keys), keys.end)
-        return GroupRow(row.id, KeyRange(keys.start, end), row.stamp, row.members)
+        return None
 
     def _check_versions(self) -> None:
         if (older := self._host.group(DIRECTORY).older_host(PROTOCOL)) is not None:
@@ -277,11 +284,9 @@ class Provisioning:
         return rival if keys is None or row.key_range.start in keys else None
 
     async def drop_if_stray(self, group: Group, start: bytes, rival: GroupRow) -> str | None:
-        """Drop a group if another owns its first key at the same time. Only a forced drop leads to that."""
+        """Drop a group if another owns its first key at the same time, as after a forced drop by 0.4."""
         router = self._router
-        # The rival may be the stray one, reported late. Then it overlaps a row, or starts at the same key.
-        fits = rival.key_range.start < start and router.table.complete
-        if not fits and rival.id not in router.table.allocation.created:
+        if rival.id not in router.table.allocation.created:  # it may be the stray one, reported late
             return f"group {rival.id} is still listed with its keys"
         answer = await router.at_group(rival.id, SEAL, (rival.key_range.start, None), again=True)
         owner = GroupRow.decoded(answer)
@@ -317,6 +322,7 @@ class Provisioning:
     def _has_dropped_data(self, keys: KeyRange) -> bool:
         groups, dropped = self._host.groups, self._router.table.allocation.dropped
         here = [key_range(groups[each]) for each in dropped.intersection(groups)] if dropped else []
+        here += [freed for _, freed in witnesses(self._router.table, groups)]
         here += [*self._deleting.values(), *self._host.keys_being_deleted().values()]
         return any(each is not None and each.meets(keys) for each in here)
 
@@ -333,10 +339,20 @@ class Provisioning:
         await self._delete(group)
 
     async def _delete(self, group: Group) -> None:
+        # Its unreported parts come first: without this replica, they would pass for parts of a later range.
+        while self._router.table.unsealed_keys(group.id) is not None and (strays := self._strays()):
+            into = dropped_row(group.id).encoded()
+            await propose(self._router, "united", [(each, into) for each in strays[:STRAYS_AT_ONCE]])
         self._deleting[group.id] = key_range(group)
         with suppress(GroupNotFound):  # a merge that this host replays has taken it
             await self._host.drop_replica(group)
         self._deleting.pop(group.id, None)  # not after a failure: the data stays until a retry succeeds
+
+    def _strays(self) -> list[GroupId]:
+        """Those that the table does not know of."""
+        table = self._router.table
+        here = (each.id for each in self._host.groups.values() if self._router.is_stray(each))
+        return [each for each in here if each not in table.united and not table.is_dropped(each)]
 
 
 def _check_start(keys: KeyRange, start: bytes) -> None:

@@ -295,7 +295,10 @@ class Reconciler:
 
     def _is_doubted(self, row: GroupRow) -> bool:
         """Whether a report might list a part of a dropped range."""
-        return row.id not in self._router.table.groups and self.provisioning.rival(row) is not None
+        if row.id in self._router.table.groups:
+            return False
+        here = self._host.groups.get(row.id)
+        return self.provisioning.rival(row) is not None or (here is not None and self._router.is_stray(here))
 
     def _placing(
         self, group_id: GroupId, group: Group | None, row: GroupRow | None, own: HostRow

@@ -6,7 +6,7 @@ Vacant keys are recorded, not inferred: the rows also have gaps while a split is
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
@@ -26,9 +26,14 @@ class Allocation:
     created: set[GroupId] = attrs.field(factory=set)
     dropped: set[GroupId] = attrs.field(factory=set)
     """Kept permanently, because a host with a replica may return at any time."""
+    unsealed: dict[GroupId, KeyRange | None] = attrs.field(factory=dict)
+    """The keys of ranges that were dropped without a seal, and so may have left unreported parts there.
+
+    None: the drop has only been announced.
+    """
 
     def __bool__(self) -> bool:
-        return self.explicit or bool(self.dropped)
+        return self.explicit or bool(self.dropped or self.unsealed)
 
     def is_fixed(self, group: GroupId) -> bool:
         """Whether the range is never split or merged automatically."""
@@ -58,13 +63,18 @@ class Allocation:
         self.vacant[first:last] = [KeyRange(min(map(_START, joined)), end)]
 
     def copy(self) -> Allocation:
-        return Allocation(self.explicit, [*self.vacant], {*self.created}, {*self.dropped})
+        return Allocation(self.explicit, [*self.vacant], {*self.created}, {*self.dropped}, {**self.unsealed})
 
     def encoded(self) -> list[Any]:
         vacant = [(each.start, each.end) for each in self.vacant]
         return [self.explicit, vacant, sorted(self.created), sorted(self.dropped)]
 
+    def encoded_unsealed(self) -> dict[GroupId, Any]:
+        """Apart from `encoded`, because 0.4 ignores a further field of the table but not one of that list."""
+        return {id_: keys and (keys.start, keys.end) for id_, keys in self.unsealed.items()}
+
     @classmethod
-    def decoded(cls, row: Sequence[Any]) -> Allocation:
+    def decoded(cls, row: Sequence[Any], unsealed: Mapping[GroupId, Any] | None = None) -> Allocation:
         explicit, vacant, created, dropped = row
-        return cls(explicit, [KeyRange(*each) for each in vacant], {*created}, {*dropped})
+        spans = {id_: keys and KeyRange(*keys) for id_, keys in (unsealed or {}).items()}
+        return cls(explicit, [KeyRange(*each) for each in vacant], {*created}, {*dropped}, spans)

@@ -279,6 +279,10 @@ class Table:
     def is_dropped(self, id_: GroupId) -> bool:
         return self._now(id_) in self.allocation.dropped
 
+    def unsealed_keys(self, id_: GroupId) -> KeyRange | None:
+        """The keys that were freed with this group, if it was dropped without a seal."""
+        return self.allocation.unsealed.get(self._now(id_))
+
     def host(self, id_: int) -> HostRow | None:
         """By its data folder."""
         return next((each for each in self.hosts.values() if each.id == id_), None)
@@ -510,6 +514,10 @@ class Table:
         is_reused = any(group in self.allocation.created for _, group in inside)
         return is_reused or any(each.meets(keys) for each in self.allocation.vacant)
 
+    def announce_unsealed(self, ids: Iterable[GroupId]) -> None:
+        """Have `drop` record the keys of these ranges."""
+        self.allocation.unsealed.update((each, None) for each in ids if each in self.groups)
+
     def drop(self, id_: GroupId, keys: KeyRange) -> list[GroupId]:
         """Free a range's final keys. Returns its group, and those whose merge into it was not reported."""
         if id_ in self.allocation.dropped or id_ in self.united:
@@ -521,6 +529,8 @@ class Table:
         for group in gone:
             self.groups.pop(group, None)
         self.allocation.dropped.update(gone)
+        if id_ in self.allocation.unsealed:
+            self.allocation.unsealed.update(dict.fromkeys(gone, keys))
         self.allocation.created.difference_update(gone)
         self.allocation.vacate(keys)
         self._order = order[:first] + order[last:]
@@ -617,6 +627,7 @@ class Table:
                 settings,
                 *([self.united] if self.united or self.allocation else []),
                 *([self.allocation.encoded()] if self.allocation else []),
+                *([self.allocation.encoded_unsealed()] if self.allocation.unsealed else []),
             ],
             default=_write_rows,
         )
@@ -635,7 +646,7 @@ class Table:
                 last_number,
                 None if settings is None else Settings(**settings),
                 more[0] if more else None,
-                Allocation.decoded(more[1]) if more[1:] else None,
+                Allocation.decoded(*more[1:3]) if more[1:] else None,
             )
         except (cbor2.CBORDecodeError, ConfigError, TypeError, ValueError) as error:
             raise ValueError(f"not a cluster's table: {error}") from None

@@ -9,6 +9,7 @@ import cbor2
 
 from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE, Directory
 from multiraft.cluster.machine.standing import is_blank, is_member, present, stamp
+from multiraft.cluster.machine.strays import is_stray
 from multiraft.cluster.model.table import GroupRow, Table
 from multiraft.cluster.planning.writers import unguided
 from multiraft.cluster.routing.batching import Waiter
@@ -193,17 +194,12 @@ class Routes:
 
     def _has(self, group: Group, key: bytes) -> bool:
         keys = self.key_ranges(group)
-        return keys is not None and key in keys and is_member(group) and not self._is_stray(group, keys)
+        return keys is not None and key in keys and is_member(group) and not self.is_stray(group)
 
-    def _is_stray(self, group: Group, keys: KeyRange) -> bool:
-        """Whether a live range is listed in its place. A forced drop may leave such a replica."""
+    def is_stray(self, group: Group) -> bool:
+        """Whether it is an unreported part of a range that was dropped without a seal."""
         table = self.table
-        if not table.allocation.dropped or group.id in table.groups:
-            return False
-        rival = table.rival(self.row_of(group, keys))
-        if rival is None or rival.key_range.start != keys.start:
-            return False
-        return self._may_have(rival.id, keys.start)
+        return bool(table.allocation.unsealed) and is_stray(table, self._groups, group)
 
     def serves(self, group: Group, stale: bool = False, may_write: bool = False) -> bool:
         """Whether requests are carried out by the group's member here. Else they go to another host.
