@@ -17,6 +17,8 @@ class TenantOperators:
         self._random = fleet.world.random("operators")
         self.commands = []
         """What the directory has accepted, in order."""
+        self.removed = set()
+        """The ids of the hosts that an operator has begun to remove."""
         self._settings = 0
 
     def act(self):
@@ -117,11 +119,6 @@ class TenantOperators:
         with self._asking(("spread_s", spread_s := 1 + self._settings / 1000)):
             await node.configure(spread_s=spread_s)
 
-    def _is_joining(self, node, number):
-        """A host that is removed during its first start rightly fails with `MemberRemoved`."""
-        starting = {each.address for each in self._fleet.hosts if each.incarnation == 1 and not each.ready}
-        return number in node.hosts and node.hosts[number].address in starting
-
     async def _drain(self, node, *_):
         """A host is drained for a while. If it gets empty and others remain, it may be removed."""
         if not node.hosts:
@@ -131,7 +128,8 @@ class TenantOperators:
             await node.drain(number)
             self._check_told(since, "state", number, "draining")
             self._fleet.members.outcomes["drained"] += 1
-            if len(node.hosts) > 3 and self._random.random() < 0.7 and not self._is_joining(node, number):
+            if len(node.hosts) > 3 and self._random.random() < 0.7:
+                self.removed.update(each.id for each in node.hosts.values() if each.number == number)
                 await node.remove_host(number)
                 self._check_told(0, "forget", number)
                 self._fleet.members.outcomes["host removed"] += 1

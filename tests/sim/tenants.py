@@ -15,7 +15,7 @@ import trio
 from multiraft.cluster.bootstrap.dismissal import Dismissed
 from multiraft.cluster.machine.machines import DIRECTORY, Directory, guarded, machines_of
 from multiraft.cluster.model.table import HostState, Table
-from multiraft.errors import MultiraftError
+from multiraft.errors import MemberRemoved, MultiraftError
 from multiraft.groups.members import Change, Membership
 from multiraft.messages import ConfChange
 from multiraft.types import KeyRange
@@ -39,6 +39,10 @@ class TenantHost(FleetHost):
             async with super()._running(host, attrs.evolve(config, ranges="explicit")) as cluster:
                 yield cluster
         except Dismissed:
+            await trio.sleep_forever()
+        except MemberRemoved:  # while it was joining
+            if host.id not in self.fleet.operators.removed:
+                raise
             await trio.sleep_forever()
 
 
