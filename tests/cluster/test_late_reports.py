@@ -1,5 +1,7 @@
 """Reports of a range that reach the directory group after its keys were dropped and created again."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
@@ -369,3 +371,43 @@ async def test_a_range_that_has_stopped_everywhere_is_dropped_without_its_listed
     await a.node.drop_range(b"a")
     assert listed(a) == [right]
     assert await a.node.propose(b"u", b"u:2") == 2
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+@simulated
+async def test_a_part_condemns_nothing_in_the_keys_of_another_forced_drop(fleet, monkeypatch, is_older):
+    """The directory is told that the part ended in the other dropped range."""
+
+    async def create(begins, ends, *hosts):
+        await a.node.configure(copies=len(hosts))
+        monkeypatch.setattr(provisioning, "choose_hosts", lambda *_: [each.number for each in hosts])
+        return await a.node.create_range(begins, ends)
+
+    a, _, _, d, e = await start(fleet, 5)
+    ids = iter(range(1000, 2000))  # the first range has the lowest
+    chance = SimpleNamespace(randrange=lambda *_: next(ids))
+    monkeypatch.setattr(provisioning, "random", SimpleNamespace(SystemRandom=lambda: chance))
+    await create(b"a", b"k", d)
+    await create(b"k", b"z", *([e] if is_older else [d, e]))
+    with monkeypatch.context() as patch:
+        hold_reports(patch)
+        part, *_ = await split(e, b"p")
+        d.stop(power_lost=False)
+        await trio.sleep(5)
+        await a.node.drop_range(b"a", force=True)
+        new = await create(b"a", b"k", e)
+        await a.node.propose(b"g", b"g:1")
+        right, *_ = await split(e, b"f")
+        e.stop(power_lost=False)
+        await trio.sleep(5)
+        if is_older:
+            patch.setattr(Table, "announce_unsealed", lambda *_: None)
+        await a.node.drop_range(b"k", force=True)
+        other = await create(b"k", b"z", a)
+        for host in (d, e):
+            host.start()
+            await trio.sleep(10)
+    await trio.sleep(10)
+    assert listed(a) == [new, right, other]
+    assert ("discard", part) in e.calls
+    assert await a.node.propose(b"g", b"g:2") == 2

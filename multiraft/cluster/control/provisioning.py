@@ -338,21 +338,27 @@ class Provisioning:
         await propose(self._router, "drop", group.id, keys.start, keys.end)
         await self._delete(group)
 
-    async def _delete(self, group: Group) -> None:
+    async def _delete(self, group: Group) -> str | None:
         # Its unreported parts come first: without this replica, they would pass for parts of a later range.
-        while self._router.table.unsealed_keys(group.id) is not None and (strays := self._strays()):
-            into = dropped_row(group.id).encoded()
-            await propose(self._router, "united", [(each, into) for each in strays[:STRAYS_AT_ONCE]])
+        router = self._router
+        if router.table.allocation.unsealed.get(group.id) is not None:
+            while new := [each for each in self._strays() if not router.table.is_dropped(each)]:
+                into = dropped_row(group.id).encoded()
+                await propose(router, "united", [(each, into) for each in new[:STRAYS_AT_ONCE]])
+            if self._strays():  # they may split again until they are deleted
+                return "its unreported parts are deleted first"
         self._deleting[group.id] = key_range(group)
         with suppress(GroupNotFound):  # a merge that this host replays has taken it
             await self._host.drop_replica(group)
         self._deleting.pop(group.id, None)  # not after a failure: the data stays until a retry succeeds
+        return None
 
     def _strays(self) -> list[GroupId]:
-        """Those that the table does not know of."""
+        """Without the witnesses, and those that were merged into a live range."""
         table = self._router.table
         here = (each.id for each in self._host.groups.values() if self._router.is_stray(each))
-        return [each for each in here if each not in table.united and not table.is_dropped(each)]
+        parts = (each for each in here if each not in table.allocation.unsealed)
+        return [each for each in parts if each not in table.united or table.is_dropped(each)]
 
 
 def _check_start(keys: KeyRange, start: bytes) -> None:

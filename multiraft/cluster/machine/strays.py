@@ -16,11 +16,14 @@ from multiraft.types import GroupId, KeyRange
 
 
 def witnesses(table: Table, groups: Mapping[GroupId, Group]) -> Iterator[tuple[Group, KeyRange]]:
-    """This host's replicas of such ranges and of their known parts, each with the keys that were freed."""
-    if table.allocation.unsealed:
-        for id_ in (groups.keys() & table.allocation.unsealed.keys()) | (groups.keys() & table.united.keys()):
-            if (freed := table.unsealed_keys(id_)) is not None:
-                yield groups[id_], freed
+    """This host's replicas of such ranges, each with the keys that were freed.
+
+    A reported part is no witness: "united" may name any dropped range for it, also one with other keys.
+    """
+    unsealed = table.allocation.unsealed
+    for id_ in groups.keys() & unsealed.keys():
+        if (freed := unsealed[id_]) is not None:
+            yield groups[id_], freed
 
 
 def is_stray(table: Table, groups: Mapping[GroupId, Group], group: Group) -> bool:

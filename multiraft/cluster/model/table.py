@@ -279,10 +279,6 @@ class Table:
     def is_dropped(self, id_: GroupId) -> bool:
         return self._now(id_) in self.allocation.dropped
 
-    def unsealed_keys(self, id_: GroupId) -> KeyRange | None:
-        """The keys that were freed with this group, if it was dropped without a seal."""
-        return self.allocation.unsealed.get(self._now(id_))
-
     def host(self, id_: int) -> HostRow | None:
         """By its data folder."""
         return next((each for each in self.hosts.values() if each.id == id_), None)
