@@ -138,6 +138,8 @@ class Merges:
         self._united: dict[Group, dict[GroupId, _Asked]] = {}
         """Groups that remember groups which they took in. For each of those: the change that says that it is
         gone here."""
+        self._replayed: dict[Group, tuple[tuple[GroupId, Index], ...]] = {}
+        """For `may_be_emptied`: the left groups whose machines were past a union of this one, and where."""
 
     def watch(self, group: Group) -> None:
         """The group's membership has changed: freeze it, or let it go on, as that says."""
@@ -182,6 +184,7 @@ class Merges:
         self.frozen.pop(group, None)
         self.freezing.pop(group, None)
         self._united.pop(group, None)
+        self._replayed.pop(group, None)
         self._witnesses.recall(group, None, self.frozen)
 
     def leaves(self, group: Group, index: Index) -> None:
@@ -303,13 +306,23 @@ class Merges:
 
     def may_be_emptied(self, right: Group) -> bool:
         """Whether its machine may have been merged before a restart, while both logs are still replayed."""
-        lefts = (self._host.groups.get(freeze.left) for freeze in freezes_of(right))
-        return any(
-            unite.group == right.id and index <= left.machine_at
-            for left in lefts
-            if left is not None and left.applied < left.machine_at
-            for unite, index in _unions_above(left.log, left.applied)
-        )
+        if right.failed is not None:
+            return False
+        unions = self._replayed.get(right)
+        if unions is None:  # that was settled before the start, so the logs are read only once
+            lefts = (self._host.groups.get(freeze.left) for freeze in freezes_of(right))
+            unions = self._replayed[right] = tuple(
+                (left.id, index)
+                for left in lefts
+                if left is not None and left.applied < left.machine_at
+                for unite, index in _unions_above(left.log, left.applied)
+                if unite.group == right.id and index <= left.machine_at
+            )
+        for id_, index in unions:
+            left = self._host.groups.get(id_)
+            if left is not None and left.applied < index <= left.machine_at:
+                return True
+        return False
 
     def check_forced(self, left: Group) -> None:
         """Before all that the log of `left` has here is taken for committed, unions among it.

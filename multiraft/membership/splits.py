@@ -249,7 +249,7 @@ class Splits:
         """
         if self.births.under_way(group.id) or group.membership.frozen is not None:
             return True
-        if group.failed is None and self.merges.may_be_emptied(group):
+        if self.merges.may_be_emptied(group):
             return True
         for half in group.membership.halves:
             if half.index <= group.snapshot_index:

@@ -5,9 +5,11 @@ On a scheduler moved by hand: member 2, elsewhere, led both groups, and is gone 
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 import pytest
 
-from multiraft.errors import GroupFailed, GroupMerged, MembershipRejected
+from multiraft.errors import GroupFailed, GroupMerged, MembershipRejected, SnapshotUnavailable
 from multiraft.groups.group import Group
 from multiraft.groups.logged import freezes_of, may_merge
 from multiraft.groups.members import Change
@@ -129,14 +131,16 @@ def test_a_left_member_that_joined_after_the_freeze_does_not_need_the_right_repl
     assert may_merge(left, freezes_of(right))
 
 
-def test_a_replaying_group_is_not_captured_once_the_left_machine_has_merged_it():
+@pytest.mark.parametrize("is_merged", [False, True])
+def test_a_replaying_group_is_neither_captured_nor_read_once_the_left_machine_has_merged_it(is_merged):
     host = BenchHost(machines=lambda _: Taking())
     left, right = host.create(LEFT, hosts=3), host.create(RIGHT, hosts=3)
     index = hear(host, right, Freeze(LEFT, left.generation, 0, (1, 2, 3)), committed=False)
     merged_at = hear(host, left, Unite(RIGHT, right.generation, index, TERM, None), committed=False)
-    assert not host.scheduler.splits.holds(right)
-    left.machine_at = merged_at  # as a durable machine reports after a restart
-    assert host.scheduler.splits.holds(right)
+    left.machine_at = merged_at - (not is_merged)  # as a durable machine reports after a restart
+    assert host.scheduler.splits.holds(right) is is_merged
+    with pytest.raises(SnapshotUnavailable) if is_merged else nullcontext():
+        right.stale_query(lambda _: None)
 
 
 class _Nobody:

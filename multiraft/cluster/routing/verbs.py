@@ -60,10 +60,14 @@ async def propose_one(router: Router, key: bytes, data: bytes) -> Any:
         raise
 
 
+def _lacks_state(group: Group) -> bool:
+    return group.restoring or group.host.may_be_emptied(group)
+
+
 async def _propose_once(group: Group, arguments: Any) -> object:
     """Returns the fields of a `Stored`."""
     key, data, id_, now_ms, keep_ms = arguments
-    if _is_elsewhere(group, key) or group.restoring:
+    if _is_elsewhere(group, key) or _lacks_state(group):
         await trio.lowlevel.checkpoint()
         return NOT_MINE
     if group.failed is not None:
@@ -154,7 +158,7 @@ async def _answer(group: Group, request: tuple[bytes, object], *, stale: bool = 
 
 async def _query(group: Group, arguments: Any) -> object:
     key, request, stale, *scanning = arguments
-    if _is_elsewhere(group, key) or (stale and group.restoring):  # another copy answers, or this one later
+    if _is_elsewhere(group, key) or (stale and _lacks_state(group)):  # another copy answers, or this later
         await trio.lowlevel.checkpoint()
         return NOT_MINE
     if stale:
