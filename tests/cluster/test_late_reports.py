@@ -10,6 +10,7 @@ from multiraft.cluster.control import provisioning, reconciler
 from multiraft.cluster.machine.standing import key_range
 from multiraft.cluster.model.news import News
 from multiraft.cluster.model.table import GroupRow, Table
+from multiraft.membership.merges import Merges
 from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
 from tests.ranges.hosts import reshape, until
 from tests.ranges.simulated_cluster import simulated
@@ -280,19 +281,25 @@ async def test_all_parts_are_discarded_before_a_new_range_with_their_keys_is_mad
     with monkeypatch.context() as patch:
         hold_reports(patch)
         parts = [(await split(lost[0], key))[0] for key in (b"f", b"m")]
-        if is_merging:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(reshape, lost[0].node.merge, b"f")
-                while not all(each.node.host.group(parts[0]).frozen for each in lost):  # noqa: ASYNC110
-                    await trio.sleep(0.0001)
-                nursery.cancel_scope.cancel()
+        if is_merging:  # the frozen part cannot be deleted before the range that may need it
+            monkeypatch.setattr(Merges, "_drive", lambda *_: None)
+            with trio.move_on_after(5):
+                await reshape(lost[0].node.merge, b"f")
+            assert lost[0].node.host.group(parts[0]).frozen
         for host in lost:
             host.stop(power_lost=False)
     await trio.sleep(5)
     await a.node.drop_range(b"a", force=True)
-    new = await a.node.create_range(b"p", b"z")
+    new = await a.node.create_range(b"g", b"z")
     await a.node.configure(copies=1)
     await a.node.move(new, [lost[0].address])
+    delete = provisioning.Provisioning._delete
+
+    async def delete_a_part_late(self, group):
+        await trio.sleep(10 * (group.id == parts[0]))
+        return await delete(self, group)
+
+    monkeypatch.setattr(provisioning.Provisioning, "_delete", delete_a_part_late)
     await revive(lost[0])  # its parts have no quorum
     await until(lambda: ("make", new) in lost[0].calls)
     before = lost[0].calls[: lost[0].calls.index(("make", new))]

@@ -68,6 +68,8 @@ class TenantFleet(Fleet):
 
     def __init__(self, plan, sink, patch):
         self.model, self.dropped = Model(self), set()
+        self.unsealed = set()
+        """Keys, each with a life of it that a drop without a seal has ended."""
         super().__init__(plan, sink)
         self.clients, self.operators = TenantClients(self), TenantOperators(self)
         self._watch_directory(patch)
@@ -97,7 +99,7 @@ class TenantFleet(Fleet):
         self.operators.commands.append(command)
         # A forced drop goes by the table. A half that it did not list yet follows once it is reported.
         for half, key in self.model.split_at.items():
-            is_freed = key in self.model.forced and self.model.life(key) != self.model.split_from[half]
+            is_freed = (key, self.model.split_from[half]) in self.unsealed
             if is_freed and table.is_dropped(half) and half not in self.merges.merged:
                 self.dropped.add(half)
         match command:
@@ -110,7 +112,11 @@ class TenantFleet(Fleet):
                 self.invariants.groups[group].places |= {
                     each.id: places[each.address] for each in row.members
                 }
-            case ["drop", _, start, end] if gone:
+            case ["drop", group, start, end] if gone:
+                if group in table.allocation.unsealed:
+                    self.unsealed.update(
+                        (key, self.model.life(key)) for key in KEYS if key in KeyRange(start, end)
+                    )
                 self.world.log("sim", f"groups {gone} are dropped, from {start} to {end}")
                 self.model.dropped(KeyRange(start, end))
                 self.dropped.update(gone)

@@ -320,9 +320,11 @@ class Provisioning:
         return is_initial and row.has(own.number) and self._host.never_had(row.id, own.number)
 
     def _has_dropped_data(self, keys: KeyRange) -> bool:
-        groups, dropped = self._host.groups, self._router.table.allocation.dropped
-        here = [key_range(groups[each]) for each in dropped.intersection(groups)] if dropped else []
-        here += [freed for _, freed in witnesses(self._router.table, groups)]
+        groups, table = self._host.groups, self._router.table
+        dropped = table.allocation.dropped
+        ended = dropped.intersection(groups) | (groups.keys() & table.united.keys()) if dropped else ()
+        here = [key_range(groups[each]) for each in ended if table.is_dropped(each)]
+        here += [freed for _, freed in witnesses(table, groups)]
         here += [*self._deleting.values(), *self._host.keys_being_deleted().values()]
         return any(each is not None and each.meets(keys) for each in here)
 
@@ -345,7 +347,8 @@ class Provisioning:
             while new := [each for each in self._strays() if not router.table.is_dropped(each)]:
                 into = dropped_row(group.id).encoded()
                 await propose(router, "united", [(each, into) for each in new[:STRAYS_AT_ONCE]])
-            if self._strays():  # they may split again until they are deleted
+            # They may split again until they are deleted. A frozen one cannot, and may wait for this one.
+            if not all(self._host.groups[each].frozen for each in self._strays()):
                 return "its unreported parts are deleted first"
         self._deleting[group.id] = key_range(group)
         with suppress(GroupNotFound):  # a merge that this host replays has taken it
