@@ -269,6 +269,7 @@ class Fleet(Cluster):
             and len(directory) == len(self.hosts)
             and len(voters(self._newest(DIRECTORY))) == min(voters_for(len(self.hosts)), VOTERS_MAX)
             and first.complete
+            and first.groups.keys() >= {*self.group_ids}  # a split may not be reported yet
             and all(self._is_placed(first, first.groups[group]) for group in self.group_ids)
         )
 
