@@ -17,7 +17,7 @@ from multiraft.cluster.machine.machines import DIRECTORY, MOVE
 from multiraft.cluster.machine.standing import initial_hosts
 from multiraft.cluster.model.site import Site
 from multiraft.cluster.routing.router import Router
-from multiraft.errors import HostClosed, MultiraftError
+from multiraft.errors import HostClosed, MembershipRejected, MultiraftError
 from multiraft.host.host import Host
 from multiraft.logs import get_logger
 
@@ -56,6 +56,7 @@ async def put_host(router: Router, id_: int, address: str, *site: object) -> obj
     as there is one of them, the others do that, too.
     """
     directory = router.host.group(DIRECTORY)
+    seen = {each.id for each in router.table.hosts.values() if each.address == address}
     await directory.read_barrier()  # just after a start the table here may be one from before this host came
     if not router.table.hosts and len(initial := initial_hosts(router.host)) > 1:
         await propose(router, "expect", initial)  # first, so that they get the numbers that status has shown
@@ -66,6 +67,9 @@ async def put_host(router: Router, id_: int, address: str, *site: object) -> obj
         return there[0].number  # a host that waits to join asks often, and an entry costs all hosts
     takes = any(each.address == address and each.id not in {0, id_} for each in hosts)
     is_known = any(each.id == id_ for each in hosts)
+    if not is_known and any(each.id not in {0, *seen} for each in there):
+        # The caller may be dead, and that host its replacement. A live caller asks again.
+        raise MembershipRejected(f"another host has joined at {address} meanwhile")
     older = directory.older_host(MOVES_PROTOCOL)
     return await propose(
         router, MOVE if takes and is_known and older is None else "host", id_, address, *site
