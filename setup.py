@@ -17,8 +17,9 @@ import sys
 import sysconfig
 import tempfile
 import zlib
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import suppress
+from functools import cache
 from glob import glob
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
@@ -48,13 +49,14 @@ class BuildFailed(Exception):
     pass
 
 
-def run(*command: str | Path) -> None:
+def run(*command: str | Path) -> str:
     try:
         done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
     except OSError as error:
         raise BuildFailed(str(error)) from None
     if done.returncode:
         raise BuildFailed(done.stderr.strip() or f"{command[0]} exited with status {done.returncode}")
+    return done.stdout
 
 
 def compile_c(source: Path) -> Path:
@@ -87,32 +89,54 @@ def source_of(pxd: Path) -> Path:
     return pxd.with_suffix(".pyx" if pxd.with_suffix(".pyx").exists() else ".py")
 
 
-def translate(sources: dict[str, Path], scratch: str, jobs: int) -> dict[str, Path]:
-    """Return the C file of each module."""
+def directives_of(name: str) -> dict[str, object]:
+    return {**DIRECTIVES, "auto_pickle": name.startswith(COPIED)}
+
+
+@cache
+def tools() -> str:
+    return f"{COMPILER} {run(*COMPILER, '--version')} {version('Cython')}"
+
+
+def cached_binary(name: str, source: Path) -> Path:
+    """Return where the cache keeps a module's binary. The file's name depends on all that goes into it."""
+    from Cython.Build.Dependencies import create_dependency_tree
+
+    inputs = create_dependency_tree(quiet=True).all_dependencies(str(source))  # with all cimported .pxd files
+    contents = sorted(Path(each).read_bytes() for each in inputs)
+    key = hashlib.sha256(repr((tools(), directives_of(name), contents)).encode()).hexdigest()
+    return CACHE / f"{name}-{key[:24]}{SUFFIX}"
+
+
+def fill_cache(sources: dict[str, Path], binaries: dict[str, Path], jobs: int) -> None:
     from Cython.Build import cythonize
 
-    copied = {name for name in sources if name.startswith(COPIED)}
-    return {
-        made.name: Path(made.sources[0])
-        for names in (copied, sources.keys() - copied)
-        for made in cythonize(
-            [Extension(name, [str(sources[name])]) for name in sorted(names)],
+    def build(name: str) -> str:
+        translating = translators.submit(
+            cythonize,
+            Extension(name, [str(sources[name])]),
             build_dir=scratch,
-            compiler_directives={**DIRECTIVES, "auto_pickle": names is copied},
-            nthreads=jobs if jobs > 1 and multiprocessing.get_start_method() == "fork" else 0,
+            compiler_directives=directives_of(name),
             quiet=True,
         )
-    }
+        binary = compile_c(Path(translating.result()[0].sources[0]))
+        if cached_binary(name, sources[name]) != binaries[name]:
+            raise BuildFailed(f"{name} was edited during the build")
+        binary.replace(binaries[name])
+        return name
 
-
-def build_module(name: str, c_file: Path, target: Path) -> None:
-    code = re.sub(r"(?ms)^ */\*.*?\*/", "", c_file.read_text("utf-8"))  # comments hold paths
-    key = hashlib.sha256(f"{COMPILER}{code}".encode()).hexdigest()
-    cached = CACHE / f"{name}-{key[:24]}{SUFFIX}"
-    if not cached.exists():
-        print(f"compiling {name}", flush=True)
-        compile_c(c_file).replace(cached)
-    shutil.copy(cached, target / (name + SUFFIX))
+    missing = [name for name in sources if not binaries[name].exists()]
+    missing.sort(key=lambda name: -sources[name].stat().st_size)  # small ones fill the end
+    if not missing:
+        return
+    show_progress(f"compiling {len(missing)} of {len(sources)} modules")
+    with (
+        tempfile.TemporaryDirectory(dir=CACHE) as scratch,
+        ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as translators,
+        ThreadPoolExecutor(jobs) as builders,
+    ):
+        for done, name in enumerate(builders.map(build, missing), 1):
+            show_progress(f"[{done}/{len(missing)}] compiled {name}")
 
 
 def remove_binaries(target: Path) -> None:
@@ -128,11 +152,21 @@ def summary(error: Exception) -> str:
     return re.sub(r"^\S*/", "", line)[:200]
 
 
+def write_to_terminal(text: str) -> None:
+    """pip hides the output of a build that succeeds."""
+    if not sys.stderr.isatty():
+        with suppress(OSError), open("/dev/tty", "w") as terminal:
+            terminal.write(text)
+
+
 def announce(text: str) -> None:
     print(text, file=sys.stderr)
-    if not sys.stderr.isatty():  # pip hides the output of a build that succeeds
-        with suppress(OSError), open("/dev/tty", "w") as terminal:
-            print(f"\n{text}", file=terminal)
+    write_to_terminal(f"\n{text}\n")
+
+
+def show_progress(text: str) -> None:
+    print(text, flush=True)
+    write_to_terminal(f"\r\x1b[K  {text}  ")
 
 
 class BuildBinaries(build_ext):
@@ -155,7 +189,8 @@ class BuildBinaries(build_ext):
         if reason:
             if WANTED == "compiled":
                 sys.exit(f"multiraft cannot be compiled: {reason}")
-            announce(f"multiraft will run as pure Python, which is slower: {reason}")
+            if WANTED != "python":
+                announce(f"multiraft will run as pure Python, which is slower: {reason}")
             text = f"# {reason}"
         manifest.with_suffix(".new").write_text(text, "utf-8")
         manifest.with_suffix(".new").replace(manifest)
@@ -168,10 +203,10 @@ class BuildBinaries(build_ext):
         named = {".".join(pxd.with_suffix("").parts): source_of(pxd) for pxd in modules}
         jobs = int(self.parallel or min(os.cpu_count() or 1, 8))
         CACHE.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=CACHE) as scratch, ThreadPoolExecutor(jobs) as pool:
-            c_files = translate(named, scratch, jobs)
-            largest_first = sorted(c_files, key=lambda name: -c_files[name].stat().st_size)
-            list(pool.map(lambda name: build_module(name, c_files[name], target), largest_first))
+        binaries = {name: cached_binary(name, source) for name, source in named.items()}
+        fill_cache(named, binaries, jobs)
+        for name, binary in binaries.items():
+            shutil.copy(binary, target / (name + SUFFIX))
         return "".join(lines)
 
     def get_outputs(self) -> list[str]:
