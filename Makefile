@@ -1,11 +1,12 @@
 # Everything runs from a clone with nothing but Python 3.11 (or newer) and make: the first target
 # that needs them installs the pinned dependencies into .venv, in this folder.
 #
-#   make demo     a cluster that runs itself: hosts join, die and leave          (ARGS="--groups 500")
-#   make build    compiles what was edited; demo, test and bench do so too      (CONTRIBUTING.md)
+#   make demo     three hosts under load, one of which is killed; compiles nothing
+#   make demo-full  compiled: hosts join, die and leave                        (ARGS="--groups 500")
+#   make build    compiles what was edited; test and bench do so too           (CONTRIBUTING.md)
 #   make test     the quick tier of tests                  (ARGS=tests/raft, JOBS=0: one by one)
-#   make test-all every test: make test, then make test-long
-#                 (test-long is test-busy, which is CPU-bound, and test-timing, on the real clock)
+#   make test-all every test: make test, then make test-long                   (tests/README.md)
+#   make test-stressed  the tests on the real clock, beside busy loops and with pauses
 #   make check    style, types, and who may import whom
 #   make model    the models of the protocols, if there is Java                (ARGS=--long)
 #   make nemesis  real hosts under faults, with a history check                (ARGS="--seconds 1800")
@@ -23,47 +24,58 @@ PYTHON ?= $(shell \
   && echo python3 || echo /usr/bin/python3)
 ARGS ?=
 JOBS ?= 3
-TIMING_JOBS ?= $(or $(filter 0 1,$(JOBS)),3)
+TIMING_JOBS ?= $(or $(filter 0 1,$(JOBS)),5)
+# A marker expression: tests to leave out.
+WITHOUT ?=
 BIN := .venv/bin
+RUNTIME_STAMP := .venv/.installed-runtime
 STAMP := .venv/.installed
 BENCH_STAMP := .venv/.installed-bench
 DOCS_STAMP := .venv/.installed-docs
-PYTEST := $(BIN)/python -m pytest --dist worksteal
-PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
+PIP := $(BIN)/python -m pip --disable-pip-version-check -qq install --no-compile -c constraints.txt
+IS_COMPILED := $(BIN)/python -c 'from multiraft.compiled import COMPILED; exit(not COMPILED)' 2>/dev/null
+# Compiling is left to `build`, as pip would hide its progress. What was compiled comes back from the cache.
+INSTALL := MULTIRAFT_BUILD=$$($(IS_COMPILED) || echo python) $(PIP) --no-build-isolation -e
 
 # Some images forbid Python to keep what it compiled: each of the hundreds of processes that tests start would do it anew.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: build demo test test-long test-busy test-timing test-all check model nemesis bench figures plots docs clean
+.PHONY: build demo demo-full test test-long test-busy test-timing test-plain test-all test-stressed
+.PHONY: check model nemesis bench figures plots docs clean
 .DEFAULT_GOAL := demo
 
 build: $(STAMP)
-	@$(BIN)/python -c 'from multiraft.compiled import COMPILED; exit(not COMPILED)' 2>/dev/null \
-		|| [ "$$MULTIRAFT_BUILD" = python ] || $(BIN)/python setup.py -q build_ext --inplace
+	@$(IS_COMPILED) || [ "$$MULTIRAFT_BUILD" = python ] || $(BIN)/python setup.py -q build_ext --inplace
 
-demo: build
+ifeq ($(ARGS),)
+demo: $(RUNTIME_STAMP)
+	$(BIN)/multiraft demo --seconds 10
+	@echo
+	@echo "Next, after compiling for about three minutes:"
+	@echo "  make demo-full                               the full demo: hosts join, die and leave while ranges split"
+	@echo '  make bench ARGS="--groups 5000 --rate 500"   a load test of thousands of groups'
+else
+demo: demo-full
+endif
+
+demo-full: build
 	$(BIN)/multiraft demo $(ARGS)
 
-# Tests marked `plain` patch modules or count their calls, so they run as pure Python.
+# $(call RUN,workers,markers). tests/README.md explains the markers.
+RUN = $(BIN)/python -m pytest --dist worksteal -n $(1) -m "($(2))$(if $(WITHOUT), and not ($(WITHOUT)))" $(ARGS); codes=$$codes$$?
+QUICK = $(call RUN,$(JOBS),not full)
+BUSY = $(call RUN,$(JOBS),full and not timing and not plain)
+TIMING = $(call RUN,$(TIMING_JOBS),full and timing and not plain)
+PLAIN = MULTIRAFT_BUILD=python $(call RUN,$(JOBS),plain or both)
+STRESSED = $(BIN)/python -m tests.stressed $(call RUN,$(TIMING_JOBS),timing and not plain)
 # Status 5 means that ARGS selected nothing in one of the runs.
 VERDICT = case $$codes in *[!0$(if $(ARGS),5)]*) exit 1 ;; *0*) ;; *) exit 1 ;; esac
-
-QUICK = $(PYTEST) -n $(JOBS) -m "not full and not plain" $(ARGS); codes=$$codes$$?; \
-	MULTIRAFT_BUILD=python $(PYTEST) -n $(JOBS) -m "not full and plain" $(ARGS); codes=$$codes$$?
-
-# Long tests on the real clock run apart from the CPU-bound ones, so that their hosts do not starve.
-# The pure Python build also repeats the fast tests and the smoke tests.
-REPEATED = not plain and (smoke or not (slow or full))
-LONG_ON = $(PYTEST) -n $(2) -m "$(1) and full and not plain" $(ARGS); codes=$$codes$$?; \
-	MULTIRAFT_BUILD=python $(PYTEST) -n $(2) -m "$(1) and full and plain$(3)" $(ARGS); codes=$$codes$$?
-BUSY = $(call LONG_ON,not timing,$(JOBS), or $(REPEATED))
-TIMING = $(call LONG_ON,timing,$(TIMING_JOBS))
 
 test: build
 	codes=; $(QUICK); $(VERDICT)
 
 test-long: build
-	codes=; $(BUSY); $(TIMING); $(VERDICT)
+	codes=; $(BUSY); $(TIMING); $(PLAIN); $(VERDICT)
 
 test-busy: build
 	codes=; $(BUSY); $(VERDICT)
@@ -71,8 +83,14 @@ test-busy: build
 test-timing: build
 	codes=; $(TIMING); $(VERDICT)
 
+test-plain: build
+	codes=; $(PLAIN); $(VERDICT)
+
 test-all: build
-	codes=; $(QUICK); $(BUSY); $(TIMING); $(VERDICT)
+	codes=; $(QUICK); $(BUSY); $(TIMING); $(PLAIN); $(VERDICT)
+
+test-stressed: build
+	codes=; $(STRESSED); $(VERDICT)
 
 check: $(STAMP)
 	$(BIN)/ruff check .
@@ -105,23 +123,28 @@ clean:
 
 # setuptools and Cython go in first and the build is not isolated, because a constraints file does not
 # reach into the environment that an isolated build makes for itself.
-$(STAMP): pyproject.toml constraints.txt
+$(RUNTIME_STAMP): pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
 		echo "multiraft needs Python 3.11 or newer, and '$(PYTHON)' is not: $$($(PYTHON) --version 2>&1)." >&2; \
 		echo "Name another one:  make PYTHON=/path/to/python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
-	@echo "Installing the pinned dependencies into .venv and compiling, about three minutes ..."
+	@echo "Installing the pinned dependencies into .venv ..."
 	@$(PYTHON) -m venv --clear .venv || { \
 		echo "'$(PYTHON) -m venv' failed; on Debian and Ubuntu it is in the package python3-venv." >&2; exit 1; }
-	@$(PIP) install -c constraints.txt setuptools cython
-	@$(PIP) install -c constraints.txt --no-build-isolation -e '.[test]'
+	@$(PIP) setuptools cython
+	@$(INSTALL) .
+	@touch $@
+
+$(STAMP): $(RUNTIME_STAMP)
+	@echo "Installing the tools for tests ..."
+	@$(INSTALL) '.[test]'
 	@touch $@
 
 # What only the benchmarks need: a plotting library, and the systems to compare with.
 $(BENCH_STAMP): $(STAMP)
-	@$(PIP) install -c constraints.txt --no-build-isolation -e '.[test,bench]'
+	@$(INSTALL) '.[test,bench]'
 	@touch $@
 
 # What makes a site of docs/.
 $(DOCS_STAMP): $(STAMP)
-	@$(PIP) install -c constraints.txt --no-build-isolation -e '.[test,docs]'
+	@$(INSTALL) '.[test,docs]'
 	@touch $@

@@ -4,7 +4,7 @@
 
 Three hosts in one process, moved by hand: calls of Python functions, bytes, frames, fdatasyncs. The
 counts are the same on every machine, so this is where a change shows first; tests/scheduler/test_work.py
-holds them against bounds. Calls include passes and the taking of frames, not tasks and sockets.
+bounds all but the calls. Calls include passes and the taking of frames, not tasks and sockets.
 """
 
 from __future__ import annotations

@@ -16,6 +16,8 @@ from multiraft.logs import _line
 from tests import tiers
 from tests.unexpected import nothing_unexpected
 
+pytest_plugins = ["tests.costs"]
+
 
 @pytest.fixture(autouse=True)
 def unexpected():

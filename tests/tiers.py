@@ -1,4 +1,4 @@
-"""The rules that give tests the markers `full`, `timing` and `plain`. See tests/README.md."""
+"""The rules that give tests their markers. See tests/README.md."""
 
 import inspect
 import re
@@ -8,37 +8,25 @@ from pathlib import Path
 import pytest
 
 from multiraft.compiled import COMPILED
+from tests import steady
 
 TESTS = Path(__file__).parent
-HEAVY_SUITES = {
-    "api",
-    "bench",
-    "cli",
-    "cluster",
-    "field",
-    "formats",
-    "fuzz",
-    "processes",
-    "raft",
-    "sim",
-    "storage",
-}
-"""Directories whose async tests with processes are left to the full tier, marked `slow` or not."""
-STARTS_PROCESSES = re.compile(
-    r"\b(subprocess|multiprocessing|run_process|open_process|playwright"
-    r"|tests\.(cli\.helpers|field|formats\.test_rolling"
-    r"|served\.hosts|processes\.(fleet|forked|joined|launcher|library|serving)))\b"
-)
+IN_BOTH_BUILDS = ("storage", "transport/test_wire.py", "test_native.py", "test_cbor.py")
+"""Where the compiled build has code of its own, or stored and transmitted bytes are made."""
+PROCESS_MODULES = {"subprocess", "multiprocessing", "playwright"}
+PROCESS_HELPERS = ("tests.processes.", "tests.field.", "tests.cli.helpers", "tests.served.hosts")
 
 
 @cache
-def starts_processes(path):
-    return STARTS_PROCESSES.search(path.read_text(encoding="utf-8")) is not None
+def starts_processes(module):
+    """Whether a test module has imported something that starts processes."""
+    origins = {getattr(inspect.getmodule(each), "__name__", "") for each in vars(module).values()}
+    return any(name.split(".")[0] in PROCESS_MODULES or name.startswith(PROCESS_HELPERS) for name in origins)
 
 
 @cache
-def suite_of(path):
-    return path.relative_to(TESTS).parts[0] if path.is_relative_to(TESTS) else None
+def place_of(path):
+    return path.relative_to(TESTS).as_posix() if path.is_relative_to(TESTS) else ""
 
 
 def is_compilable(target):
@@ -60,19 +48,23 @@ def patches_compiled_code(function):
 
 
 def assign(item):
+    place, marks = place_of(item.path), {mark.name for mark in item.iter_markers()}
+    given = marks.copy()
     if patches_compiled_code(inspect.unwrap(item.function)):
-        item.add_marker("plain")
-    marks = {mark.name for mark in item.iter_markers()}
+        marks.add("plain")
+    if inspect.iscoroutinefunction(item.function) and "autojump_clock" not in item.fixturenames:
+        marks.add("timing")
+        if "wall_clock" not in marks:
+            item.add_marker(pytest.mark.trio(run=steady.run))
+    if "waits" in marks or (starts_processes(item.module) and not place.startswith("sim/")):
+        marks.add("timing")
+    if "plain" in marks or ("smoke" not in marks and marks & {"slow", "timing", "mutants", "release"}):
+        marks.add("full")
+    if "smoke" in marks or (place.startswith(IN_BOTH_BUILDS) and "slow" not in marks):
+        marks.add("both")
+    for name in marks - given:
+        item.add_marker(name)
     if COMPILED and "plain" in marks:
         item.add_marker(pytest.mark.skip(reason="needs MULTIRAFT_BUILD=python"))
     if not COMPILED and "compiled" in marks:
         item.add_marker(pytest.mark.skip(reason="needs the compiled build"))
-    suite = suite_of(item.path)
-    processes = starts_processes(item.path)
-    real_clock = inspect.iscoroutinefunction(item.function) and "autojump_clock" not in item.fixturenames
-    if "waits" in marks or (suite != "sim" and (real_clock or processes or suite in ("bench", "cli"))):
-        item.add_marker("timing")
-    if "smoke" not in marks and (
-        marks & {"waits", "slow"} or (real_clock and processes and suite in HEAVY_SUITES)
-    ):
-        item.add_marker("full")

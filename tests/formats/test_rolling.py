@@ -2,7 +2,6 @@
 
 import io
 import subprocess
-import sys
 import tarfile
 import threading
 import time
@@ -16,11 +15,14 @@ import pytest
 import redis
 
 from multiraft import sync
+from tests.cli.helpers import multiraft
 from tests.formats.test_releases import WITH_CLUSTERS, WITH_DATABASE
 from tests.processes.launcher import ServeHost
 
 pytestmark = pytest.mark.slow
 
+IN_CI = ("56a5f20c", "e4697f86")
+"""The oldest release that allows a rolling upgrade, and the latest."""
 PREFIXES = ["0", "A", "a", "n", "z"]
 COUNTERS = [b"0 load", b"z load"]
 SCRIPT = "return redis.call('hincrby', KEYS[1], 'n', 1)"
@@ -46,13 +48,15 @@ def increment(tx):
 
 
 def eventually(attempt):
-    deadline = time.monotonic() + 90
-    while time.monotonic() < deadline:
+    while True:
         with suppress(httpx.TransportError, redis.RedisError):
             if attempt():
                 return
         time.sleep(0.1)
-    assert attempt()
+
+
+def get(url):
+    return httpx.get(url, timeout=None, verify=False)
 
 
 class Hosts:
@@ -60,7 +64,7 @@ class Hosts:
 
     def __init__(self, folder):
         self.folder, self.counts = folder, Counter()
-        self.all = [ServeHost(folder, f"data{n}", redis=True) for n in range(4)]
+        self.all = [ServeHost(folder, f"data{n}", ["leader_wait_s=120"], redis=True) for n in range(4)]
         self.http = [host.http for host in self.all]
         self.of_0_2 = set()
 
@@ -74,7 +78,8 @@ class Hosts:
             self.of_0_2.add(n)
         if source:  # the history has no binaries
             env |= {"MULTIRAFT_BUILD": "python", "PYTHONPATH": str(source)}
-        self.all[n].start(*flags, peers=self.all[:3] if n < 3 else None, cwd=self.folder, env=env)
+        popen = {"cwd": self.folder, "env": env} if env else {}  # else a fork
+        self.all[n].start(*flags, peers=self.all[:3] if n < 3 else None, **popen)
 
     def close(self):
         for host in self.all:
@@ -83,14 +88,15 @@ class Hosts:
     def wait_ready(self):
         for host in self.all:
             if host.child is not None:
-                eventually(lambda host=host: httpx.get(f"{host.url}/ready").is_success)
+                eventually(lambda host=host: get(f"{host.url}/ready").is_success)
 
     def manage(self, *words):
-        command = [sys.executable, "-m", "multiraft", *words, "--host", self.http[0]]
-        eventually(lambda: subprocess.run(command, check=False).returncode == 0)
+        while (result := multiraft(*words, "--host", self.http[0], timeout_s=None)).status:
+            print(result.error)  # noqa: T201 - shown if the test times out
+            time.sleep(0.5)
 
     def client(self, n):
-        return redis.Redis.from_url(f"redis://{self.all[n].redis}", socket_timeout=60)
+        return redis.Redis.from_url(f"redis://{self.all[n].redis}")
 
     def use(self, n):
         with self.client(n) as client:
@@ -108,16 +114,14 @@ class Hosts:
             assert client.mget(each + "set" for each in PREFIXES) == [b"%d" % n] * len(PREFIXES)
             assert len({*client.scan_iter()}) == 3 * len(PREFIXES) + len(COUNTERS)
             eventually(lambda: client.dbsize() == 3 * len(PREFIXES) + len(COUNTERS))
-        assert len(httpx.get(f"http://{self.http[n]}/kv", timeout=60).json()["items"]) == 2 * len(
-            PREFIXES
-        ) + len(COUNTERS)
-        assert httpx.get(f"http://{self.http[n]}/kv/aset", timeout=60).text == str(n)
+        assert len(get(f"http://{self.http[n]}/kv").json()["items"]) == 2 * len(PREFIXES) + len(COUNTERS)
+        assert get(f"http://{self.http[n]}/kv/aset").text == str(n)
 
     def count(self, stop):
         """Increment two keys in different ranges until told to stop. Each result must follow the last."""
         total = 0
         with sync.connect(self.http) as db:
-            while not stop.wait(0.01):
+            while not stop.wait(0.2):
                 total += 1
                 assert db.transact(increment) == [total, total]
         return total
@@ -130,7 +134,7 @@ class Hosts:
             for key in keys:
                 tx.put(key, tx.get(key) + b"+")
 
-        with sync.connect([self.http[n]]) as db, sync.connect([self.http[n - 1]]) as other, sync.timeout(90):
+        with sync.connect([self.http[n]]) as db, sync.connect([self.http[n - 1]]) as other:
             db.retain_changes(b"", None, 3600)
             *_, last = db.changes(follow=False)
             for each in (db, other):
@@ -139,8 +143,12 @@ class Hosts:
         assert sorted((c.key, c.value) for c in changes if c.key in keys) == [(k, b"%d+" % n) for k in keys]
 
 
-@pytest.mark.timeout(900)  # eight process starts under load; each wait has its own limit
-@pytest.mark.parametrize("release", WITH_CLUSTERS)
+@pytest.mark.waits
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    "release",
+    [pytest.param(each, marks=[] if each in IN_CI else pytest.mark.release) for each in WITH_CLUSTERS],
+)
 def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tmp_path, release, source):
     has_database = release in WITH_DATABASE
     hosts, order = Hosts(tmp_path), (0, 3, 1, 2)
@@ -175,7 +183,7 @@ def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tm
             eventually(lambda: client.lpush("list", 1))
             assert client.pipeline().incr("0").incr("z").execute() == [17, 17]
         status = f"http://{hosts.http[0]}/admin/status"
-        eventually(lambda: httpx.get(status).json()["statistics"]["unswitched"] == [])
+        eventually(lambda: get(status).json()["statistics"]["unswitched"] == [])
         hosts.manage("check")
         stop.set()
         assert load is None or load.result() > 0

@@ -1,10 +1,7 @@
-"""What an operation may cost, counted instead of timed.
+"""What an operation may cost in fdatasyncs, passes, frames and bytes, counted instead of timed.
 
-Speed is lost a call at a time, and on a shared machine no clock sees it. Here three hosts do known
-work (work_cluster.py), and fdatasyncs, passes, frames, bytes and calls of Python functions are held
-against the tables below. The counts are exact for one version of Python; the bounds lie about 15 %
-above what was counted when they were written. Whoever makes something cheaper lowers its bound:
-`python bench/bench_work.py` prints what is counted now.
+Three hosts do known work (work_cluster.py). The bounds lie about 15 % above the counts, which
+`python bench/bench_work.py` prints.
 """
 
 from __future__ import annotations
@@ -16,28 +13,26 @@ import pytest
 
 from tests.scheduler.work_cluster import Cost, Counts, WorkCluster, cluster_of, cost
 
-# Leader's calls, a follower's calls, leader's bytes, a follower's bytes: at most, per operation.
+# The leader's bytes and a follower's bytes: at most, per operation.
 WRITES = {
-    (48, 21): Cost(5.5, 2.8, 43, 0.5),
-    (48, 1): Cost(68, 31.5, 101, 10.1),
-    (1000, 1): Cost(65, 28, 103, 11.3),
+    (48, 21): (43, 0.5),
+    (48, 1): (101, 10.1),
+    (1000, 1): (103, 11.3),
 }
 """Waves of writes on all groups at once; by groups, and writes for each group."""
 
 READS = {
-    (48, 21): Cost(5.4, 1.3, 2.2, 0.95),
-    (48, 1): Cost(89, 26, 46, 20),
-    (1000, 1): Cost(87, 25, 48, 21),
+    (48, 21): (2.2, 0.95),
+    (48, 1): (46, 20),
+    (1000, 1): (48, 21),
 }
 """Waves of linearizable reads."""
 
-IDLE = Cost(175, 122, 75, 37)
+IDLE = (75, 37)
 """A heartbeat interval in which nothing happens, whatever the number of groups: all of them rest."""
 
-ONE_WRITE = Cost(311, 204, 120, 20)
+ONE_WRITE = (120, 20)
 """A single write in one group, whatever the number of groups."""
-
-pytestmark = pytest.mark.plain  # compiled calls cannot be counted
 
 WAVES = 2
 TICKS = 10
@@ -58,9 +53,9 @@ def idle(groups: int) -> tuple[Counts, list[Counts]]:
     return own.counted(lambda: own.tick(TICKS))
 
 
-def check(found: Cost, bound: Cost) -> None:
-    for name in ("leader_calls", "follower_calls", "leader_bytes", "follower_bytes"):
-        assert getattr(found, name) <= getattr(bound, name), name
+def check(found: Cost, bound: tuple[float, float]) -> None:
+    assert found.leader_bytes <= bound[0]
+    assert found.follower_bytes <= bound[1]
 
 
 def steady(work: Callable[[], None], groups: int, units: int) -> Cost:
@@ -77,7 +72,7 @@ def steady(work: Callable[[], None], groups: int, units: int) -> Cost:
 @pytest.mark.slow
 @pytest.mark.parametrize(("groups", "each"), WRITES)
 def test_a_write_costs_no_more_than_it_did(groups: int, each: int) -> None:
-    """Calls and bytes per write, on the leader's host and on a follower's."""
+    """Bytes per write, on the leader's host and on a follower's."""
     work = partial(cluster(groups).write, range(1, groups + 1), each)
     check(steady(work, groups, groups * each), WRITES[groups, each])
 

@@ -43,6 +43,7 @@ def test_a_seed_replays_exactly(simulate):
 
 @pytest.mark.plain
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.mutants
 def test_a_planted_bug_is_caught(name):
     """By one of the seeds that pass without it."""
     bug, simulate, says = MUTANTS[name]

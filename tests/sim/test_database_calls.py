@@ -33,6 +33,7 @@ def test_locks_exclude_and_each_key_counts_once(workloads, plan):
 
 
 @pytest.mark.parametrize("plant", PLANTED)
+@pytest.mark.mutants
 def test_random_runs_catch_a_planted_bug(plant, monkeypatch):
     plant(monkeypatch)
     monkeypatch.setattr(database_history, "NODES_MAX", 10_000)  # a proof that no order exists takes long

@@ -72,6 +72,7 @@ def test_a_seed_replays_exactly_in_another_process():
 
 
 @pytest.mark.parametrize("plant", RANDOM)
+@pytest.mark.mutants
 def test_random_runs_catch_a_planted_bug(plant, monkeypatch):
     plant(monkeypatch)
     options = BUSY | {"workloads": RANDOM[plant], "faults": (), "aim_every_s": 5, "fault_s": 4.0}

@@ -43,6 +43,7 @@ def test_an_accepted_call_saw_what_apply_would_have_shown_it(scene, monkeypatch)
 
 
 @pytest.mark.parametrize("rule", WRONG)
+@pytest.mark.mutants
 def test_a_wrong_variant_is_caught(rule, monkeypatch):
     scene, owner, name, right, wrong = WRONG[rule]
     real, made = getattr(owner, name), {}

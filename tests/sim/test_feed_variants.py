@@ -152,6 +152,7 @@ def test_a_scene_passes_only_with_its_rule(rule, monkeypatch):
     assert isinstance(failed.value.error, WrongResult), failed.value
 
 
+@pytest.mark.mutants
 def test_random_runs_notice_a_lost_change(monkeypatch):
     wrap(monkeypatch, History, "record", lambda real, self, mark, *rest: mark % 5 and real(self, mark, *rest))
     with pytest.raises(SimulationFailed, match="wrong feed"):

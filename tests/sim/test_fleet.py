@@ -93,6 +93,7 @@ def test_a_host_may_die_wherever_its_reconciler_waits(part: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FLEET_MUTANTS)
+@pytest.mark.mutants
 def test_a_planted_bug_is_caught(name: str) -> None:
     """By the scene that is about it, which ends well without the bug."""
     with FLEET_MUTANTS[name](), pytest.raises(SimulationFailed) as failed:

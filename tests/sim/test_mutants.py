@@ -111,6 +111,7 @@ def breaks_a_rule(name: str, seed: int) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in MUTANTS if name not in SHOWN_BY or name in BY_SEEDS])
+@pytest.mark.mutants
 def test_a_planted_bug_is_caught(name: str, pytestconfig: pytest.Config) -> None:
     """Within `SEEDS_MAX` seeds a rule is broken; without the bug that very run breaks none."""
 
@@ -125,6 +126,7 @@ def test_a_planted_bug_is_caught(name: str, pytestconfig: pytest.Config) -> None
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", STALE_READS)
+@pytest.mark.mutants
 def test_a_stale_read_is_caught_from_the_calls_alone(name: str, pytestconfig: pytest.Config) -> None:
     """The recorded history gives it away, without the rule that looks at indexes."""
 

@@ -43,6 +43,7 @@ def test_a_seed_replays_exactly_in_another_process():
         (store_glue.queued_requests_are_reversed, ("pipeline order",)),
     ],
 )
+@pytest.mark.mutants
 def test_a_planted_bug_is_caught(plant, symptoms, monkeypatch):
     plant(monkeypatch)
     for seed in range(4, 40):

@@ -11,7 +11,7 @@ import pytest
 
 from tests.kv.redis.servers import Client, three_hosts, until
 
-JOBS = 2000
+JOBS = 400
 APPLICATION = """
 import os
 from celery import Celery
@@ -23,7 +23,11 @@ def double(number):
     return 2 * number
 
 if __name__ == "__main__":
-    results = [double.delay(number) for number in range(int(os.environ["JOBS"]))]
+    results = []
+    for number in range(int(os.environ["JOBS"])):
+        if number == int(os.environ["JOBS"]) // 2:
+            input()  # so that jobs are left when the leader is killed
+        results.append(double.delay(number))
     for number, result in enumerate(results):
         assert result.get(timeout=120) == 2 * number
     del results, result
@@ -66,18 +70,22 @@ def test_every_job_finishes_while_the_leader_is_killed_and_ranges_split(tmp_path
         def start(host, *arguments):
             environment = {"STORE": f"redis://127.0.0.1:{host.redis_port}", "JOBS": str(JOBS)}
             process = stack.enter_context(
-                subprocess.Popen([sys.executable, *arguments], cwd=tmp_path, env=environment)
+                subprocess.Popen(
+                    [sys.executable, *arguments], cwd=tmp_path, env=environment, stdin=subprocess.PIPE
+                )
             )
             stack.callback(process.terminate)
             return process
 
         start(first, "-m", "celery", "--app", "jobs", "worker", "--concurrency", "2")
         producer, observer = start(second, "jobs.py"), Client(first.redis_port)
-        until(lambda: observer("DBSIZE") > 100)
+        until(lambda: observer("DBSIZE") > 20)
         until(lambda: split(first, "celery-task-meta-8"))
         until(lambda: split(first, "unacked_index"))
         until(lambda: leads_the_queue(victim))
-        assert observer("DBSIZE") < JOBS, "the kill must come while jobs are running"
+        producer.stdin.write(b"\n")
+        producer.stdin.flush()
+        until(lambda: observer("DBSIZE") > JOBS // 2 + 20)
         victim.signal(signal.SIGKILL)
         until(lambda: split(first, "celery-task-meta-4"))
         for done in range(100, JOBS + 1, 100):

@@ -1,0 +1,41 @@
+"""The clock of async tests on real sockets, files and threads. It runs as on a machine with nothing else to do."""
+
+import threading
+import time
+
+import trio
+
+SLICE_S = 0.02
+"""The longest wait. A pause that begins during a wait counts for no more than this."""
+
+
+class SteadyClock(trio.abc.Clock, trio.abc.Instrument):
+    """Counts the loop's CPU time and the time for which it chose to wait.
+
+    It stands still while the process is paused or has no processor, so neither causes an election or a
+    timeout. It also stands still in a blocking call: a test of that needs the marker `wall_clock`.
+    """
+
+    def start_clock(self):
+        self._cpu = time.pthread_getcpuclockid(threading.get_ident())
+        self._waited_s = 0.0
+
+    def current_time(self):
+        return time.clock_gettime(self._cpu) + self._waited_s
+
+    def deadline_to_sleep_time(self, deadline):
+        return min(deadline - self.current_time(), SLICE_S)
+
+    def before_io_wait(self, timeout):
+        self._began = time.perf_counter()
+
+    def after_io_wait(self, timeout):
+        self._waited_s += min(time.perf_counter() - self._began, timeout)
+
+
+def run(test, clock, instruments):
+    """`trio.run` for pytest-trio. `clock` is that of a fixture, such as `autojump_clock`, or None."""
+    if clock is None:
+        clock = SteadyClock()
+        instruments = [*instruments, clock]
+    return trio.run(test, clock=clock, instruments=instruments)
