@@ -42,9 +42,9 @@ def fill(item, ms):
     push(item, b"")
 
 
-async def start(fleet, way):
+async def start(fleet, way, *functions):
     """The database under test, the host's own, and the link. The second range starts at "m"."""
-    (host,) = await fleet.start(1, (b"m",), functions=[*FUNCTIONS, look, fill, test_reads.exists])
+    (host,) = await fleet.start(1, (b"m",), functions=[*FUNCTIONS, look, fill, test_reads.exists, *functions])
     await host.server.put(b"y", b"0")
     link = Link(host, websocket=way == "websocket")
     return host.server if way == "embedded" else link.db, host.server, link
