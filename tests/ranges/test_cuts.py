@@ -10,6 +10,7 @@ from multiraft.ranges import BackupFailed
 from multiraft.ranges.backup import pins
 from multiraft.ranges.backup.cut import Pin, first_gap, is_cut
 from multiraft.ranges.backup.protocol import CALL, PIN, READ, RELEASE, RESUME, decode
+from tests.ranges.hosts import reshape
 from tests.ranges.simulated_cluster import simulated
 
 KEYS = [b"", b"b", b"c", b"d"]
@@ -104,3 +105,18 @@ async def test_each_pause_ends_by_its_own_resume_only(fleet):
         await ask(RESUME, round_ + 2)
         await ask(PIN, round_ + 1, 30, 1)
         assert not await is_paused()
+
+
+@simulated
+async def test_a_page_is_as_of_its_pin_whatever_its_range_has_done_since(fleet):
+    db, ask = await one_host(fleet)
+    await db.put(b"z", b"first", idempotency_key="first")
+    changes = [(db.cluster.split, b"m"), (db.cluster.merge, b"m"), None]
+    for round_, change in enumerate(changes, 1):
+        await ask(PIN, round_, 0, 1)
+        before = await ask(READ, round_, 1, b"", None)
+        await (reshape(*change) if change else db.clear())
+        for key in (b"a", b"z"):
+            await db.put(key, b"later", idempotency_key=f"later {round_}")
+        await trio.sleep(1)
+        assert await ask(READ, round_, 1, b"", None) == before, change

@@ -37,6 +37,7 @@ def draw(random, table, step):
             ["explicit", []],
             ["create", row.id, *keys, hosts],
             ["drop", row.id, *keys],
+            ["groups", [], [], [row.id]],
             ["united", [(random.choice(groups), row.encoded())]],
             ["target", row.id, hosts],
             *[["groups", [row.encoded()]], ["plan", [(row.id, seen, hosts)]]] * 2,
