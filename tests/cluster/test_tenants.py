@@ -5,6 +5,7 @@ import random
 from contextlib import suppress
 from functools import partial
 
+import cbor2
 import pytest
 import trio
 
@@ -372,6 +373,20 @@ async def test_entries_resume_anywhere_and_leave_out_repeats(fleet):
     for host in hosts:
         for seen, after in enumerate([0, applied[0][0], applied[1][0]]):
             assert await take(host.node.entries(b"k", after=after), 3 - seen) == applied[seen:]
+
+
+@simulated
+async def test_entries_have_a_repeat_that_was_applied_because_its_receipt_had_expired(fleet):
+    (host,) = await start(fleet, 1)
+    group = host.node.host.group(await host.node.create_range(b"k", b"m"))
+    await host.node.query(b"k", b"k")
+    checked = group.applied
+    for time_ms in (0, 4, 5, 9, 10):
+        await group.propose(cbor2.dumps([2, b"k", b"k:%d" % time_ms, b"id", time_ms, time_ms + 5, checked]))
+    applied = await host.node.query(b"k", b"k")
+    assert [data for _, data in applied] == [b"k:0", b"k:5", b"k:10"]
+    for seen, after in enumerate([0, applied[0][0], applied[1][0]]):
+        assert await take(host.node.entries(b"k", after=after), 3 - seen) == applied[seen:]
 
 
 @pytest.mark.parametrize(("polls", "within_s"), [(1024, 0.3), (0, 1)])

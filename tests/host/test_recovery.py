@@ -130,6 +130,14 @@ def test_a_restart_keeps_the_generation_and_the_members() -> None:
     assert_works(host, again, b"a", b"b")
 
 
+def test_the_term_rises_above_one_that_has_no_entry() -> None:
+    host = BenchHost()
+    group = follow(host, b"a")
+    host.hear(group, 2, MessageType.HEARTBEAT, term=9)
+    host.settle()
+    assert force(host, group).raft.term > 9
+
+
 def test_forced_twice_it_is_another_generation() -> None:
     host = BenchHost()
     first = force(host, follow(host, b"a"))

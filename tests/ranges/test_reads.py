@@ -12,8 +12,8 @@ from multiraft.cluster.machine.standing import leads
 from multiraft.cluster.routing.range_map import Range
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
-from multiraft.ranges import Seen, UnknownFunction, WatchConflict, function
-from multiraft.ranges.feeds import pages
+from multiraft.ranges import Compacted, Seen, UnknownFunction, WatchConflict, function
+from multiraft.ranges.feeds import cursors, pages
 from multiraft.ranges.reads.long_polls import CHECK_S
 from multiraft.ranges.requests import replica
 from multiraft.ranges.requests.proposer import Proposer
@@ -405,3 +405,25 @@ async def test_an_initial_scan_does_not_overtake_the_history(fleet, monkeypatch)
         for each in page.changes
     ]
     assert values == [b"5"]
+
+
+@pytest.mark.parametrize("gap", ["clear", "retention off and on", "an earlier state", "another cluster"])
+@simulated
+async def test_a_feed_refuses_a_cursor_that_it_cannot_continue(fleet, gap):
+    db = (await fleet.start(1))[0].server
+    await db.retain_changes(b"", None, 60)
+    await db.put(KEY, b"")
+    cursor = [page async for page in db.changes(follow=False)][-1].cursor
+    cluster, [(start, end, place)] = cursors._parse(cursor)
+    if gap == "clear":
+        await db.clear()
+    elif gap == "retention off and on":
+        await db.retain_changes(b"", None, 0)
+        await db.delete(KEY)
+        await db.retain_changes(b"", None, 60)
+    elif gap == "an earlier state":
+        cursor = cursors.encode(cluster, [(start, end, place._replace(position=place.position + (1 << 32)))])
+    else:
+        cursor = cursors.encode(cluster + 1, [(start, end, place)])
+    with pytest.raises(Compacted):
+        await anext(db.changes(after=cursor, follow=False))

@@ -11,6 +11,7 @@ from multiraft.kv import types
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.server import Server
 from multiraft.kv.redis.session import Session
+from multiraft.kv.redis.workspace import transact
 from tests.ranges.simulated_cluster import simulated
 from tests.ranges.test_programs import send
 
@@ -100,3 +101,20 @@ async def test_a_wait_that_ends_while_its_pop_is_in_flight_returns_the_element(f
                 await run(other, end)
             assert "b'e'" in repr(await reply), command
             assert await run(other, "EXISTS q") == 0, command
+
+
+@simulated
+async def test_a_script_publishes_once_and_after_its_commit(fleet, monkeypatch):
+    async def script(workspace):
+        workspace.call(types.keys.delete, b"a")
+        workspace.messages.append([b"PUBLISH", b"c", b"m"])
+        if conflicts:
+            await server.db.put(b"a", conflicts.pop())
+
+    async def publish(_words):
+        seen.append(await server.db.get(b"a"))
+
+    server, conflicts, seen = await start(fleet), [b"1"], []
+    monkeypatch.setattr(server.broker, "publish", publish)
+    await transact(Session(server, 1), [b"a"], script)
+    assert seen == [None]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from multiraft.errors import GroupFailed
+from multiraft.errors import GroupFailed, OutcomeUnknown
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.meta import GroupMeta
 from multiraft.messages import MessageType
@@ -29,6 +29,17 @@ def test_a_query_is_not_queued_behind_a_restore_in_the_worker(stops):
         host.scheduler.stop_group(group, GroupFailed("injected"))
     host.settle()
     assert (answer.value, isinstance(answer.error, GroupFailed)) == (None if stops else [b"x"], stops)
+
+
+def test_a_forwarded_proposal_that_a_snapshot_may_hold_is_unknown():
+    host = BenchHost()
+    group = follow(host, b"a")
+    (answer,) = host.propose(group, b"b")
+    host.settle()
+    assert forwarded(host)
+    host.receive_snapshot(group, 9)
+    host.settle()
+    assert isinstance(answer.error, OutcomeUnknown)
 
 
 def test_a_snapshot_inside_a_joint_change_does_not_complete_it():

@@ -2,6 +2,7 @@
 
 import random
 from functools import partial
+from itertools import count
 
 import pytest
 
@@ -81,6 +82,19 @@ def test_missing_newest_segments_are_refused(how):
         check_refused(files)
     files.remove(f"{WAL}/{files.list(WAL)[0]}")
     assert "missing" in verify_log(files, DATA)[0].reason
+
+
+def test_a_start_that_is_killed_at_any_step_remembers_the_end():
+    def start():
+        started.append(reopen(files, on_failure=lambda _: None))
+
+    (whole, *_), started, cuts = stopped("kill"), [], count()
+    while not started:
+        run_into_death(files := whole.copy(), start, next(cuts))
+        files.process_died()
+        for name in files.list(WAL)[1:]:
+            files.remove(f"{WAL}/{name}")
+        check_refused(files)
 
 
 def test_after_a_kill_an_overwritten_end_is_refused():

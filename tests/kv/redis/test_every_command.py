@@ -6,6 +6,7 @@ from itertools import product
 import pytest
 import trio
 
+from multiraft import OutcomeUnknown, StorageFailed
 from multiraft.kv.redis import multi, sandbox
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.session import Session
@@ -131,6 +132,14 @@ def test_no_write_that_times_out_is_reported_as_not_applied():
     for commands in [*zip(WRITES), *zip(OTHER_WRITES), ("MULTI", "SET s 1", "EXEC")]:
         session, _ = session_after(*commands)
         session.replies[-1].fail(TimeoutError("timed out"))
+        assert session.ready().startswith(b"-UNKNOWN"), commands
+
+
+@pytest.mark.parametrize("error", [OutcomeUnknown("injected"), StorageFailed("injected")])
+def test_nor_is_one_that_may_be_in_the_log(error):
+    for commands in (["SET s 1"], ["INCR s"], ["MULTI", "SET s 1", "EXEC"]):
+        session, _ = session_after(*commands)
+        session.replies[-1].fail(error)
         assert session.ready().startswith(b"-UNKNOWN"), commands
 
 
