@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, BinaryIO
+from urllib.parse import unquote_to_bytes
 
 import cbor2
 import click
@@ -32,7 +33,7 @@ from multiraft.cli.admin import Api, HostRefused, NoCluster, Seconds, asks_host,
 from multiraft.cli.exits import DONE, FAILED, INCOMPLETE
 from multiraft.cli.host import for_each
 from multiraft.cli.output import print_json, progress
-from multiraft.cli.range_backup import RangeBackup, extended, label_in
+from multiraft.cli.range_backup import Cover, Piece, RangeBackup, extended, label_in
 from multiraft.counts import count
 from multiraft.errors import ConfigError, SnapshotInvalid
 from multiraft.host.saved import (
@@ -47,7 +48,7 @@ from multiraft.host.saved import (
 )
 from multiraft.label import FILE, MACHINES, Label, read_label, write_label
 from multiraft.runtime import system
-from multiraft.types import DIRECTORY
+from multiraft.types import DIRECTORY, KeyRange
 
 UNFINISHED = "unfinished"
 """Names the cluster that an incomplete backup of ranges is of."""
@@ -342,12 +343,24 @@ def _save_missing_groups(folder: Path, label: Label | None, timeout_s: float, ap
         )
         click.echo(more, err=as_json)
         return INCOMPLETE
-    if all_keys and (key := first_lacking(groups_in(folder))) is not None:
+    files = groups_in(folder)
+    if (key := first_lacking(files) if all_keys else _first_unsaved(files, ranges)) is not None:
         raise HostRefused(
-            f"{folder} lacks the keys from {key!r} on, because ranges merged during the backup: start again "
-            "with another directory"
+            f"{folder} lacks the keys from {key!r} on, because ranges split or merged during the backup: "
+            "start again with another directory"
         )
     return DONE
+
+
+def _first_unsaved(files: dict[int, Path], ranges: dict[int, tuple[str, str | None]]) -> bytes | None:
+    """The first key that has a range and no file. A snapshot can show a split before the table does."""
+    saved, owned = Cover(), Cover()
+    for _, head in saved_heads(files).values():
+        if head.key_range is not None:
+            saved.add(Piece(head.key_range))
+    for start, end in ranges.values():
+        owned.add(Piece(KeyRange(unquote_to_bytes(start), None if end is None else unquote_to_bytes(end))))
+    return next(filter(owned.has, saved.missing([each.keys.start for each in owned.pieces])), None)
 
 
 def _add_groups(folder: Path, staging: Path, rows: dict[int, Any], api: Api, label: Label | None) -> None:
