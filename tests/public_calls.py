@@ -11,9 +11,11 @@ import multiraft
 from multiraft import EventReader, Group, Host, errors
 from multiraft.cluster import Cluster
 from multiraft.ranges import Database, Fields, Item, Pipeline, Snapshot, Transaction
+from multiraft.served.client import ClusterClient
 
 ENGINE = (Host, Group)
 CLUSTER = (Cluster,)
+CONNECTED = (ClusterClient,)
 DATABASE = (Database, Transaction, Snapshot, Pipeline, Item, Fields)
 FORMS = ("idempotency_key", "watch", "stale", "ttl", "reverse", "force")
 """Keyword arguments that put a call on another path. Each counts as a call of its own."""

@@ -30,7 +30,7 @@ def main() -> int:
         "--lost-disk", action="store_true", help="splits, merges and changes of members, and one lost disk"
     )
     parser.add_argument("--calls", action="store_true", help="every public call of Host and Group")
-    parser.add_argument("--tenants", action="store_true", help="every public call of Cluster")
+    parser.add_argument("--tenants", action="store_true", help="every public call of Cluster and its client")
     parser.add_argument("--store", action="store_true", help="the key-value store, with pipelining clients")
     parser.add_argument("--database", action="store_true", help="functions and transactions")
     parser.add_argument("--verbose", action="store_true", help="print every line of the trace")

@@ -1,4 +1,4 @@
-"""Every way to write to a `Cluster` and to read from it. `tenant_model.py` judges the outcomes."""
+"""Every way to write to a `Cluster` or its client, and to read. `tenant_model.py` judges the outcomes."""
 
 from contextlib import suppress
 
@@ -6,6 +6,7 @@ import trio
 
 from multiraft.errors import (
     EntriesCompacted,
+    HostUnreachable,
     IdempotencyError,
     MultiraftError,
     NoSuchRange,
@@ -25,7 +26,7 @@ class TenantClients(Clients):
         self._keyed = []
         self._calls = (
             *(self._propose, self._propose_many, self._propose_keyed, self._repeat) * 2,
-            *(self.query, self.query, self._query_stale, self._scan, self._tail),
+            *(self.query, self.query, self._query_stale, self._scan, self._tail, self._read_back),
         )
 
     def _operate(self):
@@ -44,11 +45,20 @@ class TenantClients(Clients):
 
     def some_call(self, key):
         if len(self.pending) < 60:
-            self.call(self._random.choice(self.cluster.hosts), self._random.choice(self._calls), key)
+            self.call_anywhere(self._random.choice(self._calls), key)
 
-    def call(self, host, call, *arguments):
-        """Run `call(cluster, *arguments)` on a host. It must end once the faults have."""
-        name, node = self._name(), host.node
+    def call_anywhere(self, call, *arguments):
+        """Embedded, or through a client."""
+        client = self.cluster.served.some_client() if self._random.random() < 0.5 else None
+        self.call(self._random.choice(self.cluster.hosts), call, *arguments, client=client)
+
+    def call(self, host, call, *arguments, client=None):
+        """Run `call(cluster, *arguments)` on a host. It must end once the faults have.
+
+        With a `client`, the call goes through that, and is cancelled if the host dies.
+        """
+        name, node, way = self._name(), client or host.node, "connected " if client else ""
+        errors = (OutcomeUnknown, NoSuchRange, *CERTAIN, *LEFT, *([HostUnreachable] if client else []))
 
         async def run():
             HERE.set(host)
@@ -57,16 +67,16 @@ class TenantClients(Clients):
                 await trio.lowlevel.checkpoint_if_cancelled()
                 await call(node, *arguments)
                 outcome = call.__name__.strip("_")
-            except (OutcomeUnknown, NoSuchRange, *CERTAIN, *LEFT) as error:
+            except errors as error:
                 outcome = type(error).__name__
             finally:
                 del self.pending[name]
-                self.outcomes[outcome] += 1
+                self.outcomes[way + outcome] += 1
                 self.world.log(host.name, f"call {name.hex()} {outcome}")
 
         if host.ready:
             self.pending[name] = call
-            self.world.log(host.name, f"call {name.hex()} {call.__name__} {arguments}")
+            self.world.log(host.name, f"call {name.hex()} {way}{call.__name__} {arguments}")
             host.tasks.start_soon(run)
 
     def host_down(self, host):
@@ -95,7 +105,7 @@ class TenantClients(Clients):
     async def _propose_keyed(self, node, key):
         self._keyed.append(once := self._data(key))
         if self._random.random() < 0.3:
-            self.call(self._random.choice(self.cluster.hosts), self._repeat, key)
+            self.call_anywhere(self._repeat, key)
         await self._write_keyed(node, once, once + b"/")
 
     async def _repeat(self, node, key):
@@ -107,7 +117,7 @@ class TenantClients(Clients):
 
     async def _write_keyed(self, node, once, data):
         try:
-            await self._write(node, data, idempotency_key=once)
+            await self._write(node, data, idempotency_key=self._random.choice((once, once.decode())))
         except IdempotencyError:
             if not any(self._model.effects[each] for each in {once + b"/", once + b"/other"} - {data}):
                 raise Violation(f"{data} is refused as a repeat of nothing") from None
@@ -130,6 +140,17 @@ class TenantClients(Clients):
             self._model.absent(key, since)
             raise
         self._model.read(key, answer[key], since)
+        if (leader := node.leader_of(key)) is not None and not any(
+            each.places[member].address == leader
+            for each in self.cluster.invariants.groups.values()
+            for member in each.leaders.values()
+        ):
+            raise Violation(f"{leader} is named as the leader for {key}, and has never led a group")
+
+    async def _read_back(self, node, key):
+        """Through another host, which may not know yet that the write is committed."""
+        await self._propose(node, key)
+        self.call_anywhere(self._random.choice((self.query, self._scan)), key)
 
     async def _query_stale(self, node, key):
         self._model.read(key, (await node.query(key, None, stale=True))[key], None)
@@ -138,7 +159,10 @@ class TenantClients(Clients):
         """Each key is in one part, unless it had no range."""
         start, end = self._random.choice(((b"", None), (key, None), (b"", key), (key, b"d")))
         since, at, left = self._model.begin(), start, [each for each in KEYS if start <= each < (end or b"z")]
-        async for part in node.scan(start, end, None):
+        request = self._random.choice((None, lambda *bounds: bounds))
+        async for part in node.scan(start, end, request):
+            if request and not all(part.start <= each < (part.end or b"z") for each in part.answer):
+                raise Violation(f"{part} answers a request for other bounds")
             if at is None or part.start < at or (part.end or b"z") > (end or b"z"):
                 raise Violation(f"a scan from {start} to {end} goes from {at} to {part}")
             at = part.end
@@ -152,7 +176,7 @@ class TenantClients(Clients):
 
     async def _tail(self, node, key):
         """Each proposal comes once and in order, and a split or merge ends the stream where it is."""
-        model, row = self._model, node.router.table.find(key)
+        model, row = self._model, HERE.get().node.router.table.find(key)
         group = None if row is None or self._random.random() < 0.2 else row.id
         after = 0 if group is None else [0, *model.logs[group]][-self._random.choice((1, 4, 30)) :][0]
 

@@ -11,6 +11,7 @@ import cbor2
 
 from multiraft.interfaces import StateMachine
 from multiraft.testing.simulator.world import Violation
+from multiraft.types import KeyRange
 from tests.sim.machines import State
 
 KEYS = (b"a", b"b", b"c", b"d")
@@ -35,10 +36,11 @@ class Lists(StateMachine):
             results.append([self.lists[key][0], len(self.lists[key]) - 1, self._group, entry.index])
         return results
 
-    def query(self, _):
+    def query(self, bounds):
         if missing := [key for key in KEYS if key in (self.key_range or ()) and key not in self.lists]:
             raise Violation(f"group {self._group} has {self.key_range} without the state of {missing}")
-        return {key: [*items] for key, items in self.lists.items() if key in (self.key_range or ())}
+        keys = [key for key in self.lists if key in (self.key_range or ())]
+        return {key: [*self.lists[key]] for key in keys if bounds is None or key in KeyRange(*bounds)}
 
     def snapshot(self):
         return [cbor2.dumps(self.query(None))]
@@ -106,6 +108,10 @@ class ListsWithReceipts(Lists):
     def merge(self, entry, right):
         super().merge(entry, right)
         self.receipts |= right.receipts
+
+
+def machine_type(plan):
+    return ListsWithReceipts if plan.seed % 3 == 2 else Lists
 
 
 class Model:
@@ -210,6 +216,9 @@ class Model:
             raise Violation(f"a range that was dropped before the call answers for {key}")
         self.vouched[key, life] = max(self.vouched[key, life], count)
 
+    def had_range(self, key, since):
+        return (life := self.life(key)) is not None and self.lives[key][life][0] <= since[0]
+
     def absent(self, key, since):
-        if (life := self.life(key)) is not None and self.lives[key][life][0] <= since[0]:
+        if self.had_range(key, since):
             raise Violation(f"{key} is said to have no range, and had one all the time")

@@ -1,14 +1,25 @@
 """Every call that reshapes a `Cluster`. Each is met by a burst of writes and reads."""
 
 from contextlib import contextmanager, suppress
+from itertools import pairwise
 
 import trio
 
-from multiraft.errors import MembershipRejected, NoLeader, OutcomeUnknown, SnapshotUnavailable
+from multiraft.errors import MembershipRejected, MultiraftError, NoLeader, OutcomeUnknown, SnapshotUnavailable
+from multiraft.testing.simulator.node import HERE
 from multiraft.testing.simulator.world import Violation, between
 from tests.sim.tenant_model import KEYS
 
 SPANS = ((b"a", b"c"), (b"a", b"c"), (b"c", None), (b"c", None), (b"a", None), (b"b", b"c"), (b"b", b"d"))
+
+
+def _joints(node):
+    """The keys between adjacent ranges that are on the same hosts."""
+    return [
+        right.key_range.start
+        for left, right in pairwise(node.router.table.in_order())
+        if left.key_range.end == right.key_range.start and {*left.target} == {*right.target}
+    ]
 
 
 class TenantOperators:
@@ -31,12 +42,29 @@ class TenantOperators:
         if self._model.life(key) is None or random.random() < 0.05:
             call = self._create
         for _ in range(random.choice((1, 1, 1, 2))):  # two operators may have the same idea
-            fleet.clients.call(random.choice(fleet.hosts), self._patiently(call), key)
+            if call in (self._create, self._drop):
+                fleet.clients.call_anywhere(self._patiently(call), key)
+            else:
+                fleet.clients.call(random.choice(fleet.hosts), self._patiently(call), key)
         fleet.world.after(fleet.plan.aim_every_s * between(random, 0.1, 1.9), self.act)
+
+    async def reshape(self):
+        """Start a merge if one is possible, or else a split. Returns while it is in progress, or after it."""
+        fleet, random, ended = self._fleet, self._random, trio.Event()
+
+        async def change(node, key):
+            call = self._merge if _joints(node) else self._split
+            with suppress(MultiraftError):
+                await call(node, key, node.router.table.find(key))
+            ended.set()
+
+        fleet.clients.call(random.choice(fleet.hosts), change, random.choice(KEYS))
+        with trio.move_on_after(random.choice((5, 50, 50)) * (fleet.plan.latency_s + fleet.plan.sync_s)):
+            await ended.wait()
 
     def _patiently(self, call):
         async def run(node, key):
-            row = node.router.table.find(key)
+            row = HERE.get().node.router.table.find(key)
             self._fleet.clients.burst([each for each in KEYS if row is None or each in row.key_range])
             with trio.move_on_after(8.0), suppress(MembershipRejected):
                 await call(node, key, row)
@@ -92,9 +120,8 @@ class TenantOperators:
     async def _merge(self, node, key, _):
         rows = [*node.router.table.in_order()]
         ends = [row.key_range.end for row in rows]
-        key = self._random.choice(
-            [row.key_range.start for row in rows if row.key_range.start in ends] or [key]
-        )
+        adjacent = [row.key_range.start for row in rows if row.key_range.start in ends]
+        key = self._random.choice([*_joints(node) * 4, *adjacent] or [key])
         with self._asking(("merge", key)):
             if (group := await node.merge(key)) not in self._fleet.merges.merged.values():
                 raise Violation(f"the merge at {key} returns group {group}")

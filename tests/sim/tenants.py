@@ -1,7 +1,7 @@
-"""`--tenants`: a cluster with explicit ranges, driven through the public methods of `Cluster`.
+"""`--tenants`: a cluster with explicit ranges, driven through `Cluster` and `connect_cluster`.
 
-Ranges are created, split, merged, moved, dropped and created again under their clients. The Raft and
-placement invariants of `fleet.py` are checked here too.
+Ranges are created, split, merged, moved, dropped and created again under their clients and backups. The Raft
+and placement invariants of `fleet.py` are checked here too.
 """
 
 import random
@@ -12,31 +12,36 @@ import cbor2
 import pytest
 import trio
 
+from multiraft.cluster import Node
 from multiraft.cluster.bootstrap.dismissal import Dismissed
 from multiraft.cluster.machine.machines import DIRECTORY, Directory, guarded, machines_of
 from multiraft.cluster.model.table import HostState, Table
 from multiraft.errors import MemberRemoved, MultiraftError
 from multiraft.groups.members import Change, Membership
+from multiraft.label import MACHINES, Label
 from multiraft.messages import ConfChange
 from multiraft.types import KeyRange
 from tests.sim.fleet import Fleet, run_fleet
 from tests.sim.fleet_host import FleetHost
 from tests.sim.fleet_invariants import FleetInvariants
 from tests.sim.fleet_plan import draw_fleet_plan
+from tests.sim.tenant_backups import TenantBackups
 from tests.sim.tenant_clients import TenantClients
-from tests.sim.tenant_model import KEYS, Lists, ListsWithReceipts, Model
+from tests.sim.tenant_connected import ServedNetwork
+from tests.sim.tenant_model import KEYS, Model, machine_type
 from tests.sim.tenant_operators import TenantOperators
 
 
 class TenantHost(FleetHost):
     def _factory(self):
-        machine_type = ListsWithReceipts if self.plan.seed % 3 == 2 else Lists
-        return machines_of(lambda group: machine_type(self, group), guarded)
+        return machines_of(lambda group: machine_type(self.plan)(self, group), guarded)
 
     @asynccontextmanager
     async def _running(self, host, config):
+        host.upper.attach_label(Label(MACHINES))
+        self.server = Node(host, attrs.evolve(config, ranges="explicit"))
         try:
-            async with super()._running(host, attrs.evolve(config, ranges="explicit")) as cluster:
+            async with self.server.running() as cluster:
                 yield cluster
         except Dismissed:
             await trio.sleep_forever()
@@ -72,6 +77,7 @@ class TenantFleet(Fleet):
         """Keys, each with a life of it that a drop without a seal has ended."""
         super().__init__(plan, sink)
         self.clients, self.operators = TenantClients(self), TenantOperators(self)
+        self.served, self.backups = ServedNetwork(self, patch), TenantBackups(self, patch)
         self._watch_directory(patch)
 
     def _watch_directory(self, patch):
@@ -127,6 +133,10 @@ class TenantFleet(Fleet):
         if group == DIRECTORY:
             super().begun(group, membership)
 
+    def _come(self):
+        super()._come()
+        self.nursery.start_soon(self.backups.run)
+
     def _aim(self):
         self.operators.act()
 
@@ -144,7 +154,8 @@ class TenantFleet(Fleet):
     async def _settle(self):
         clients = self.clients
         self._heal()
-        await self._need("every call has ended", lambda: not clients.pending)
+        await self._need("every call has ended", lambda: not clients.pending and self.backups.has_ended)
+        clients.outcomes["direct"] = self.served.direct_requests()
         await self._need("every host is in the cluster", self._all_are_up)
         await self._need("every range is on its target hosts", self._placed)
         await self._need("merged ranges are deleted", self.unions.all_gone)

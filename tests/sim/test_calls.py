@@ -34,6 +34,8 @@ def test_a_cluster_keeps_its_promises(part):
     calls = outcomes(simulate_tenants, part)
     writes = {"propose", "propose_many", "propose_keyed", "repeat", "query", "scan", "tailed"}
     assert calls.keys() >= writes | {"create", "drop", "split", "merge", "move", "drained", "configure"}
+    assert calls.keys() >= {f"connected {each}" for each in writes - {"tailed"}} | {"direct"}
+    assert calls.keys() >= {"backup", "per-group backup", "restore command", "restored receipts"}
 
 
 @pytest.mark.parametrize("simulate", [simulate_calls, simulate_tenants])

@@ -5,6 +5,7 @@ import pytest
 from multiraft.cluster import Cluster
 from tests.public_calls import (
     CLUSTER,
+    CONNECTED,
     DATABASE,
     ENGINE,
     NOT_GENERATED,
@@ -25,7 +26,7 @@ SEEDS_MAX = 40
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("kinds", "simulate"),
-    [(ENGINE, simulate_calls), (CLUSTER, simulate_tenants), (DATABASE, simulate_database)],
+    [(ENGINE, simulate_calls), (CLUSTER + CONNECTED, simulate_tenants), (DATABASE, simulate_database)],
     ids=["engine", "cluster", "database"],
 )
 def test_random_seeds_make_every_public_call(kinds, simulate):

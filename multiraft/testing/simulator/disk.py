@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-from multiraft.errors import StorageFailed
+from multiraft.errors import SnapshotInvalid, StorageFailed
 from multiraft.storage.files import storage_error
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.writer import Job, Work
@@ -62,7 +62,7 @@ def run_into_death(files: MemoryFiles, job: Callable[[], object], operations: in
     files.fault = dies_after(operations)
     try:
         job()
-    except (OSError, StorageFailed):
+    except (OSError, StorageFailed, SnapshotInvalid):
         pass  # expected: nobody is left to be told
     finally:
         files.fault = None
