@@ -40,8 +40,8 @@ INSTALL := MULTIRAFT_BUILD=$$($(IS_COMPILED) || echo python) $(PIP) --no-build-i
 # Some images forbid Python to keep what it compiled: each of the hundreds of processes that tests start would do it anew.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: build demo demo-full test test-long test-busy test-timing test-plain test-all test-stressed
-.PHONY: check model nemesis bench figures plots docs clean
+.PHONY: build demo demo-full test test-long test-busy test-timing test-plain test-all
+.PHONY: test-mutants test-stressed check model nemesis bench figures plots docs clean
 .DEFAULT_GOAL := demo
 
 build: $(STAMP)
@@ -88,6 +88,9 @@ test-plain: build
 
 test-all: build
 	codes=; $(QUICK); $(BUSY); $(TIMING); $(PLAIN); $(VERDICT)
+
+test-mutants: build
+	codes=; MULTIRAFT_BUILD=python $(call RUN,$(JOBS),mutants); $(VERDICT)
 
 test-stressed: build
 	codes=; $(STRESSED); $(VERDICT)

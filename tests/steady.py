@@ -1,12 +1,9 @@
-"""The clock of async tests on real sockets, files and threads. It runs as on a machine with nothing else to do."""
+"""The clock of async tests on real sockets, files and threads. It runs as on an idle machine."""
 
 import threading
 import time
 
 import trio
-
-SLICE_S = 0.02
-"""The longest wait. A pause that begins during a wait counts for no more than this."""
 
 
 class SteadyClock(trio.abc.Clock, trio.abc.Instrument):
@@ -24,9 +21,9 @@ class SteadyClock(trio.abc.Clock, trio.abc.Instrument):
         return time.clock_gettime(self._cpu) + self._waited_s
 
     def deadline_to_sleep_time(self, deadline):
-        return min(deadline - self.current_time(), SLICE_S)
+        return deadline - self.current_time()
 
-    def before_io_wait(self, timeout):
+    def before_io_wait(self, _timeout):
         self._began = time.perf_counter()
 
     def after_io_wait(self, timeout):

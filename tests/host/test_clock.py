@@ -58,6 +58,7 @@ async def test_sleeping_ends_when_the_moment_has_come(
 
 
 @pytest.mark.skipif(clock.BOOTTIME is None, reason="needs CLOCK_BOOTTIME")
+@pytest.mark.wall_clock
 async def test_by_itself_it_is_the_clock_that_goes_on_while_a_machine_is_suspended() -> None:
     """One call, as it is asked all the time. It has to notice if trio's clock gets another name."""
     host = HostClock()
@@ -71,6 +72,7 @@ def test_this_machine_was_not_suspended_within_the_last_moment() -> None:
     assert 0 <= suspended_s() - first + 0.5 < 1
 
 
+@pytest.mark.wall_clock
 async def test_a_host_that_stood_still_says_so(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """The others took it for dead, and nothing else tells why."""
     monkeypatch.setattr(runner, "STILL_S", 0.1)

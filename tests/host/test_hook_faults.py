@@ -206,7 +206,7 @@ def rows():
     for hook, (rig, *_) in HOOKS.items():
         for kind in ("once", "always", "slow"):
             for blocking in (False, True)[rig is TwoHosts :]:
-                marks = [pytest.mark.full] * (rig is TwoHosts or kind == "slow")
+                marks = [pytest.mark.wall_clock] * (kind == "slow")
                 yield pytest.param(hook, kind, blocking, 4, marks=marks)
                 if rig is OneHost and kind == "always":  # on one thread, a slow call delays the others
                     yield pytest.param(hook, kind, blocking, 1)
