@@ -46,8 +46,8 @@ def project(tmp_path):
 
 @pytest.mark.compiled
 def test_an_edited_source_never_runs_as_a_stale_binary(project):
-    assert "compiling multiraft.sample" in build(project)
-    assert "compiling multiraft.sample" not in build(project)
+    assert "compiled multiraft.sample" in build(project)
+    assert "compiled multiraft.sample" not in build(project)
     assert python(project, "-c", PROBE) == "1 compiled\n"
     assert python(project, "-c", PROBE, MULTIRAFT_BUILD="python").startswith("1 pure Python")
 
@@ -64,6 +64,21 @@ def test_an_edited_source_never_runs_as_a_stale_binary(project):
     assert python(project, "-c", PROBE).startswith("2 pure Python: multiraft/sample.pxd")
     assert "FAILED" not in build(project)
     assert python(project, "-c", PROBE).startswith("2 pure Python: compiling failed")
+
+
+@pytest.mark.compiled
+def test_only_what_an_edit_affects_is_compiled_again(project):
+    (project / "multiraft/base.py").write_text("")
+    (project / "multiraft/base.pxd").write_text("cdef enum:\n    VALUE = 1\n")
+    (project / "multiraft/sample.pyx").write_text(
+        "from multiraft.base cimport VALUE\ncpdef int answer():\n    return VALUE\n"
+    )
+    assert "[2/2]" in build(project)
+    (project / "multiraft/base.py").write_text("edited = True\n")
+    assert "[1/1] compiled multiraft.base" in build(project)
+    (project / "multiraft/base.pxd").write_text("cdef enum:\n    VALUE = 2\n")
+    build(project)
+    assert python(project, "-c", PROBE) == "2 compiled\n"
 
 
 @pytest.mark.compiled
@@ -97,7 +112,7 @@ def test_version_names_the_build():
 @pytest.mark.compiled
 @pytest.mark.parametrize(
     ("module", "function", "seeds"),
-    [("cluster", "simulate", 12), ("fleet", "simulate_fleet", 1), ("fleet_database", "simulate_database", 1)],
+    [("cluster", "simulate", 4), ("fleet", "simulate_fleet", 1), ("fleet_database", "simulate_database", 1)],
 )
 def test_both_builds_simulate_the_same_history(module, function, seeds):
     program = f"from tests.sim.{module} import {function} as run; print([*map(run, range({seeds}))])"

@@ -101,6 +101,7 @@ def test_the_service_has_at_most_30_lines():
 
 @pytest.mark.slow
 @pytest.mark.waits
+@pytest.mark.release
 async def test_counts_are_exact_through_a_split_a_move_and_kills(hosts):
     async with httpx.AsyncClient(trust_env=False, timeout=30) as http:
         clients = Clients(http, hosts)

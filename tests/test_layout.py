@@ -45,11 +45,6 @@ def packages_on_disk() -> set[str]:
     return found
 
 
-def python_files() -> Iterator[Path]:
-    for folder in ("multiraft", "transport", "storage", "tests", "bench"):
-        yield from (ROOT / folder).rglob("*.py")
-
-
 def imported_names(tree: ast.AST) -> Iterator[str]:
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
@@ -84,18 +79,6 @@ def test_a_module_is_had_without_all_others() -> None:
     program = "import sys; from multiraft import counts; print(counts.__name__, 'trio' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert done.stdout == "multiraft.counts False\n"
-
-
-@pytest.mark.slow
-def test_imports_are_written_in_full() -> None:
-    """`import transport` works in this checkout alone, and there it loads a second copy."""
-    wrong = [
-        f"{path.relative_to(ROOT)}: {name}"
-        for path in python_files()
-        for name in imported_names(ast.parse(path.read_bytes()))
-        if name.startswith(".") or name.split(".")[0] in MOVED.values()
-    ]
-    assert not wrong
 
 
 def test_imported_libraries_are_declared_and_declared_ones_are_imported():

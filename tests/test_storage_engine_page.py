@@ -52,5 +52,6 @@ def test_serve_connect_back_up_and_restore():
         assert python("-c", reader) == printed
 
 
+@pytest.mark.release
 def test_the_fault_test_passes():
     python("-c", PROGRAM.findall(PAGE)[1] + "test_no_acknowledged_write_is_lost()")

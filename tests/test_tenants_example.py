@@ -50,6 +50,7 @@ def until(condition):
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_a_tenant_is_killed_moved_and_dropped_under_retried_writes(tmp_path):
     addresses, processes, acknowledged = [f"127.0.0.1:{port}" for port in free_ports(3)], {}, []
 

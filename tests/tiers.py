@@ -17,6 +17,11 @@ PROCESS_MODULES = {"subprocess", "multiprocessing", "playwright"}
 PROCESS_HELPERS = ("tests.processes.", "tests.field.", "tests.cli.helpers", "tests.served.hosts")
 
 
+def variants(values, in_ci):
+    """Parameters for `parametrize`. Those that are not among `in_ci` get the marker `release`."""
+    return [pytest.param(each, marks=[] if each in in_ci else pytest.mark.release) for each in values]
+
+
 @cache
 def starts_processes(module):
     """Whether a test module has imported something that starts processes."""
@@ -42,7 +47,7 @@ def patches_compiled_code(function):
         return True
     if {"MUTANTS", "replaced"} & {*code.co_names} or {"plant", "mutant"} & {*code.co_varnames}:
         return True
-    source = inspect.getsource(code) if "setattr" in code.co_names else ""
+    source = inspect.getsource(function) if "setattr" in code.co_names else ""
     targets = re.findall(r'setattr\(\s*(\w+),\s*"_?[a-z_]', source)
     return any(is_compilable(function.__globals__.get(name)) for name in targets)
 

@@ -87,6 +87,7 @@ async def test_promtool_finds_nothing(tmp_path: Path) -> None:
 @pytest.mark.waits
 @needs_prometheus
 @pytest.mark.slow
+@pytest.mark.release
 async def test_prometheus_calls_somebody_when_a_host_dies(tmp_path: Path) -> None:
     """A real one scrapes three hosts by the shipped files; only its clock runs faster."""
     async with serving(tmp_path) as cluster:

@@ -123,6 +123,7 @@ async def test_a_silent_host_is_the_headline(browser: Browser, tmp_path: Path) -
         await browser.look(scenario)
 
 
+@pytest.mark.release
 async def test_what_the_cluster_lacks_and_waits_for_is_shown(browser: Browser, tmp_path: Path) -> None:
     """A cluster of one host has no room for three copies, and says so; other hosts show no cluster."""
     alone = HostConfig(data_dir=str(tmp_path / "a"), listen="127.0.0.1:0", http="127.0.0.1:0")
@@ -159,6 +160,7 @@ async def test_one_group_with_one_copy_is_said_to_be_one(browser: Browser, tmp_p
         await browser.look(watch)
 
 
+@pytest.mark.release
 async def test_split_ranges_are_shown_by_key_with_exact_ids(browser: Browser, tmp_path: Path) -> None:
     alone = HostConfig(data_dir=str(tmp_path), listen="127.0.0.1:0", http="127.0.0.1:0")
 
@@ -201,6 +203,7 @@ async def test_split_ranges_are_shown_by_key_with_exact_ids(browser: Browser, tm
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_a_host_without_replicas_shows_the_hot_range_and_the_machines(
     browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -250,6 +253,7 @@ async def test_the_token_is_asked_for_once(browser: Browser, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
+@pytest.mark.release
 async def test_everybody_can_read_and_use_it(browser: Browser, tmp_path: Path, scheme: str) -> None:
     """Contrast, labels, names and roles, by axe-core."""
     axe = pytest.importorskip("axe_playwright_python.sync_playwright", reason="axe is not installed")
@@ -298,6 +302,7 @@ DRAWN_MAX = 2500
 
 
 @pytest.mark.waits
+@pytest.mark.release
 async def test_a_page_that_stays_open_does_not_grow(browser: Browser, tmp_path: Path) -> None:
     """Samples, events and reloads of a quarter of an hour, as fast as they can be drawn.
 

@@ -216,6 +216,7 @@ def threads() -> list[str]:
 
 
 @pytest.mark.waits
+@pytest.mark.release
 async def test_a_hundred_hosts_after_each_other_leave_nothing_behind(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

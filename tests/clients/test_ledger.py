@@ -62,6 +62,7 @@ def test_the_ledger_is_short():
 
 @pytest.mark.waits
 @pytest.mark.slow
+@pytest.mark.release
 def test_the_ledger_survives_a_killed_host(reader):
     for block, after in pairwise(BLOCKS):
         match block:

@@ -27,6 +27,8 @@ from tests.cluster.tenant_fleet import isolate, revive, start
 from tests.ranges.hosts import until
 from tests.ranges.simulated_cluster import simulated
 
+pytestmark = pytest.mark.slow
+
 HOSTS = 8
 UNUSED_S = 40
 """After which a link is closed, with an election timeout of 0.5 s."""
@@ -70,6 +72,7 @@ async def silent_in_health(host):
 
 
 @simulated
+@pytest.mark.release
 async def test_a_link_between_learners_lasts_only_while_it_is_used(fleet):
     voters, (one, other, _) = await by_role(await start(fleet, HOSTS))
     standing = {each.address for each in voters}
@@ -111,6 +114,7 @@ async def test_dead_and_hung_hosts_are_known_without_a_link(fleet):
 
 
 @simulated
+@pytest.mark.release
 async def test_a_survey_tells_a_slow_new_link_from_a_hung_host(fleet):
     _, (one, slow, hung) = await by_role(await start(fleet, HOSTS))
     network, dial = fleet.network, fleet.network._dial
@@ -135,6 +139,7 @@ async def test_a_survey_tells_a_slow_new_link_from_a_hung_host(fleet):
 
 
 @simulated
+@pytest.mark.release
 async def test_a_broken_link_between_learners_is_reported_until_it_works(fleet):
     voters, (one, other, _) = await by_role(await start(fleet, HOSTS))
     fleet.network.block([(one, other), (other, one)])
@@ -341,6 +346,7 @@ async def test_the_recorded_roll_call_of_protocol_10_is_understood(fleet):
 
 
 @simulated
+@pytest.mark.release
 async def test_hosts_are_pinged_for_the_web_page_only_while_it_is_open(fleet, monkeypatch):
     monkeypatch.setattr(Recorder, "_values", lambda *_: {})  # a simulated transport has no statistics
     (_, voter, *_), (learner, *_) = await by_role(await start(fleet, HOSTS))

@@ -15,6 +15,8 @@ from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
 from tests.ranges.hosts import reshape, until
 from tests.ranges.simulated_cluster import simulated
 
+pytestmark = pytest.mark.slow
+
 
 def listed(host):
     return [each.id for each in host.node.status().groups]

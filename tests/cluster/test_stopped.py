@@ -25,6 +25,8 @@ from tests.cluster.tenant_fleet import Lists, isolate, restart, revive, start
 from tests.ranges.hosts import until
 from tests.ranges.simulated_cluster import outcome_of, simulated
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def faults(monkeypatch):

@@ -27,6 +27,7 @@ from multiraft.ranges import StoreState
 from multiraft.ranges.model.legacy import encode_put
 from tests.formats.make import HERE, config
 from tests.kv.hosts import free_addresses, open_one, wait_ready
+from tests.tiers import variants
 
 pytestmark = pytest.mark.slow
 
@@ -74,7 +75,7 @@ async def test_one_host_needs_no_option_and_divides_and_is_joined(folder: Path) 
         assert await has_all(far, keys)
 
 
-@pytest.mark.parametrize("option", ["sample", "boundaries"])
+@pytest.mark.parametrize("option", variants(["sample", "boundaries"], in_ci=["boundaries"]))
 async def test_three_hosts_need_what_they_began_with_once(folder: Path, option: str) -> None:
     keys, addresses = keys_in(folder), free_addresses(3)
     begun = KvTable(sample="keys.txt").ranges(str(folder))

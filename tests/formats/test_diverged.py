@@ -39,6 +39,7 @@ def hosts(tmp_path):
 
 
 @pytest.mark.parametrize("release", ["0ee34067"])
+@pytest.mark.release
 def test_the_check_finds_and_repairs_them_after_the_upgrade(hosts, source, capsys):  # noqa: F811
     def cli(*words):
         return run([*words, "--host", hosts.http[0]]), "".join(capsys.readouterr())

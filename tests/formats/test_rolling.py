@@ -18,6 +18,7 @@ from multiraft import sync
 from tests.cli.helpers import multiraft
 from tests.formats.test_releases import WITH_CLUSTERS, WITH_DATABASE
 from tests.processes.launcher import ServeHost
+from tests.tiers import variants
 
 pytestmark = pytest.mark.slow
 
@@ -29,15 +30,19 @@ SCRIPT = "return redis.call('hincrby', KEYS[1], 'n', 1)"
 
 
 @pytest.fixture
-def source(tmp_path, release):
+def source(tmp_path_factory, release):
+    """Tests share it, and so what Python has compiled of it."""
+    folder = tmp_path_factory.getbasetemp() / release
+    if folder.exists():
+        return folder
     command = ["git", "archive", release, "multiraft", "storage", "transport"]
     done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, check=False)
     if done.returncode:
         pytest.skip("the git history does not have the release")
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
-        archive.extractall(tmp_path / "old")
-    return tmp_path / "old"
+        archive.extractall(folder)
+    return folder
 
 
 def increment(tx):
@@ -145,10 +150,7 @@ class Hosts:
 
 @pytest.mark.waits
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(
-    "release",
-    [pytest.param(each, marks=[] if each in IN_CI else pytest.mark.release) for each in WITH_CLUSTERS],
-)
+@pytest.mark.parametrize("release", variants(WITH_CLUSTERS, IN_CI))
 def test_every_host_serves_during_the_upgrade_and_new_features_start_after_it(tmp_path, release, source):
     has_database = release in WITH_DATABASE
     hosts, order = Hosts(tmp_path), (0, 3, 1, 2)

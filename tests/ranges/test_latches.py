@@ -53,6 +53,7 @@ async def load(databases, form, accounts, callers, each):
 @pytest.mark.parametrize("through", [1, 3])
 @pytest.mark.parametrize("form", FORMS)
 @simulated
+@pytest.mark.release
 async def test_more_callers_keep_the_rate(fleet, form, through, accounts):
     databases = (await three_hosts(fleet))[:through]
     used = ACCOUNTS[:accounts]

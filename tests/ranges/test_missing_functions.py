@@ -22,6 +22,8 @@ from tests.ranges.hosts import add, push, until
 from tests.ranges.simulated_cluster import simulated
 from tests.ranges.test_reads import exists
 
+pytestmark = pytest.mark.slow
+
 KEYS = [b"a", b"h", b"p", b"x"]
 
 

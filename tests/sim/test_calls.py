@@ -12,6 +12,7 @@ from tests.sim.calls_mutants import MUTANTS
 from tests.sim.cluster import SimulationFailed
 from tests.sim.ending import open_run
 from tests.sim.tenants import simulate_tenants
+from tests.tiers import variants
 
 SEEDS = {simulate_calls: 30, simulate_tenants: 18}
 PARTS = 2
@@ -22,14 +23,14 @@ def outcomes(simulate, part):
     return sum((Counter(simulate(seed).calls) for seed in range(part, SEEDS[simulate], PARTS)), Counter())
 
 
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("part", variants(range(PARTS), in_ci=[0]))
 def test_hosts_and_groups_keep_their_promises(part):
     calls = outcomes(simulate_calls, part)
     writes = {"done", "dropped", "unknown", "read", "tailed", "changed", "joined", "split", "merged"}
     assert calls.keys() >= writes | {"snapshot", "force", "transfer", "check", "call", "copy refused"}
 
 
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("part", variants(range(PARTS), in_ci=[0]))
 def test_a_cluster_keeps_its_promises(part):
     calls = outcomes(simulate_tenants, part)
     writes = {"propose", "propose_many", "propose_keyed", "repeat", "query", "scan", "tailed"}
@@ -39,6 +40,7 @@ def test_a_cluster_keeps_its_promises(part):
 
 
 @pytest.mark.parametrize("simulate", [simulate_calls, simulate_tenants])
+@pytest.mark.mutants
 def test_a_seed_replays_exactly(simulate):
     assert simulate(1) == simulate(1)
 

@@ -9,19 +9,20 @@ from tests.sim.database_call_mutants import PLANTED
 from tests.sim.database_census import CENSUS
 from tests.sim.database_tables import TABLES
 from tests.sim.fleet_database import BUSY, SOLO, simulate_database
+from tests.tiers import variants
 
 pytestmark = pytest.mark.slow
 
 EXTRAS = ((), ("feed",), (), ("clear",), (), ("lock",))
 
 
-@pytest.mark.parametrize("seed", range(1, 13))
+@pytest.mark.parametrize("seed", variants(range(1, 13), in_ci=range(7)))
 def test_one_host_answers_like_the_model(seed):
     calls = simulate_database(seed, workloads=TABLES + EXTRAS[seed % 6], **SOLO).calls
     assert calls.keys() >= {*TABLES, "split", "merged", "refused"}
 
 
-@pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.parametrize("seed", variants(range(1, 7), in_ci=[1, 3, 5]))
 def test_three_hosts_answer_like_the_model_under_faults(seed):
     assert simulate_database(seed, workloads=TABLES + EXTRAS[seed % 6], **BUSY).calls["verify"]
 

@@ -59,6 +59,7 @@ def test_a_host_that_applies_the_directory_late_does_not_finish_a_cancelled_move
     assert simulate_database(1200562, workloads=list_workloads(1200562)).calls["verify"]
 
 
+@pytest.mark.mutants
 def test_a_seed_replays_exactly_in_another_process():
     replay = subprocess.run(
         [sys.executable, "-m", "tests.sim", "--database", "--seed", "12"],

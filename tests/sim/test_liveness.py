@@ -61,6 +61,7 @@ def test_power_is_cut_at_each_step_of_a_split(durable: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_a_host_is_away_for_256_splits() -> None:
     a_host_is_away_while_ranges_divide(256)
 
@@ -74,6 +75,7 @@ def test_power_is_cut_at_each_step_of_a_merge(durable: str) -> None:
 
 
 @pytest.mark.parametrize("name", SHOWN_BY)
+@pytest.mark.mutants
 def test_a_rule_that_is_left_out_is_missed(name: str) -> None:
     with MUTANTS[name](), pytest.raises(Violation):
         SCENES[SHOWN_BY[name]]()

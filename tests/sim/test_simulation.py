@@ -14,6 +14,7 @@ import pytest
 from tests.sim.cluster import SimulationFailed, simulate
 from tests.sim.mutants import MUTANTS
 from tests.sim.plan import draw_plan, draw_plan_with_lost_disk
+from tests.tiers import variants
 
 ROOT = Path(__file__).resolve().parents[2]
 SEEDS = 128
@@ -23,7 +24,7 @@ PARTS = 8
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("part", variants(range(PARTS), in_ci=range(4)))
 def test_no_rule_is_broken(part: int) -> None:
     for seed in range(CLOSELY + part, SEEDS, PARTS):
         simulate(seed)

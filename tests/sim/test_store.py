@@ -22,6 +22,7 @@ def test_commands_are_linearizable_and_ordered_while_ranges_change_and_hosts_cra
     assert seen.keys() >= {"split", "merged", "moved", "batches lost"}
 
 
+@pytest.mark.mutants
 def test_a_seed_replays_exactly_in_another_process():
     """That process hashes bytes differently, so this also catches an order that comes from a set."""
     replay = subprocess.run(

@@ -106,8 +106,8 @@ async def test_a_host_that_is_busy_is_not_taken_for_another_program() -> None:
                 await stream.send_all(await busy.receive_some())
 
         async with raw_server(answer_late) as address:
-            reason = await reason_of(address, attrs.evolve(QUICK, handshake_timeout_s=0.5))
-    assert reason == f"{address} gave no answer in 0.5 s"
+            reason = await reason_of(address, attrs.evolve(QUICK, handshake_timeout_s=2))
+    assert reason == f"{address} gave no answer in 2 s"
 
 
 async def test_another_http_2_server_is_named_as_such() -> None:

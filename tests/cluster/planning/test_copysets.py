@@ -129,6 +129,7 @@ def test_balance_leaves_the_hosts_of_a_repair_alone():
 
 
 @pytest.mark.parametrize("copies", [2, 3, 5])
+@pytest.mark.slow
 def test_a_scattered_cluster_converts_only_when_all_hosts_are_upgraded(copies):
     paper = scattered(machines(30), 300, Settings(copies=copies))
     paper.converts = False

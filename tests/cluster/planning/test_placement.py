@@ -131,6 +131,7 @@ async def test_without_balance_leaders_they_stay_where_they_are_put(fleet):
 
 
 @simulated
+@pytest.mark.slow
 async def test_every_host_is_degraded_until_the_ranges_have_their_replicas(fleet):
     hosts = await fleet.start(3)
     for changes, expected in (({"copies": 5}, (1, "degraded")), ({"paused": False}, (0, "healthy"))):
@@ -170,6 +171,7 @@ class Tenants(NodeProcess):
 @pytest.mark.slow
 @pytest.mark.parametrize("copies", [1, 3])
 @simulated
+@pytest.mark.release
 async def test_refused_merges_keep_the_balance_and_others_still_happen(fleet, copies):
     def places():
         return [each.hosts for each in first.node.status().groups]

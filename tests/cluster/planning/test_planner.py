@@ -105,6 +105,7 @@ def test_of_more_copies_than_wanted_the_most_crowded_go() -> None:
         "1 machine",
     ],
 )
+@pytest.mark.slow
 def test_copies_stand_as_far_apart_as_the_hosts_allow_and_then_nothing_moves(
     hosts: dict[int, HostView],
 ) -> None:
@@ -398,14 +399,17 @@ def score(
     return wrong, draining, led, close, apart, copies + served, leaders + load
 
 
+@pytest.mark.slow
 def test_every_plan_lowers_the_score_with_one_copy() -> None:
     lowers_the_score(Settings(copies=1))
 
 
+@pytest.mark.slow
 def test_every_plan_lowers_the_score_with_two_copies() -> None:
     lowers_the_score(Settings(copies=2))
 
 
+@pytest.mark.slow
 def test_every_plan_lowers_the_score() -> None:
     lowers_the_score(Settings())
 

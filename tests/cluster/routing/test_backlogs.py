@@ -10,6 +10,8 @@ from multiraft.host import calls
 from tests.cluster.tenant_fleet import start
 from tests.ranges.simulated_cluster import outcome_of, simulated
 
+pytestmark = pytest.mark.slow
+
 SLOW = [b"a", b"b", b"c"]
 
 

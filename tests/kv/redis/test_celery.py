@@ -63,6 +63,7 @@ def leads_the_queue(host):
 @pytest.mark.slow
 @pytest.mark.waits
 @pytest.mark.timeout(600)
+@pytest.mark.release
 def test_every_job_finishes_while_the_leader_is_killed_and_ranges_split(tmp_path):
     (tmp_path / "jobs.py").write_text(APPLICATION)
     with three_hosts(tmp_path, "--groups", "4") as (first, second, victim), ExitStack() as stack:
