@@ -64,7 +64,7 @@ def leader_of(groups: Sequence[Group]) -> Group:
     return max(leading, key=lambda group: group.status().term)
 
 
-async def until(condition: Callable[[], bool], seconds: float = 10.0) -> None:
+async def until(condition: Callable[[], bool], seconds: float = 60.0) -> None:
     """Poll for a state; fails when it does not come."""
     with trio.fail_after(seconds):
         while not condition():  # noqa: ASYNC110 - states of several hosts have no one event

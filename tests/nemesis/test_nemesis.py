@@ -45,7 +45,7 @@ def test_real_hosts_of_tenants_stay_consistent_under_faults(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.mutants
+@pytest.mark.release
 def test_stale_reads_on_real_hosts_are_caught(tmp_path):
     """The isolated host may happen to have no replica of a list, so try seeds until one fails."""
     runs = (nemesis(tmp_path, f"--seed={seed}", "--stale-reads", "--faults=isolate") for seed in range(1, 20))

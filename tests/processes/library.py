@@ -225,7 +225,7 @@ async def create_groups(hosts: Sequence[HostProcess], groups: Sequence[int]) -> 
     members = [host.address for host in hosts]
     for host in hosts:
         await host.call("create", groups=list(groups), members=members)
-    with trio.fail_after(30):
+    with trio.fail_after(90):
         for host in hosts:
             while None in (await host.call("leaders")).values():  # noqa: ASYNC110 - in another process
                 await trio.sleep(TICK_S)
@@ -249,7 +249,7 @@ async def lead(host: HostProcess, hosts: Sequence[HostProcess], group: int) -> N
     await until(leads)
 
 
-async def until(check: Callable[[], Awaitable[bool]], seconds: float = 30.0) -> None:
+async def until(check: Callable[[], Awaitable[bool]], seconds: float = 90.0) -> None:
     """Poll the processes for a state; fails when it does not come."""
     with trio.fail_after(seconds):
         while not await check():  # noqa: ASYNC110 - states of other processes

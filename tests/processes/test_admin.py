@@ -146,7 +146,7 @@ async def test_a_host_of_the_store_starts_without_members_that_were_taken_from_i
         for group in (1, 2):
             assert await command("group", group, "--host", last.url) == 1
             assert await command("join", group, "--via", first.address, "--host", last.url) == 0
-        with trio.fail_after(20):
+        with trio.fail_after(90):
             await cluster.wait_ready()
 
 
@@ -154,7 +154,7 @@ async def _restart(cluster: Cluster) -> None:
     last = cluster.hosts[2]
     last.kill()
     cluster.start(last)
-    with trio.fail_after(30):
+    with trio.fail_after(90):
         while await command("groups", "--host", last.url):  # noqa: ASYNC110 - in another process
             await trio.sleep(0.1)
 

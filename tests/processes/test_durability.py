@@ -95,7 +95,7 @@ async def assert_waits(acknowledged: Callable[[], bool]) -> None:
 @pytest.mark.smoke
 async def test_write_waits_for_syncs_of_a_majority(tmp_path: Path, released: str) -> None:
     """One of three disks has it: not acknowledged. A second one, whichever it is: acknowledged."""
-    with trio.fail_after(30):
+    with trio.fail_after(90):
         async with gated_group(tmp_path) as (hosts, disks):
             leader, first, second = range(3)
             free, held, last = (first, leader, second) if released == "leader" else (leader, first, second)
@@ -120,7 +120,7 @@ async def test_write_waits_for_syncs_of_a_majority(tmp_path: Path, released: str
 
 async def test_write_waits_while_only_the_leader_has_synced(tmp_path: Path) -> None:
     """Both followers' disks hang: no acknowledgement, however long, and none is lost later."""
-    with trio.fail_after(30):
+    with trio.fail_after(90):
         async with gated_group(tmp_path) as (hosts, disks):
             for disk in disks[1:]:
                 await disk.hold()

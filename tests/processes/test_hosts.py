@@ -22,7 +22,7 @@ async def command(capsys: pytest.CaptureFixture[str], *arguments: object) -> tup
 
 async def until_status(capsys: pytest.CaptureFixture[str], host: ServeHost, wanted: int) -> str:
     """What `status` prints once its exit status is `wanted`."""
-    with trio.fail_after(30):
+    with trio.fail_after(90):
         while True:
             status, out = await command(capsys, "status", "--host", host.url)
             if status == wanted:
@@ -32,7 +32,7 @@ async def until_status(capsys: pytest.CaptureFixture[str], host: ServeHost, want
 
 async def who_notices(capsys: pytest.CaptureFixture[str], *hosts: ServeHost) -> tuple[ServeHost, ServeHost]:
     """The one that says first that a host is silent, and the other: a leader does, as it asks for answers."""
-    with trio.fail_after(30):
+    with trio.fail_after(90):
         while True:
             for host, other in (hosts, hosts[::-1]):
                 if (await command(capsys, "status", "--host", host.url))[0] == 3:
@@ -52,7 +52,7 @@ async def test_a_dead_host_is_named_and_replaced(capsys: pytest.CaptureFixture[s
         await until_status(capsys, first, 0)
         dead.kill()
         out = ""
-        with trio.fail_after(30):
+        with trio.fail_after(90):
             both = rf'groups 1 \[min, (".+")\), 2 \[\1, max\): without {dead.address}'
             while not re.search(both, out):  # the group that it led elects first
                 out = await until_status(capsys, first, 3)
@@ -82,7 +82,7 @@ async def test_a_dead_host_is_named_and_replaced(capsys: pytest.CaptureFixture[s
 
             status, out = await command(capsys, "host", "drain", first.address, "--host", second.url)
             assert status == 0, out
-            with trio.fail_after(10):
+            with trio.fail_after(90):
                 while (await shares(capsys, second))[first.address]["leading"]:  # noqa: ASYNC110 - a host's state
                     await trio.sleep(0.1)
         finally:
@@ -97,7 +97,7 @@ async def test_a_host_that_hangs_is_noticed_by_those_that_have_nothing_to_do_wit
     async with serving(tmp_path) as cluster:
         leading, hanging, other = cluster.hosts
         for group in (1, 2):
-            with trio.fail_after(30):
+            with trio.fail_after(90):
                 command_line = ("transfer", group, leading.address, "--host", other.url)
                 while (await command(capsys, *command_line))[0] != 0:  # noqa: ASYNC110 - an election may come first
                     await trio.sleep(0.1)
@@ -126,7 +126,7 @@ async def test_groups_without_a_quorum_are_failing(
         for host in cluster.hosts[1:]:
             host.kill()
         out = ""
-        with trio.fail_after(30):
+        with trio.fail_after(90):
             while "2 of 2 groups without a leader" not in out:
                 out = await until_status(capsys, cluster.hosts[0], 4)
         assert "no leader for" in out

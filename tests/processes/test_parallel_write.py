@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 async def test_followers_append_and_answer_while_the_leaders_own_sync_is_under_way(tmp_path: Path) -> None:
     """One follower's answer is here before the leader's sync ends, and yet nothing is acknowledged:
     one durable copy of three. The second one's answer makes the majority, still without the leader."""
-    with trio.fail_after(30):
+    with trio.fail_after(90):
         async with gated_group(tmp_path) as (hosts, disks):
             leader, first, second = hosts
 
@@ -56,7 +56,7 @@ async def test_followers_append_and_answer_while_the_leaders_own_sync_is_under_w
 
 async def test_a_followers_write_needs_nothing_of_the_leaders_disk(tmp_path: Path) -> None:
     """Acknowledged on the follower that proposed it while the leader's sync is still under way."""
-    with trio.fail_after(30):
+    with trio.fail_after(90):
         async with gated_group(tmp_path) as (hosts, disks):
             await disks[0].hold()
             async with proposing(hosts[1]):

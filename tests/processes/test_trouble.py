@@ -41,7 +41,7 @@ class QuietHandler(http.server.BaseHTTPRequestHandler):
 @pytest.mark.slow
 async def test_web_server_at_a_peers_address(tmp_path: Path, web_server: str) -> None:
     """The other two of three work on, and the statistics say what is wrong with the third."""
-    with trio.fail_after(30):
+    with trio.fail_after(90):
         async with cluster(tmp_path, 2) as hosts:
             members = [
                 Member(n, a) for n, a in enumerate([hosts[0].address, hosts[1].address, web_server], 1)

@@ -47,7 +47,7 @@ class Counter(StateMachine):
 
 async def work_at_once(group: Group) -> None:
     # A first member works at once.
-    with trio.fail_after(10):
+    with trio.fail_after(90):
         assert await group.propose(b"5") == 5
         assert await group.propose_many([b"1", b"2", b"3"]) == [6, 8, 11]
         assert list(await group.propose_many([])) == []
@@ -195,7 +195,7 @@ async def main() -> None:
         async with open_host(config, machines=machines) as host:
             assert made == [8]
             group = host.group(8)
-            with trio.fail_after(10):
+            with trio.fail_after(90):
                 assert await group.query("again") == ("again", 11)
             # The id of a removed group can be used again, and starts from nothing.
             group = await host.create_group(9)

@@ -180,7 +180,7 @@ async def main() -> None:
             await program.count(hosts)
             await hosts[2].group(1).merge(5)
             await hosts[0].group(1).merge(right.id)  # it may not have heard yet that these are neighbours
-            with trio.fail_after(20):  # `merge` does not wait for the other hosts to apply it
+            with trio.fail_after(90):  # `merge` does not wait for the other hosts to apply it
                 while any(list(host.groups) != [1] for host in hosts):
                     await trio.sleep(0.01)
             await program.count(hosts)

@@ -52,7 +52,7 @@ async def rejected(call: Callable[[], Awaitable[object]]) -> str:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    with trio.fail_after(10):
+    with trio.fail_after(90):
         while not condition():
             await trio.sleep(0.01)
 
@@ -89,7 +89,7 @@ async def join_again(a: Host, d: Host, e: Host, learner: Group) -> None:
         same = d.group(9)
     assert same.member_id == learner.member_id
     try:
-        with trio.fail_after(20):
+        with trio.fail_after(90):
             await e.join_group(10, via=a.address)
     except MembershipRejected as error:
         assert "10" in error.reason

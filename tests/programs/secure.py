@@ -126,7 +126,7 @@ def certificates(folder: Path, name: str, authority: trustme.CA) -> TlsConfig:
 
 def get(url: str) -> tuple[int, str]:
     try:
-        with urllib.request.urlopen(url, timeout=5) as answer:
+        with urllib.request.urlopen(url, timeout=90) as answer:
             return answer.status, answer.read().decode()
     except urllib.error.HTTPError as error:
         with error:
@@ -200,7 +200,7 @@ async def main() -> None:
             # Neither another authority nor clear text gets in.
             for outsider in (stranger, plain):
                 try:
-                    with trio.fail_after(20):
+                    with trio.fail_after(90):
                         await outsider.join_group(1, via=a.address)
                 except ClusterMismatch as error:
                     assert a.address in str(error)

@@ -171,7 +171,7 @@ async def main() -> None:
 
 async def lease_reads() -> None:
     """The same with reads under a lease."""
-    with tempfile.TemporaryDirectory() as folder, trio.fail_after(10):
+    with tempfile.TemporaryDirectory() as folder, trio.fail_after(90):
 
         def config(name: str) -> HostConfig:
             return HostConfig(

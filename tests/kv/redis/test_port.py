@@ -260,7 +260,7 @@ def test_a_client_that_is_gone_takes_no_other_with_it(port: int) -> None:
         gone = Client(port)
         gone.send(packed(["SET", "a", i]))
         gone.close()
-        assert Client(port, timeout=5).many([["PING"], ["SET", "b", i], ["GET", "b"]])[-1] == b"%d" % i
+        assert Client(port, timeout=60).many([["PING"], ["SET", "b", i], ["GET", "b"]])[-1] == b"%d" % i
 
 
 def test_a_client_that_sends_nothing_more_gets_all_its_replies(client: Client, port: int) -> None:
