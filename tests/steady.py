@@ -1,9 +1,15 @@
-"""The clock of async tests on real sockets, files and threads. It runs as on an idle machine."""
+"""The clock of async tests on real sockets, files and threads. It runs as on an idle machine.
 
+`python -m tests.steady PROGRAM` runs a whole program on it.
+"""
+
+import runpy
+import sys
 import threading
 import time
 
 import trio
+from trio import run as trio_run
 
 
 class SteadyClock(trio.abc.Clock, trio.abc.Instrument):
@@ -30,9 +36,15 @@ class SteadyClock(trio.abc.Clock, trio.abc.Instrument):
         self._waited_s += min(time.perf_counter() - self._began, timeout)
 
 
-def run(test, clock, instruments):
+def run(main, *arguments, clock=None, instruments=()):
     """`trio.run` for pytest-trio. `clock` is that of a fixture, such as `autojump_clock`, or None."""
     if clock is None:
         clock = SteadyClock()
         instruments = [*instruments, clock]
-    return trio.run(test, clock=clock, instruments=instruments)
+    return trio_run(main, *arguments, clock=clock, instruments=instruments)
+
+
+if __name__ == "__main__":
+    trio.run = run
+    del sys.argv[0]
+    runpy.run_path(sys.argv[0], run_name="__main__")

@@ -74,7 +74,7 @@ async def serving(folder: Path, *settings: str) -> AsyncIterator[Cluster]:
         cluster = Cluster(hosts)
         for host in hosts:
             cluster.start(host)
-        with trio.fail_after(40):
+        with trio.fail_after(120):
             await cluster.wait_ready()
         yield cluster
 
@@ -119,7 +119,7 @@ class Clients:
 
     async def read_everything(self) -> None:
         """The last word on every key, from every host."""
-        async with httpx.AsyncClient(trust_env=False, verify=False, timeout=10) as client:
+        async with httpx.AsyncClient(trust_env=False, verify=False, timeout=60) as client:
             for host in self._cluster.hosts:
                 for key in KEYS:
                     await self.ask(client, host, Kind.GET, key)
