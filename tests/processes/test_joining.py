@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import signal
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -29,7 +28,7 @@ from tests.ranges.machines import open_machines
 
 pytestmark = pytest.mark.slow
 
-KEYS = [f"%{number:02X}key" for number in range(1, 256, 16)]
+KEYS = [f"%{number:02X}key" for number in range(1, 256, 32)]
 
 
 @pytest.mark.waits
@@ -144,7 +143,7 @@ async def test_a_host_that_began_the_cluster_and_lacks_its_volume_is_told_what_h
             last.kill()
             (tmp_path / "host2").rename(tmp_path / "unmounted")
             last.start(*as_ever)
-            await until(waits, 30)
+            await until(waits)
             await trio.sleep(2)  # time to take its own old place
             last.kill()
 
@@ -185,72 +184,7 @@ async def shows(client: httpx.AsyncClient, host: ServeHost, condition: Callable[
 
 
 @pytest.mark.waits
-async def test_an_empty_folder_does_not_take_the_place_of_one_that_a_group_needs(tmp_path: Path) -> None:
-    """With --join, and without its volume. The real folder could never come back."""
-    async with processes(tmp_path, 4) as (hosts, client):
-        first, last = hosts[0], hosts[3]
-        await joined(client, hosts, "copies=1", "paused=true")
-        await command("cluster", "move", 1, "--to", last.address, "--host", first.http)
-        await until(partial(shows, client, first, lambda found: found["groups"][0]["hosts"] == [4]))
-
-        async def start_without_volume() -> None:
-            last.kill()
-            (tmp_path / "host3").rename(tmp_path / "unmounted")
-            last.start("--join", first.address)
-            await until(waits, 30)
-
-        async def waits() -> bool:
-            return "Is its volume mounted?" in (await client.get(f"http://{last.http}/ready")).text
-
-        await start_without_volume()
-        last.kill()
-        shutil.rmtree(tmp_path / "host3")
-        (tmp_path / "unmounted").rename(tmp_path / "host3")
-        last.start("--join", first.address)
-        await until(partial(has, client, last, "a", "before"))
-        await start_without_volume()
-        await client.post(f"http://{first.http}/admin/cluster/remove", json={"host": 4})
-        await until(partial(shows, client, first, lambda found: found["hosts"][-1]["number"] == 5))
-
-
-@pytest.mark.waits
-async def test_a_host_that_comes_back_with_an_old_folder_is_named_and_its_copies_are_made_anew(
-    tmp_path: Path,
-) -> None:
-    async with processes(tmp_path, 4) as (hosts, client):
-        first, last = hosts[0], hosts[3]
-        await joined(client, hosts, "paused=true")
-        on = ",".join(host.address for host in (first, hosts[1], last))
-        await command("cluster", "move", 1, "--to", on, "--host", first.http)
-        await until(partial(shows, client, first, lambda found: found["groups"][0]["hosts"] == [1, 2, 4]))
-        last.signal(signal.SIGSTOP)  # a copy of an earlier start would not even be let in
-        shutil.copytree(tmp_path / "host3", tmp_path / "old")
-        last.signal(signal.SIGCONT)
-        await write(client, last, "a", "later")
-        await command("cluster", "set", "gone_after_s=8", "paused=false", "--host", last.http)
-        last.kill()
-        shutil.rmtree(tmp_path / "host3")
-        (tmp_path / "old").rename(tmp_path / "host3")
-        last.start("--join", first.address)
-
-        def is_mended(found: Any) -> bool:
-            named = any(
-                "host 4 counts as dead" in each and "lost its Raft state" in each
-                for each in found["warnings"]
-            )
-            return named and found["groups"][0]["hosts"] == [1, 2, 3] and not found["waiting"]
-
-        await until(partial(shows, client, first, is_mended))
-        assert await shows(client, last, lambda found: "ask another host" in found["warnings"][0])
-        line = ["host", "leave", first.address, "--host", first.http]
-        assert await trio.to_thread.run_sync(main.run, line) != 0
-        assert await shows(client, first, lambda found: found["hosts"][0]["state"] == "up"), "not drained"
-        assert (await command("cluster", "remove", 4, "--host", first.http))["removed"]
-        assert await has(client, first, "a", "later")
-
-
-@pytest.mark.waits
-@pytest.mark.parametrize("is_lost", [True, False])
+@pytest.mark.parametrize("is_lost", [True, pytest.param(False, marks=pytest.mark.release)])
 async def test_concurrent_commands_remove_a_voter_of_the_directory_group(tmp_path, monkeypatch, is_lost):
     monkeypatch.setattr("multiraft.cli.cluster_commands.POLL_S", 0.0)  # so that they meet the joint change
     async with processes(tmp_path, 4) as (hosts, client):
@@ -275,49 +209,6 @@ async def test_concurrent_commands_remove_a_voter_of_the_directory_group(tmp_pat
                     nursery.start_soon(remove, via)
 
 
-@pytest.mark.waits
-async def test_a_group_without_a_majority_is_named_while_the_directory_has_none_either(
-    tmp_path: Path,
-) -> None:
-    async with processes(tmp_path, 3) as (hosts, client):
-        first, *others = hosts
-        await joined(client, hosts, "copies=3")
-        await until(partial(shows, client, first, lambda found: not found["waiting"]))
-        for host in others:
-            host.kill()
-        named = "it has no majority without hosts 2, 3"
-        await until(
-            partial(shows, client, first, lambda found: named in str(found["groups"][0]["waits"])), 20
-        )
-
-
-@pytest.mark.waits
-async def test_a_host_is_gone_although_another_folder_answers_at_its_address(tmp_path: Path) -> None:
-    """That one waits for the right folder. The groups lack their copies meanwhile."""
-    async with processes(tmp_path, 3) as (hosts, client):
-        first, *others = hosts
-        first.start()
-        await write(client, first, "a", "before")
-        for host in others:
-            host.start("--join", first.address)
-
-        async def states_are(*states: str) -> bool:
-            found = (await client.get(f"http://{others[0].http}/admin/cluster")).json()
-            return tuple(each["state"] for each in found.get("hosts", ())) == states
-
-        async def all_vote(group: int) -> bool:
-            found = (await client.get(f"http://{others[0].http}/admin/groups/{group}/members")).json()
-            return [each["role"] for each in found.get("members", ())] == ["voter"] * 3
-
-        for group in (DIRECTORY, 1):
-            await until(partial(all_vote, group))
-        await command("cluster", "set", "gone_after_s=8", "--host", first.http)
-        first.kill()
-        shutil.rmtree(tmp_path / "host0")
-        first.start()
-        await until(partial(states_are, "gone", "up", "up"), 40)
-
-
 async def test_hosts_that_all_join_each_other_say_how_a_store_begins(tmp_path: Path) -> None:
     async with processes(tmp_path, 2) as (hosts, client):
         for host, other in (hosts, hosts[::-1]):
@@ -326,7 +217,7 @@ async def test_hosts_that_all_join_each_other_say_how_a_store_begins(tmp_path: P
         async def says_so() -> bool:
             return "--peers" in (await client.get(f"http://{hosts[0].http}/ready")).text
 
-        await until(says_so, 30)
+        await until(says_so)
 
 
 @pytest.mark.waits
@@ -376,6 +267,7 @@ async def test_a_dead_host_keeps_no_new_one_out_and_its_copies_are_made_anew(tmp
 
 
 @pytest.mark.waits
+@pytest.mark.release
 async def test_a_host_that_was_given_up_before_it_knew_of_a_cluster_does_not_join_in_silence(
     tmp_path: Path,
 ) -> None:

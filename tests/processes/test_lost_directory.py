@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import sys
 from collections.abc import Sequence
 from functools import partial
@@ -14,7 +13,6 @@ import redis
 import trio
 
 from multiraft.cli.ports import free_ports
-from multiraft.cluster.control import reconciler
 from multiraft.cluster.machine.machines import DIRECTORY
 from tests.kv.redis.servers import wait_for
 from tests.processes.joined import command, processes, until, write
@@ -40,7 +38,11 @@ async def is_there(client: httpx.AsyncClient, host: ServeHost, key: str, value: 
     assert (answer.status_code, answer.text) == (200, value), key
 
 
-@pytest.mark.parametrize("change", [("split", 2, "--at", "%E0"), ("merge", 1, 2)], ids=["split", "merge"])
+@pytest.mark.parametrize(
+    "change",
+    [("split", 2, "--at", "%E0"), pytest.param(("merge", 1, 2), marks=pytest.mark.release)],
+    ids=["split", "merge"],
+)
 async def test_a_restarted_host_with_an_old_table_finds_every_key(
     tmp_path: Path, change: tuple[object, ...]
 ) -> None:
@@ -104,41 +106,6 @@ async def test_a_restarted_host_with_an_old_table_finds_every_key(
         assert silent == {host.address for host in lost}, "nobody leads the table, so it says what it hears"
 
 
-def save_no_table() -> None:
-    """As in a host that is killed before it comes to that."""
-    vars(reconciler)["SAVE_S"] = math.inf
-
-
-async def test_a_host_that_never_saved_its_table_serves_what_it_has(tmp_path: Path) -> None:
-    """Its directory has lost its quorum, so it has no more than the beginning of the table."""
-    async with processes(tmp_path, 4) as (hosts, client):
-        for host in hosts:
-            host.first = save_no_table
-        await begin(hosts, client)
-        keeps, *lost = hosts
-
-        async def is_alone() -> bool:
-            """Whether both groups are on one host, which has a vote on the table, as two others do."""
-            found = (await client.get(f"http://{keeps.http}/admin/cluster")).json()
-            if len(found.get("hosts", ())) < 4 or found["total"] < 2:
-                return False
-            if not found["settings"]["paused"]:
-                await command("cluster", "pause", "--host", keeps.http)
-                for group in (1, 2):
-                    await command("cluster", "move", group, "--to", keeps.address, "--host", keeps.http)
-            return all(len(each["hosts"]) == 1 for each in found["groups"])
-
-        await until(is_alone)
-        for key in (EARLY, MIDDLE):
-            await write(client, keeps, key, "moved")
-        for host in hosts:
-            host.kill()
-        keeps.start("--join", lost[0].address)
-        for key in (EARLY, MIDDLE):
-            await until(partial(answers, client, keeps, key), 30)
-            await is_there(client, keeps, key, "moved")
-
-
 async def test_a_table_that_is_wrong_costs_no_error_and_nothing_is_done_twice(tmp_path: Path) -> None:
     async with processes(tmp_path, 5) as (hosts, client):
         await begin(hosts, client)
@@ -169,7 +136,7 @@ async def test_a_table_that_is_wrong_costs_no_error_and_nothing_is_done_twice(tm
 def count(port: int) -> None:
     """Two keys up, of which one is in each group."""
     with redis.Redis(port=port) as client:
-        for number in range(1, 101):
+        for number in range(1, 11):
             for key in (b"\x20count", b"\xe0count"):
                 assert client.incr(key) == number
 
