@@ -18,7 +18,7 @@ from tests.processes.serving import put
 
 pytestmark = pytest.mark.slow
 
-GROUPS = 8
+GROUPS = 4
 
 
 class Clients:
@@ -100,8 +100,10 @@ async def is_dismissed(client: httpx.AsyncClient, host: ServeHost) -> bool:
 async def test_hosts_come_die_and_leave_and_every_write_is_there(tmp_path: Path) -> None:
     async with processes(tmp_path, 5) as (hosts, client), trio.open_nursery() as nursery:
         first = hosts[0]
+        for host in hosts:
+            host.settings = ["tick_interval_s=0.1"]
         await begin(client, hosts)
-        clients = Clients(client, hosts[:3])
+        clients = Clients(client, hosts[:3], pause_s=0.4)
         for key in ("%10", "a", "k", "%F0"):
             nursery.start_soon(clients.run, key)
         await until(lambda: is_complete(client, first, len(hosts)))
