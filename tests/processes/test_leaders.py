@@ -1,4 +1,4 @@
-"""Who leads: handed over, killed, without a quorum, back from a long pause. Hosts are processes."""
+"""Who leads: handed over, killed, or without a quorum. Hosts are processes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,6 @@ from tests.processes.fleet import (
     Refused,
     fleet,
     join,
-    lead,
     leader_first,
     predefined,
     until,
@@ -29,9 +28,11 @@ from tests.processes.fleet import (
     wait_same,
 )
 from tests.processes.library import HostProcess, create_groups, host_processes
-from tests.transport.proxy import open_proxy
 
 pytestmark = pytest.mark.slow
+
+SLOW_ELECTIONS = "tick_interval_s=0.2"
+"""An election timeout of 2 s, so that a busy machine changes no leader."""
 
 
 async def follows(host: FleetHost, leader: FleetHost) -> dict[str, Any] | None:
@@ -45,7 +46,7 @@ async def test_leadership_goes_to_a_named_member_or_to_the_one_that_is_furthest_
     tmp_path: Path,
 ) -> None:
     """Asked of any member; one that stands still is not chosen, and named it does not get it."""
-    async with fleet(tmp_path, 4) as hosts:
+    async with fleet(tmp_path, 4, SLOW_ELECTIONS) as hosts:
         await predefined(hosts[:3])
         await join(hosts[3], via=hosts[0], role="learner")
         for asked, to in ((hosts[3], hosts[2]), (hosts[0], hosts[1]), (hosts[1], hosts[0])):
@@ -68,42 +69,12 @@ async def test_leadership_goes_to_a_named_member_or_to_the_one_that_is_furthest_
         await wait_same(hosts)
 
 
-async def test_nobody_waits_while_leadership_is_to_go_to_a_host_that_died(tmp_path: Path) -> None:
-    """The leader does not begin with it; and whoever asked is told why."""
-    timeout_ticks = 60
-    async with fleet(tmp_path, 3, f"election_ticks={timeout_ticks}") as hosts:
-        await predefined(hosts)
-        leader, _, dead = await leader_first(hosts)
-        member = await dead.member_id()
-        dead.kill()
-
-        async def unheard() -> bool:
-            return not (await leader.group())["progress"][str(member)]["active"]
-
-        await until(unheard)
-        refused: list[Refused] = []
-
-        async def ask() -> None:
-            with pytest.raises(Refused, match=f"its host, {dead.address}, does not answer") as found:
-                await leader.post("groups/1/transfer", to=member)
-            refused.append(found.value)
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(ask)
-            written = 0
-            while not refused:
-                with trio.fail_after(timeout_ticks * TICK_S / 2):
-                    await leader.put("key", f"value {written}")
-                written += 1
-        assert (refused[0].status, refused[0].error) == (504, "TransferFailed")
-
-
 @pytest.mark.parametrize("killed", [False, True], ids=["stopped", "killed"])
 async def test_nobody_waits_for_a_timeout_when_the_process_of_a_leader_ends(
     tmp_path: Path, killed: bool
 ) -> None:
     """One that stops in order hands over before. Where it crashes, connections to it are refused."""
-    timeout_ticks = 400
+    timeout_ticks = 2400
     async with fleet(tmp_path, 3, f"election_ticks={timeout_ticks}") as hosts:
         await predefined(hosts)
         leader, *others = await leader_first(hosts)
@@ -118,7 +89,7 @@ async def test_nobody_waits_for_a_timeout_when_the_process_of_a_leader_ends(
 
 async def test_a_leader_without_a_quorum_steps_down_and_the_host_says_so(tmp_path: Path) -> None:
     """With two of three processes stopped; when they go on, so does the group."""
-    async with fleet(tmp_path, 3, "leader_wait_s=1") as hosts:
+    async with fleet(tmp_path, 3, SLOW_ELECTIONS, "leader_wait_s=1") as hosts:
         await predefined(hosts)
         leader, *others = await leader_first(hosts)
         own = await leader.member_id()
@@ -155,7 +126,7 @@ async def put(host: FleetHost, key: str, value: str) -> bool:
 
 async def test_any_member_finds_the_leader_unless_that_is_switched_off(tmp_path: Path) -> None:
     """Learners included. Switched off they name it, and reads still work everywhere."""
-    async with fleet(tmp_path, 3) as hosts:
+    async with fleet(tmp_path, 3, SLOW_ELECTIONS) as hosts:
         await predefined(hosts[:2])
         learner = hosts[2]
         await join(learner, via=hosts[1], role="learner")
@@ -181,65 +152,6 @@ async def test_any_member_finds_the_leader_unless_that_is_switched_off(tmp_path:
             assert await host.value("key") == "taken"
 
 
-async def test_a_member_that_was_stopped_for_long_does_not_disturb_its_leader(tmp_path: Path) -> None:
-    """And who does lead can be killed: then there is another one, whom it does not disturb either."""
-    async with fleet(tmp_path, 3) as hosts:
-        await predefined(hosts)
-        leader, other, still = await leader_first(hosts)
-        member = await still.member_id()
-        term = (await leader.group())["term"]
-        for round_ in range(2):
-            still.pause()
-
-            async def unheard() -> bool:
-                return not (await leader.group())["progress"][str(member)]["active"]
-
-            await until(unheard)
-            await other.put("key", f"value {round_}")
-            still.go_on()
-            await wait_same(hosts)
-            assert await still.value("key") == f"value {round_}"
-            assert await wait_leader(hosts) is leader
-            assert (await leader.group())["term"] == term
-
-        leader.kill()
-        new = await wait_leader([other, still])
-        assert (await new.group())["term"] > term
-        await still.put("key", "after")
-        leader.start()
-        await leader.wait_up()
-        assert await wait_leader(hosts) is new, "nor does one that comes back"
-        await wait_same(hosts)
-
-
-async def test_a_member_that_hears_nobody_asks_first_and_raises_no_term(tmp_path: Path) -> None:
-    """Pre-vote: what it says gets through, and nothing reaches it. It stands for election in vain."""
-    async with fleet(tmp_path, 3, start=False) as hosts, open_proxy(hosts[2].listen) as proxy:
-        cut_off = hosts[2]
-        cut_off.advertise = proxy.address
-        for host in hosts:
-            host.start()
-        for host in hosts:
-            await host.wait_up()
-        await predefined(hosts)
-        await lead(hosts[0])
-        await wait_same(hosts)
-        term = (await hosts[0].group())["term"]
-
-        async def stands() -> bool:
-            return "candidate" in (await cut_off.group())["role"]
-
-        proxy.pause()
-        for _ in range(3):
-            await until(stands)
-            await hosts[1].put("key", "value")
-            found = await cut_off.group()
-            assert (found["leader"], found["term"]) == (None, term)
-        proxy.go_on()
-        assert (await wait_same(hosts))["term"] == term
-        assert await wait_leader(hosts) is hosts[0]
-
-
 @asynccontextmanager
 async def told_by_command(host: FleetHost) -> AsyncIterator[AsyncIterator[dict[str, Any]]]:
     """What `multiraft events` prints, in a process of its own."""
@@ -261,7 +173,7 @@ async def told_by_command(host: FleetHost) -> AsyncIterator[AsyncIterator[dict[s
 
 async def test_events_tell_of_every_new_leader_after_what_was_read_first(tmp_path: Path) -> None:
     """Over HTTP and from the command line: who reads the state once it listens misses no change."""
-    async with fleet(tmp_path, 3) as hosts:
+    async with fleet(tmp_path, 3, SLOW_ELECTIONS) as hosts:
         await predefined(hosts)
         leader, watched, other = await leader_first(hosts)
         async with told_by_command(watched) as lines, await other.events() as listener:

@@ -1,0 +1,84 @@
+"""Members that are dead, paused or cut off do not disturb their leader. On simulated hosts."""
+
+import pytest
+import trio
+
+from multiraft import TransferFailed
+from multiraft.cluster.machine.standing import leads
+from tests.cluster.tenant_fleet import revive
+from tests.cluster.test_any_key import until
+from tests.cluster.word_fleet import kill, move, start
+from tests.ranges.simulated_cluster import simulated
+
+pytestmark = pytest.mark.slow
+
+ELECTION_S = 0.5
+
+
+def group_of(host):
+    return host.node.host.group(1)
+
+
+async def leader_first(fleet):
+    hosts = await start(fleet, 3, paused=True)
+    await move(fleet, 1, 2, 3)
+    return sorted(hosts, key=lambda each: not leads(group_of(each)))
+
+
+@simulated
+async def test_nobody_waits_while_leadership_is_to_go_to_a_host_that_died(fleet):
+    """The leader does not begin the transfer, and the caller is told why it failed."""
+
+    async def transfer():
+        with pytest.raises(TransferFailed, match=f"its host, {dead.address}, does not answer"):
+            await group_of(leader).transfer_leadership(member)
+        nursery.cancel_scope.cancel()
+
+    leader, _, dead = await leader_first(fleet)
+    member = group_of(dead).member_id
+    kill(dead)
+    await until(lambda: not group_of(leader).status().progress[member].active)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(transfer)
+        while True:
+            with trio.fail_after(ELECTION_S / 4):
+                await leader.node.propose(b"a", b"word")
+
+
+@simulated
+async def test_a_member_that_was_stopped_for_long_does_not_disturb_its_leader(fleet):
+    """Nor does a killed leader that comes back disturb its successor."""
+    leader, other, still = await leader_first(fleet)
+    term = group_of(leader).status().term
+    for times in (1, 2):
+        still.pause(6 * ELECTION_S)
+        assert await other.node.propose(b"a", b"word") == times
+        await trio.sleep(10 * ELECTION_S)
+        assert await still.node.query(b"a", "word") == times
+        assert leads(group_of(leader))
+        assert group_of(leader).status().term == term
+    kill(leader)
+    await until(lambda: leads(group_of(other)) or leads(group_of(still)))
+    assert await still.node.propose(b"a", b"word") == 3
+    term = group_of(still).status().term
+    await revive(leader)
+    await trio.sleep(4 * ELECTION_S)
+    assert await leader.node.query(b"a", "word") == 3
+    assert {group_of(each).status().term for each in fleet.hosts} == {term}
+
+
+@simulated
+async def test_a_member_that_hears_nobody_asks_first_and_raises_no_term(fleet):
+    """Pre-vote: its messages get through, and none reach it."""
+    leader, other, deaf = await leader_first(fleet)
+    term = group_of(leader).status().term
+    fleet.network.block([(leader, deaf), (other, deaf)])
+    for _ in range(3):
+        await other.node.propose(b"a", b"word")
+        await trio.sleep(2 * ELECTION_S)
+        await until(lambda: "candidate" in group_of(deaf).status().role)
+        assert (group_of(deaf).leader, group_of(deaf).status().term) == (None, term)
+    fleet.network.heal()
+    assert await deaf.node.query(b"a", "word") == 3
+    assert {group_of(each).status().term for each in fleet.hosts} == {term}
+    assert leads(group_of(leader))
