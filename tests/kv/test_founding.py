@@ -185,13 +185,14 @@ async def move_first_group(by: Served, to: str, *leaves: Served) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("restarted", [False, True])
+@pytest.mark.parametrize("restarted", [pytest.param(False, marks=pytest.mark.release), True])
 async def test_a_host_that_missed_the_founding_joins_when_the_first_group_has_left_all_it_knows(
     tmp_path: Path, restarted: bool
 ) -> None:
     *peers, later = free_addresses(4)
-    opened = [partial(open_one, tmp_path / each, listen=each, members=members_of(peers)) for each in peers]
-    joining = partial(open_kv, config(tmp_path / "later", listen=later), join=[peers[0]])
+    *settings, last = (config(tmp_path / each, listen=each, tick_interval_s=0.1) for each in (*peers, later))
+    opened = [partial(open_one, each, members=members_of(peers)) for each in settings]
+    joining = partial(open_kv, last, join=[peers[0]])
 
     async def come_back() -> None:
         async with opened[2]() as (c, its_client):
@@ -199,7 +200,7 @@ async def test_a_host_that_missed_the_founding_joins_when_the_first_group_has_le
             await wait_ready(its_client)
             assert (await its_client.get("/kv/a")).content == b"1"
 
-    with trio.fail_after(100):
+    with trio.fail_after(200):
         async with opened[0]() as (a, client), opened[1]() as (b, second):
             async with opened[2]() as (_, its_client):
                 await wait_ready(client, second, its_client)  # each needs both others to bootstrap

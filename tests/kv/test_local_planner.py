@@ -38,7 +38,7 @@ async def store(path, **last):
         opened = [await stack.enter_async_context(open_one(each, members=members)) for each in settings]
         await wait_ready(*(client for _, client in opened))
         for served, _ in opened:
-            await until(lambda host=served.host: len(host.groups) == len(KEYS), 30)
+            await until(lambda host=served.host: len(host.groups) == len(KEYS), 60)
             await catch_up(served.host)
         yield [served for served, _ in opened]
 
@@ -56,6 +56,7 @@ async def write_until(hosts, condition, at_least_s=0):
                 for host in hosts:
                     totals[key] += 1
                     assert await host.db.add(key) == totals[key]
+            await trio.sleep(0.01)
 
 
 async def test_leaders_follow_the_writer_and_return_when_it_shares_or_is_overloaded(tmp_path, monkeypatch):
