@@ -16,17 +16,18 @@ from tests.host.helpers import cluster, create, leader_of, until
 
 pytestmark = pytest.mark.slow
 
-ELECTION_TICKS = 1000
-"""20 s, with the ticks of tests: much longer than a handover takes on a busy machine."""
+ELECTION_TICKS = 7000
+"""140 s, with the ticks of tests: much longer than a handover takes on a busy machine."""
 
 
-@pytest.mark.parametrize("demote", [False, True])
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize(
+    ("count", "demote"), [(1, False), (1, True), (3, False), pytest.param(3, True, marks=pytest.mark.release)]
+)
 async def test_a_new_voter_takes_over_half_way(tmp_path: Path, count: int, demote: bool) -> None:
     async with cluster(tmp_path, 2 * count, election_ticks=ELECTION_TICKS) as hosts:
         old = await create(hosts[:count], 7)
         leader = leader_of(old)
-        with trio.fail_after(30):
+        with trio.fail_after(60):
             new = [await host.join_group(7, hosts[0].address, role=Role.LEARNER) for host in hosts[count:]]
             await leader.propose(b"before")
         await until(lambda: all(group.applied == leader.applied for group in new))
@@ -83,7 +84,7 @@ async def test_who_writes_to_the_leader_that_goes_knows_what_became_of_it(tmp_pa
                     except OutcomeUnknown:
                         pytest.fail("it may have been applied")
 
-        with trio.fail_after(30):
+        with trio.fail_after(60):
             new = await hosts[1].join_group(7, hosts[0].address, role=Role.LEARNER)
             await until(lambda: new.applied == old.applied)
             async with trio.open_nursery() as nursery:

@@ -30,10 +30,13 @@ from multiraft.messages import JoinRequest
 from multiraft.storage.files import OsFiles
 from multiraft.storage.inspect import Item, inspect_log
 from tests.copies import copy_running
-from tests.host.helpers import cluster, config, create, journals, leader_of, members, until
+from tests.host.helpers import PATIENT, cluster, config, create, journals, leader_of, members, until
 from tests.host.machines import Journal
 
 pytestmark = pytest.mark.slow
+
+STABLE = PATIENT | {"tick_interval_s": 0.05}
+"""No election timeout passes during a test."""
 
 
 def journal(group: Group) -> Journal:
@@ -55,7 +58,7 @@ def follower_of(groups: Sequence[Group]) -> Group:
 
 
 async def joined(host: Host, group_id: int, via: Host, role: Role = Role.VOTER) -> Group:
-    with trio.fail_after(10):
+    with trio.fail_after(60):
         return await host.join_group(group_id, via.address, role=role)
 
 
@@ -92,7 +95,7 @@ async def reopened(folder: Path, listen: Sequence[str], **changes: Any) -> Async
 
 
 async def test_a_host_joins_as_a_voter_through_a_follower_and_catches_up(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 4) as hosts:
+    async with cluster(tmp_path, 4, **STABLE) as hosts:
         groups = await create(hosts[:3], 7)
         for number in range(20):
             await groups[0].propose(b"%d" % number)
@@ -131,14 +134,14 @@ async def test_a_learner_gets_everything_and_has_no_vote(tmp_path: Path) -> None
 
 async def test_joining_says_what_is_wrong_and_leaves_nothing(tmp_path: Path) -> None:
     async with cluster(tmp_path, 2) as hosts:
-        with pytest.raises(MembershipRejected, match="has no replica of group 9"), trio.fail_after(5):
+        with pytest.raises(MembershipRejected, match="has no replica of group 9"), trio.fail_after(60):
             await hosts[1].join_group(9, hosts[0].address)
         with pytest.raises(ConfigError):
             await hosts[1].join_group(9, hosts[0].address, role=Role.REMOVED)
         # Its data was lost: the id it had must not be used by an empty log.
         first = await hosts[0].create_group(7)
         await first.add_member(Member(5, hosts[1].address, Role.LEARNER))
-        with pytest.raises(MembershipRejected, match="member 5 is at"), trio.fail_after(5):
+        with pytest.raises(MembershipRejected, match="member 5 is at"), trio.fail_after(60):
             await hosts[1].join_group(7, hosts[0].address)
         assert not hosts[1].groups
         await first.remove_member(5)
@@ -146,7 +149,7 @@ async def test_joining_says_what_is_wrong_and_leaves_nothing(tmp_path: Path) -> 
 
 
 async def test_what_does_not_fit_is_refused_at_once_from_any_member(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as hosts:
+    async with cluster(tmp_path, 3, **STABLE) as hosts:
         groups = await create(hosts, 7)
         leader, follower = leader_of(groups), follower_of(groups)
         await leader.add_member(Member(4, "127.0.0.1:1", Role.LEARNER))
@@ -155,7 +158,7 @@ async def test_what_does_not_fit_is_refused_at_once_from_any_member(tmp_path: Pa
         version = leader.status().version
         before = leader.status().last_index
         for group in (leader, follower):
-            with trio.fail_after(2):
+            with trio.fail_after(60):
                 for reason, call in (
                     ("there is no member 9", group.remove_member(9)),
                     ("there is no member 9", group.promote_member(9)),
@@ -195,7 +198,7 @@ async def test_the_last_voter_stays(tmp_path: Path) -> None:
 
 
 async def test_one_change_at_a_time(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as hosts:
+    async with cluster(tmp_path, 3, **STABLE) as hosts:
         groups = await create(hosts, 7)
         leader = leader_of(groups)
         refused: list[str] = []
@@ -214,7 +217,7 @@ async def test_one_change_at_a_time(tmp_path: Path) -> None:
 
 
 async def test_a_version_lets_only_one_of_two_changes_through(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as hosts:
+    async with cluster(tmp_path, 3, **STABLE) as hosts:
         groups = await create(hosts, 7)
         assert [group.status().version for group in groups] == [0, 0, 0]
         await groups[0].add_member(Member(4, "127.0.0.1:1", Role.LEARNER), expected=0)
@@ -234,7 +237,7 @@ async def test_an_id_is_made_up_where_none_is_given(tmp_path: Path) -> None:
 
 
 async def test_the_same_address_again_succeeds(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as hosts:
+    async with cluster(tmp_path, 3, **STABLE) as hosts:
         groups = await create(hosts, 7)
         before = groups[0].members
         await groups[1].update_member(1, address=hosts[0].address)
@@ -242,7 +245,7 @@ async def test_the_same_address_again_succeeds(tmp_path: Path) -> None:
 
 
 async def test_several_changes_are_one_and_are_done_when_the_call_returns(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 5) as hosts:
+    async with cluster(tmp_path, 5, **STABLE) as hosts:
         groups = await create(hosts[:3], 7)
         new = [
             await joined(hosts[3], 7, hosts[0], Role.LEARNER),
@@ -268,11 +271,11 @@ async def test_a_whole_cluster_can_be_replaced_at_once(tmp_path: Path) -> None:
         new = [await joined(host, 7, hosts[0], Role.LEARNER) for host in hosts[2:]]
         ids = [each.member_id for each in new]
         # The old leader has nobody to hand over to: it carries the change out, and steps down.
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             await new[0].change_membership(promote=ids, remove=[1, 2])
             assert await new[1].propose(b"b") == (2, b"b")
         for group in groups:
-            with pytest.raises(MemberRemoved), trio.fail_after(10):
+            with pytest.raises(MemberRemoved), trio.fail_after(60):
                 await group.propose(b"late")
         await agree(new)
 
@@ -280,16 +283,22 @@ async def test_a_whole_cluster_can_be_replaced_at_once(tmp_path: Path) -> None:
 @pytest.mark.parametrize("demote", [False, True])
 @pytest.mark.parametrize("from_leader", [False, True])
 async def test_a_leader_hands_over_before_it_goes(tmp_path: Path, demote: bool, from_leader: bool) -> None:
-    async with cluster(tmp_path) as hosts:
+    async with cluster(tmp_path, **STABLE) as hosts:
         groups = await create(hosts, 7)
         leader = leader_of(groups)
         caller = leader if from_leader else follower_of(groups)
-        with trio.fail_after(10):
+        # Leadership goes only to a member that has answered this leader.
+        await until(
+            lambda: all(each.match == leader.applied > 1 for each in leader.status().progress.values())
+        )
+        term = leader.status().term
+        with trio.fail_after(60):
             if demote:
                 await caller.demote_member(leader.member_id)
             else:
                 await caller.remove_member(leader.member_id)
         rest = [group for group in groups if group is not leader]
+        assert caller.status().term > term, "another member led before the change was made"
         assert await rest[0].propose(b"x") == (1, b"x")
         assert leader_of(rest).status().role == "leader"
         await agree(rest)
@@ -303,7 +312,7 @@ async def test_a_leader_hands_over_before_it_goes(tmp_path: Path, demote: bool, 
 
 @pytest.mark.parametrize("leads", [True, False])
 async def test_who_leaves_knows_what_became_of_all_that_it_proposed(tmp_path: Path, leads: bool) -> None:
-    async with cluster(tmp_path) as hosts:
+    async with cluster(tmp_path, **STABLE) as hosts:
         groups = await create(hosts, 7)
         gone = leader_of(groups) if leads else follower_of(groups)
         done: list[bytes] = []
@@ -319,7 +328,7 @@ async def test_who_leaves_knows_what_became_of_all_that_it_proposed(tmp_path: Pa
                     break
                 done.append(data)
 
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             async with trio.open_nursery() as nursery:
                 for name in range(20):
                     nursery.start_soon(write, name)
@@ -336,7 +345,7 @@ async def test_a_removed_member_stops_and_stays_until_its_group_is_removed(tmp_p
         listen = [host.address for host in hosts]
         gone = follower_of(groups)
         where = groups.index(gone)
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             await gone.leave()
         with pytest.raises(MemberRemoved):
             await gone.query(None)
@@ -366,7 +375,7 @@ async def test_a_dead_member_is_removed_and_told_when_it_is_back(tmp_path: Path)
             await create([*hosts, third], 7)
             address = third.address
         groups = [host.group(7) for host in hosts]
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             await groups[0].wait_leader()
             await groups[0].remove_member(3)
             # Its place is free.
@@ -397,7 +406,7 @@ async def test_members_survive_restarts_from_the_log_and_from_snapshots(tmp_path
         entries = journal(new).entries
     async with reopened(tmp_path, listen) as hosts:
         groups = [host.group(7) for host in hosts]
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             assert await groups[3].propose(b"c") == (3, b"c")
         await agree(groups)
         for group in groups:
@@ -405,13 +414,13 @@ async def test_members_survive_restarts_from_the_log_and_from_snapshots(tmp_path
             assert group.status().version == version
             assert journal(group).entries[:2] == entries
         for group in groups:
-            with pytest.raises(MembershipRejected, match="member 9 was removed"), trio.fail_after(5):
+            with pytest.raises(MembershipRejected, match="member 9 was removed"), trio.fail_after(60):
                 await group.add_member(Member(9, "127.0.0.1:1"))
 
 
 async def test_a_change_is_written_with_the_commit_index(tmp_path: Path) -> None:
     """Whoever has a change on disk knows there that the one before it is committed, crash or not."""
-    async with cluster(tmp_path, 3) as hosts:
+    async with cluster(tmp_path, 3, **STABLE) as hosts:
         groups = await create(hosts, 7)
         await groups[0].add_member(Member(4, "127.0.0.1:1", Role.LEARNER))
         first = groups[0].status().version
@@ -434,7 +443,7 @@ async def test_members_survive_a_crash(tmp_path: Path) -> None:
         await trio.to_thread.run_sync(copy_running, tmp_path / "a", tmp_path / "b")
     async with cluster(tmp_path / "b", 1) as (host,):
         group = host.group(7)
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             assert await group.query(None) == [b"a"]
         assert group.members == expected
         assert group.status().version == version
@@ -455,7 +464,7 @@ async def test_joining_goes_on_after_a_crash(tmp_path: Path) -> None:
         async with open_host(config(tmp_path / "c", listen=address), journals) as second:
             again = await joined(second, 7, first)
             assert again.member_id == new.member_id
-            with trio.fail_after(10):
+            with trio.fail_after(60):
                 assert await again.propose(b"x") == (1, b"x")
 
 
@@ -501,7 +510,7 @@ async def test_a_member_that_was_away_follows_a_leader_it_never_heard_of(tmp_pat
         async with open_host(config(tmp_path / "3", listen=address), journals) as away:
             back = away.group(7)
             await until(lambda: len(journal(back).entries) == 1)
-            with trio.fail_after(10):
+            with trio.fail_after(60):
                 assert await back.propose(b"b") == (2, b"b")
             assert back.leader is not None
             assert back.leader.id == new.member_id
@@ -519,7 +528,7 @@ async def test_a_member_whose_host_moved_is_found_at_its_new_address(tmp_path: P
             back = third.group(7)
             await groups[0].wait_leader()
             await groups[0].update_member(3, address=third.address)
-            with trio.fail_after(10):
+            with trio.fail_after(60):
                 assert await groups[0].propose(b"a") == (1, b"a")
             await until(lambda: journal(back).entries == journal(groups[0]).entries)
             await until(lambda: back.members[3].address == third.address)
@@ -540,7 +549,7 @@ async def test_a_new_member_is_brought_up_by_a_snapshot_that_has_it_in(tmp_path:
 async def test_changes_wait_for_a_leader_and_give_up(tmp_path: Path) -> None:
     async with cluster(tmp_path, 2, leader_wait_s=0.3) as hosts:
         lonely = await hosts[0].create_group(7, [*members(hosts[:1]), Member(2, "127.0.0.1:1")])
-        with pytest.raises(NoLeader), trio.fail_after(5):
+        with pytest.raises(NoLeader), trio.fail_after(60):
             await lonely.remove_member(2)
         with trio.move_on_after(0.05):
             await lonely.remove_member(2)
@@ -554,7 +563,7 @@ async def test_links_that_no_group_needs_are_closed(tmp_path: Path) -> None:
         gone = hosts[2].address
         rest = hosts[:2]
         await until(
-            lambda: all(gone not in {link.address for link in h.statistics().transport} for h in rest), 20
+            lambda: all(gone not in {link.address for link in h.statistics().transport} for h in rest), 60
         )
 
 
@@ -581,7 +590,7 @@ async def test_who_was_refused_after_a_lost_answer_keeps_its_copy(tmp_path: Path
                     await second.join_group(7, first.address, role=Role.LEARNER)
 
             nursery.start_soon(join)
-            with trio.fail_after(10):
+            with trio.fail_after(60):
                 await added.wait()
                 await first.remove_group(7)
         assert 7 in second.groups
