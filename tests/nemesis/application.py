@@ -1,7 +1,6 @@
 """The program that each host runs. It serves the nemesis's requests with the public API."""
 
-import json
-import sys
+import os
 import time
 from contextlib import asynccontextmanager
 from functools import cache, partial
@@ -25,7 +24,7 @@ from tests.public_calls import CLUSTER, DATABASE, recording
 def dial_through(proxies):
     """Give each pair of hosts its own proxy, so that single links can fail."""
     dial = trio.open_tcp_stream
-    trio.open_tcp_stream = lambda host, port, **options: dial(host, proxies[str(port)], **options)
+    trio.open_tcp_stream = lambda host, port, **options: dial(host, proxies[port], **options)
 
 
 @cache
@@ -72,8 +71,8 @@ async def tenants(config, _http):
         yield TenantRequests(cluster)
 
 
-async def serve(config, http):
-    wire, clock = Wire(trio.socket.socket(fileno=sys.stdin.fileno())), WallClock()
+async def serve(config, http, connection):
+    wire, clock = Wire(trio.socket.from_stdlib_socket(connection)), WallClock()
 
     async def answer(number, name, arguments):
         try:
@@ -89,9 +88,14 @@ async def serve(config, http):
         nursery.cancel_scope.cancel()
 
 
-if __name__ == "__main__":
-    host_fields, cluster_fields, proxy_ports, http_address = json.loads(sys.argv[1])
+def main(folder, connection, host_fields, cluster_fields, proxy_ports, http_address):
+    """Runs in a fork. `connection` is its socket to the nemesis."""
+    os.chdir(folder)
+    with Path("log").open("ab") as log:
+        os.dup2(log.fileno(), 1)
+        os.dup2(log.fileno(), 2)
     log_to_stderr()
     dial_through(proxy_ports)
     with recording(CLUSTER + DATABASE, note_call):
-        trio.run(serve, ClusterConfig(host=HostConfig(**host_fields), **cluster_fields), http_address)
+        config = ClusterConfig(host=HostConfig(**host_fields), **cluster_fields)
+        trio.run(serve, config, http_address, connection)

@@ -1,6 +1,6 @@
 """Host processes on loopback, with a TCP proxy for each ordered pair of them."""
 
-import json
+import multiprocessing
 import os
 import shutil
 import signal
@@ -9,7 +9,9 @@ import subprocess
 import sys
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count, permutations
+from multiprocessing import forkserver
 from pathlib import Path
+from unittest.mock import patch
 
 import trio
 
@@ -17,7 +19,9 @@ from multiraft.cli.ports import free_ports
 from multiraft.groups.later import Later
 from multiraft.testing.simulator.world import Violation
 from tests.field.mishaps.hardware import HANGING_SYNC
+from tests.nemesis import application
 from tests.nemesis.wire import Wire
+from tests.processes.forked import Forked
 from tests.sim.linearizability import Outcome
 from tests.transport.proxy import open_proxy
 
@@ -25,6 +29,8 @@ TIMEOUT_S = 150
 SMALL_LOG = {"snapshot_interval_entries": 200, "snapshot_keep_entries": 50, "segment_bytes": 4 << 20}
 """So that a host that was away needs snapshots."""
 CAN_STALL = sys.platform == "linux" and shutil.which("cc") is not None
+FORKS = multiprocessing.get_context("forkserver")
+"""A new interpreter would spend a second of CPU on imports at each start."""
 
 
 class Host:
@@ -54,17 +60,13 @@ class Host:
     def start(self):
         host = self.cluster.host_fields | {"data_dir": "data", "listen": self.address}
         ports = {other.port: int(proxy.address.split(":")[1]) for other, proxy in self.proxies.items()}
-        argument = json.dumps([host, self.fields, ports | {self.port: self.port}, self.http])
+        folder = self.copy or self.folder
+        (folder / "log").touch()
         ours, theirs = socket.socketpair()
-        with theirs, ((self.copy or self.folder) / "log").open("ab") as log:
-            self.process = subprocess.Popen(
-                [sys.executable, "-m", "tests.nemesis.application", argument],
-                cwd=self.copy or self.folder,
-                env=self.cluster.environment,
-                stdin=theirs,
-                stdout=log,
-                stderr=log,
-            )
+        with theirs:
+            arguments = (folder, theirs, host, self.fields, ports | {self.port: self.port}, self.http)
+            fork = FORKS.Process(target=application.main, args=arguments, daemon=True)
+            self.process = Forked(fork, folder / "log")
         self.cluster.nursery.start_soon(self._listen, self.process, trio.socket.from_stdlib_socket(ours))
 
     async def _listen(self, process, connection):
@@ -84,7 +86,6 @@ class Host:
                 raise Violation(f"{self} has crashed:\n{self.log.read_text()[-4000:]}")
         finally:
             process.kill()
-            process.wait()
             connection.close()
         for reply in waiting.values():
             reply.resolve((Outcome.UNKNOWN, "Killed()"))
@@ -93,11 +94,10 @@ class Host:
         process, self.process, self.ready = self.process, None, False
         if process is not None:
             process.kill()
-            process.wait()
 
     def signal(self, number):
         if self.process is not None:
-            self.process.send_signal(number)
+            self.process.signal(number)
 
     async def wait_ready(self):
         with trio.move_on_after(TIMEOUT_S):
@@ -143,7 +143,7 @@ class Host:
 class Cluster:
     def __init__(self, folder, size, fields, host_fields, nursery):
         self.folder, self.host_fields, self.nursery = folder, SMALL_LOG | host_fields, nursery
-        self.environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
+        environment = {"PYTHONPATH": str(Path(__file__).parents[2])}
         first = Host(self, "h1", **fields)
         self.hosts = [
             first,
@@ -156,7 +156,10 @@ class Cluster:
             library = folder / "hang.so"
             command = ["cc", "-shared", "-fPIC", "-o", library, "-xc", "-"]
             subprocess.run(command, input=HANGING_SYNC.encode(), check=True)
-            self.environment |= {"LD_PRELOAD": str(library), "HANG_FILES": "/"}
+            environment |= {"LD_PRELOAD": str(library), "HANG_FILES": "/"}
+        FORKS.set_forkserver_preload([application.__name__])
+        with patch.dict(os.environ, environment):
+            forkserver.ensure_running()
 
     def block(self, sources, targets):
         """The connections that `sources` open to `targets` carry nothing, and report no error."""
@@ -208,3 +211,4 @@ async def open_hosts(folder, size, fields, **host_fields):
         for host in cluster.hosts:
             host.kill()
             assert any(proxy.bytes_in for proxy in host.proxies.values()), "the partitions had no effect"
+    forkserver._forkserver._stop()  # only a child that was waited for counts in this process's CPU time
