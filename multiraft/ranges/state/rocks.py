@@ -754,16 +754,27 @@ def _is_damage(error: Exception) -> bool:
     return "Corruption:" in text or "Input/output error" in text or ".sst: No such file" in text
 
 
+def _check_deleted(path: str, error: Exception) -> None:
+    """If the whole directory is gone, report that instead of the file that was missed first."""
+    is_missing = isinstance(error, FileNotFoundError) or "No such file" in str(error)
+    if is_missing and not os.path.isdir(path):
+        raise StorageFailed(
+            f"{path} was deleted or moved while its host ran. Put it back and restart, or replace the host"
+        ) from error
+
+
 @contextlib.contextmanager
 def storage_errors(path: str) -> Iterator[None]:
     """RocksDB's errors are bare `Exception`s that only their text tells apart."""
     try:
         yield
     except OSError as error:
+        _check_deleted(path, error)
         raise StorageFailed(f"{path}: {error}") from error
     except Exception as error:
         if type(error) is not Exception:
             raise
+        _check_deleted(path, error)
         if _is_damage(error):
             raise StorageFailed(f"a RocksDB file in {path} is damaged ({error}). {REMEDY}") from error
         raise (StorageFull if _is_full(error) else StorageFailed)(f"{path}: {error}") from error
