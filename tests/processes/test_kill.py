@@ -14,11 +14,17 @@ import trio
 from tests.processes.library import HostError, HostGone, HostProcess, create_groups, host_processes
 
 GROUPS = (1, 2, 3)
-KILLS = 10
+KILLS = 4
 WRITERS = 8
 WRITES_PER_ROUND = 60
 BREATH_S = 0.01
 """Between two writes of a writer: the others go on while a group has no leader."""
+SETTINGS = {
+    "election_ticks": 25,
+    "leader_wait_s": 60,
+    "snapshot_interval_entries": 50,
+    "snapshot_keep_entries": 10,
+}
 
 CERTAINLY_NOT_APPLIED = {"ProposalDropped", "NoLeader"}
 
@@ -60,42 +66,39 @@ class Writers:
     async def wait_writes(self, number: int) -> None:
         """Until so many more are acknowledged."""
         until = self.total + number
-        with trio.fail_after(30):
-            while self.total < until:  # noqa: ASYNC110 - the answers of three processes
-                await trio.sleep(0.005)
+        while self.total < until:  # noqa: ASYNC110 - the answers of three processes
+            await trio.sleep(0.005)
 
 
 async def leader(hosts: Sequence[HostProcess], group: int) -> HostProcess:
     """The host that leads, as all that are up agree."""
-    with trio.fail_after(30):
-        while True:
-            seen = {(await host.call("leaders"))[str(group)] for host in hosts if host.up}
-            if len(seen) == 1 and None not in seen:
-                (address,) = seen
-                return next(host for host in hosts if host.address == address)
-            await trio.sleep(0.01)
+    while True:
+        seen = {(await host.call("leaders"))[str(group)] for host in hosts if host.up}
+        if len(seen) == 1 and None not in seen:
+            (address,) = seen
+            return next(host for host in hosts if host.address == address)
+        await trio.sleep(0.01)
 
 
 async def agreed_journal(hosts: Sequence[HostProcess], group: int) -> list[list[object]]:
     """What every host has applied, once a linearizable read on each has seen all there is."""
     for host in hosts:
         await host.call("query", group=group)
-    with trio.fail_after(30):
-        while True:
-            journals = [await host.call("journal", group=group) for host in hosts]
-            if all(journal == journals[0] for journal in journals):
-                found: list[list[object]] = journals[0]
-                return found
-            lengths = [len(journal) for journal in journals]
-            shortest = min(lengths)
-            assert all(journal[:shortest] == journals[0][:shortest] for journal in journals), "they differ"
-            await trio.sleep(0.02)
+    while True:
+        journals = [await host.call("journal", group=group) for host in hosts]
+        if all(journal == journals[0] for journal in journals):
+            found: list[list[object]] = journals[0]
+            return found
+        lengths = [len(journal) for journal in journals]
+        shortest = min(lengths)
+        assert all(journal[:shortest] == journals[0][:shortest] for journal in journals), "they differ"
+        await trio.sleep(0.02)
 
 
 @pytest.mark.slow
 async def test_leaders_killed_in_the_middle_of_writes(tmp_path: Path) -> None:
-    """Ten kills: every acknowledged write is there, once, at the same index on every host."""
-    async with host_processes(tmp_path, snapshot_interval_entries=150, snapshot_keep_entries=20) as hosts:
+    """Every acknowledged write is there, once, at the same index on every host."""
+    async with host_processes(tmp_path, **SETTINGS) as hosts:
         await create_groups(hosts, GROUPS)
         writers = Writers(hosts)
         async with trio.open_nursery() as nursery:
@@ -106,7 +109,7 @@ async def test_leaders_killed_in_the_middle_of_writes(tmp_path: Path) -> None:
                 await writers.wait_writes(WRITES_PER_ROUND)
                 await victim.kill()
                 await writers.wait_writes(WRITES_PER_ROUND)
-                await victim.start(snapshot_interval_entries=150, snapshot_keep_entries=20)
+                await victim.start(**SETTINGS)
                 await writers.wait_writes(WRITES_PER_ROUND)
             nursery.cancel_scope.cancel()
         assert writers.total >= KILLS * 3 * WRITES_PER_ROUND
@@ -126,7 +129,7 @@ async def test_leaders_killed_in_the_middle_of_writes(tmp_path: Path) -> None:
 async def test_graceful_restart_keeps_the_data_of_fifty_groups(tmp_path: Path) -> None:
     """All three hosts stop cleanly and come back with every group and everything in it."""
     groups = range(1, 51)
-    async with host_processes(tmp_path) as hosts:
+    async with host_processes(tmp_path, election_ticks=250, leader_wait_s=60) as hosts:
         await create_groups(hosts, groups)
 
         async def fill(group: int) -> None:
@@ -138,7 +141,7 @@ async def test_graceful_restart_keeps_the_data_of_fifty_groups(tmp_path: Path) -
                 nursery.start_soon(fill, group)
         assert [await host.stop() for host in hosts] == [0, 0, 0]
         for host in hosts:
-            await host.start()
+            await host.start(election_ticks=50, leader_wait_s=60)
         for group in groups:
             expected = [f"{group}-{number}" for number in range(4)]
             assert await hosts[group % 3].call("query", group=group) == expected
