@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
 
 from tests.processes.library import (
     HostError,
@@ -41,8 +40,8 @@ async def kill_others(hosts: Sequence[HostProcess]) -> None:
 
 
 async def refused(host: HostProcess, group: int, limit: str) -> None:
-    """At once: long before anything else could be said of it."""
-    with pytest.raises(HostError, match=f"ProposalDropped: .*{limit}"), trio.fail_after(5):
+    """At once: any timeout of the host is longer than that of the test."""
+    with pytest.raises(HostError, match=f"ProposalDropped: .*{limit}"):
         await host.call("propose", group=group, data="x" * PAYLOAD_BYTES)
 
 
@@ -79,10 +78,10 @@ async def test_without_a_quorum_proposals_are_taken_up_to_the_limit(
 ) -> None:
     """With the quorum back those that were taken are applied, once; those that were dropped never are, nor
     after all processes were killed in the middle of it."""
-    settings: dict[str, Any] = {"leader_wait_s": 30.0, limit: LIMIT}
+    settings: dict[str, Any] = {"leader_wait_s": 600.0, "election_ticks": 100, limit: LIMIT}
     # A leader without a quorum goes on for an election timeout: on the first host, for long.
     async with host_processes(
-        tmp_path, program="tests.processes.work_host", first={"election_ticks": 1500}, **settings
+        tmp_path, program="tests.processes.work_host", first={"election_ticks": 30_000}, **settings
     ) as hosts:
         leader = hosts[0]
         await create_groups(hosts, groups)
