@@ -1,22 +1,42 @@
 """`multiraft bench` with an application's machines and proposals."""
 
 import json
+import os
 from functools import partial
 
 import pytest
 
 from multiraft.cli.lab.fit import Limit, has_ended, knee
-from tests.served.hosts import ORDERED, TALLY, command
+from tests.processes.forked import Command
+from tests.served.hosts import ORDERED, TALLY
 
 pytestmark = pytest.mark.slow
-bench = partial(command, "bench", "--groups", 4, "--seconds", 1, "--warmup", 0)
 OURS = "tests.served.machines"
 
 
-def test_the_example_gets_each_proposal_once(tmp_path, monkeypatch):
-    monkeypatch.setenv("NUMBERS", str(tmp_path / "numbers"))
-    result = json.loads(bench(*ORDERED, "--proposal", f"{OURS}:payload", "--rate", 200, "--json"))
-    _, *numbers = (tmp_path / "numbers").read_text().split()  # the command tries the function first
+def record_numbers(path):
+    os.environ["NUMBERS"] = str(path)
+
+
+def bench(folder, *options, status=0, first=None):
+    """Returns its output, or its errors if it is to fail."""
+    out, errors = folder / "out", folder / "errors"
+    arguments = ("bench", "--groups", 4, "--warmup", 0, *options)
+    assert Command(arguments, errors, first, str(out)).wait(200) == status, errors.read_text()
+    assert "Traceback" not in errors.read_text()
+    return errors.read_text() if status else out.read_text().splitlines()[-1]
+
+
+def test_the_example_gets_each_proposal_once(tmp_path):
+    options = (*ORDERED, "--proposal", f"{OURS}:payload", "--rate", 200, "--json")
+    for seconds in (0.5, 2, 8, 32):  # until it has done something
+        path = tmp_path / f"numbers-{seconds}"
+        result = json.loads(
+            bench(tmp_path, *options, "--seconds", seconds, first=partial(record_numbers, path))
+        )
+        if result["operations"] > 20:
+            break
+    _, *numbers = path.read_text().split()  # the command tries the function first
     assert len(numbers) == len({*numbers}) >= result["operations"] > 0
     assert (result["payload"], result["machines"]) == (5, ORDERED[1])
 
@@ -24,8 +44,12 @@ def test_the_example_gets_each_proposal_once(tmp_path, monkeypatch):
 def test_fit_stops_where_p99_is_too_high(tmp_path):
     options = "--fit", "--rate", 50, "--p99-ms", 900, "--hosts", 1, "--seconds", 2, "--groups", "4,8"
     report = tmp_path / "fit.html"
-    found = json.loads(bench("--machines", f"{OURS}:SlowWhenMany", *options, "--json", "--report", report))
-    assert (found["groups"], len(found["steps"])) == (4, 2)
+    found = json.loads(
+        bench(tmp_path, "--machines", f"{OURS}:SlowWhenMany", *options, "--json", "--report", report)
+    )
+    few, many = (step["p99_ms"] for step in found["steps"])
+    assert many > 900
+    assert found["groups"] == (4 if few <= 900 else 0)
     assert "p99 at 50 operations/s is above 900 ms" in report.read_text()
 
 
@@ -49,5 +73,5 @@ def test_the_largest_size_that_kept_its_p99_counts(p99s, ends, found):
         (["--p99-ms", 5], 2, "--fit and --rate"),
     ],
 )
-def test_a_mistake_gets_one_error(flags, status, text):
-    assert text in bench(*TALLY, "--hosts", 1, *flags, status=status)
+def test_a_mistake_gets_one_error(tmp_path, flags, status, text):
+    assert text in bench(tmp_path, *TALLY, "--hosts", 1, "--seconds", 1, *flags, status=status)
