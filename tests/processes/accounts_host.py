@@ -110,7 +110,7 @@ class Table(StateMachine):
         return [json.dumps([self.applied_index, self.query(None)]).encode()]
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        raise AssertionError(f"nothing is compacted that was not synced: {chunks}")
+        check_synced(self, chunks)
 
 
 class Checkpoint(StateMachine):
@@ -149,7 +149,7 @@ class Checkpoint(StateMachine):
         return [json.dumps([self.applied_index, self.balances]).encode()]
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        raise AssertionError(f"nothing is compacted that was not synced: {chunks}")
+        check_synced(self, chunks)
 
 
 class Lines(Checkpoint):
@@ -173,6 +173,15 @@ class Lines(Checkpoint):
     def sync(self) -> None:
         os.fsync(self.file.fileno())
         copy_synced(self.folder)
+
+
+def check_synced(machine: StateMachine, chunks: Iterable[bytes]) -> None:
+    """The machine has all of the snapshot.
+
+    It is restored nevertheless if the snapshot ends with an entry that it never sees, such as a new leader's.
+    """
+    found = json.loads(b"".join(chunks))
+    assert found == [machine.applied_index, machine.query(None)], "nothing is compacted that was not synced"
 
 
 def copy_synced(folder: Path) -> None:

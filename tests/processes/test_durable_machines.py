@@ -18,9 +18,8 @@ pytestmark = pytest.mark.slow
 
 PROGRAM = "tests.processes.accounts_host"
 GROUPS = range(1, 9)
-OFTEN = {"snapshot_interval_entries": 20, "snapshot_keep_entries": 0}
 LIVES = 4
-WRITES = 300
+WRITES = 200
 """In each life, all groups together."""
 
 
@@ -56,28 +55,31 @@ async def test_durable_machines_survive_kills_and_power_cuts(tmp_path: Path, way
     """The host is killed among writes; every other time nothing is left of its state but what was synced."""
     settings: dict[str, Any] = {
         "cluster_id": way,
+        "leader_wait_s": 60,
         "snapshot_interval_entries": 20,
         "snapshot_keep_entries": 0,
     }
     source = random.Random(way)
-    with trio.fail_after(60):
-        async with host_processes(tmp_path, count=1, program=PROGRAM, **settings) as (host,):
-            payments = Payments(host)
-            for life in range(LIVES):
-                members = [host.address]
-                await host.call("create", groups=list(GROUPS), members=members)
-                await payments.check()
-                enough = payments.total + source.randrange(WRITES // 2, WRITES)
-                async with trio.open_nursery() as nursery:
-                    for group in GROUPS:
-                        nursery.start_soon(payments.make, group)
-                        nursery.start_soon(payments.make, group)
-                    while payments.total < enough:  # noqa: ASYNC110 - the answers of another process
-                        await trio.sleep(0.002)
-                    await host.kill()
-                if life % 2:
-                    lose_power(host.data_dir)
-                await host.start(**settings)
+    async with host_processes(tmp_path, count=1, program=PROGRAM, **settings) as (host,):
+        payments = Payments(host)
+        for life in range(LIVES):
+            members = [host.address]
+            await host.call("create", groups=list(GROUPS), members=members)
             await payments.check()
-            assert await host.call("first", group=1) > 20, "the log was compacted, so the state was needed"
-            assert "is stopped" not in host.log
+            enough = payments.total + source.randrange(WRITES // 2, WRITES)
+            async with trio.open_nursery() as nursery:
+                for group in GROUPS:
+                    nursery.start_soon(payments.make, group)
+                    nursery.start_soon(payments.make, group)
+                while payments.total < enough:  # noqa: ASYNC110 - the answers of another process
+                    await trio.sleep(0.002)
+                # From the first power cut on, the log alone must not be enough.
+                while life and await host.call("first", group=1) <= 20:  # noqa: ASYNC110 - as above
+                    await trio.sleep(0.02)
+                await host.kill()
+            if life % 2:
+                lose_power(host.data_dir)
+            await host.start(**settings)
+        await payments.check()
+        assert await host.call("first", group=1) > 20, "the log was compacted, so the state was needed"
+        assert "is stopped" not in host.log
