@@ -49,9 +49,9 @@ class Names(StateMachine):
 async def write(host: Host, request: dict[str, Any]) -> dict[str, object]:
     """Write names one after the other, to the group or to what it was taken into, for some seconds."""
     group = host.group(request["group"])
-    until, longest_s = time.monotonic() + request["seconds"], 0.0
+    until = time.monotonic() + request["seconds"]
     done: list[str] = []
-    while (began := time.monotonic()) < until:
+    while time.monotonic() < until:
         name = f"{host.address} {request['group']} {len(done)}"
         while True:
             try:
@@ -62,9 +62,8 @@ async def write(host: Host, request: dict[str, Any]) -> dict[str, object]:
             except GroupMerged as merged:
                 group = host.group(merged.into)
         done.append(name)
-        longest_s = max(longest_s, time.monotonic() - began)
         await trio.sleep(BREATH_S)
-    return {"done": done, "longest_s": longest_s}
+    return {"done": done}
 
 
 async def answer(host: Host, request: dict[str, Any]) -> object:
