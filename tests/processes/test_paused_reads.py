@@ -14,7 +14,6 @@ from pathlib import Path
 import httpx
 import pytest
 import trio
-import trio.testing
 
 from tests.processes.fleet import (
     PATIENCE_S,
@@ -52,6 +51,7 @@ class Reader:
             for _ in range(WAITING // 2)
         ]
         self.told: Counter[str] = Counter()
+        self._sent = trio.Semaphore(0)
 
     async def open(self) -> None:
         """Connections that are there before it is stopped: their requests are the first it finds."""
@@ -69,7 +69,8 @@ class Reader:
             ]
             for client in (*self._kept, *fresh):
                 nursery.start_soon(self._ask, client)
-            await trio.testing.wait_all_tasks_blocked(0.05)
+            for _ in range(WAITING):
+                await self._sent.acquire()
             task_status.started()
         for client in fresh:
             await client.aclose()
@@ -78,8 +79,12 @@ class Reader:
         for client in self._kept:
             await client.aclose()
 
+    async def _trace(self, event: str, _: object) -> None:
+        if event == "http11.send_request_body.complete":
+            self._sent.release()
+
     async def _ask(self, client: httpx.AsyncClient) -> None:
-        answer = await client.get("/kv/x")
+        answer = await client.get("/kv/x", extensions={"trace": self._trace})
         if answer.status_code != 200:
             assert answer.json()["applied"] == "no"
             self.told[f"refused: {answer.json()['error']}"] += 1
