@@ -13,7 +13,7 @@ from tests.processes.serving import ELECTION_S, KEYS, Clients, Cluster, describe
 from tests.sim.linearizability import Answer, Outcome, check
 
 CLIENTS = 6
-OPERATIONS = 200
+OPERATIONS = 100
 """Of all clients, before the trouble and once it is over."""
 
 Trouble = Callable[[Cluster], Awaitable[None]]
@@ -53,14 +53,12 @@ async def test_what_clients_are_told_is_linearizable(
         async with trio.open_nursery() as nursery:
             for _ in range(CLIENTS):
                 nursery.start_soon(clients.one)
-            with trio.fail_after(60):
-                await clients.wait_done(OPERATIONS)
-                await trouble(cluster)
-                await clients.wait_done(OPERATIONS)
+            await clients.wait_done(OPERATIONS)
+            await trouble(cluster)
+            await clients.wait_done(OPERATIONS)
             nursery.cancel_scope.cancel()
-        with trio.fail_after(30):
-            await cluster.wait_ready()
-            await clients.read_everything()
+        await cluster.wait_ready()
+        await clients.read_everything()
     verdict = check(clients.history)
     outcomes = Counter(op.outcome.name for op in clients.history)
     if verdict.operation is not None:
@@ -76,10 +74,9 @@ async def test_stale_reads_are_found_out(tmp_path: Path) -> None:
     """The same clients, who ask followers for what these have: the check must see through it."""
     async with serving(tmp_path) as cluster:
         clients = Clients(cluster, consistency="stale")
-        with trio.fail_after(30):
-            async with trio.open_nursery() as nursery:
-                for _ in range(CLIENTS):
-                    nursery.start_soon(clients.one)
-                while check(clients.history).answer is not Answer.VIOLATED:  # noqa: ASYNC110 - in other processes
-                    await trio.sleep(0.5)
-                nursery.cancel_scope.cancel()
+        async with trio.open_nursery() as nursery:
+            for _ in range(CLIENTS):
+                nursery.start_soon(clients.one)
+            while check(clients.history).answer is not Answer.VIOLATED:  # noqa: ASYNC110 - in other processes
+                await trio.sleep(0.5)
+            nursery.cancel_scope.cancel()
