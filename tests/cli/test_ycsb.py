@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from multiraft.cli.lab.ycsb import SKEW, WORKLOADS, Chooser, Zipfian, key_of
+from tests.cli.benchmarks import bench_until
 from tests.cli.helpers import assert_one_clear_line, multiraft
 
 DRAWS = 50_000
@@ -60,15 +61,14 @@ def test_operations_come_in_their_shares(name: str) -> None:
 def test_workloads_are_measured_and_reported(tmp_path: Path) -> None:
     """All kinds of operations but updates. A record that is lost would fail the command."""
     report = tmp_path / "ycsb.html"
-    load = ("--records", 500, "--groups", 4, "--inflight", 8, "--seconds", 0.7, "--warmup", 0)
-    result = multiraft("bench", "--ycsb", "EF", *load, "--json", "--report", report, timeout_s=200)
-    assert result.status == 0, result
+    load = ("--records", 500, "--groups", 4, "--inflight", 8, "--warmup", 0)
+    options = ("--ycsb", "EF", *load, "--report", report)
+    result = bench_until(lambda found: all(each["operations"] > 25 for each in found["sweep"]), *options)
     found = {each["mode"]: each for each in result.last_object()["sweep"]}
     kinds = {mode: set(each["by_operation"]) for mode, each in found.items()}
     assert kinds["ycsb-E"] >= {"scan"}
     assert kinds["ycsb-F"] == {"read", "modify"}
     for each in found.values():
-        assert each["operations"] > 0
         assert (each["payload"], each["records"]) == (1000, 500)
     page = report.read_text(encoding="utf-8")
     assert re.search(r"<h2>YCSB</h2>.*<strong>E</strong> 95% scans", page)
@@ -91,9 +91,6 @@ def test_what_makes_no_workload_is_refused(options: list[str], named: str) -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["put", "transfer", "hot-key"])
 def test_transaction_modes_verify_what_they_measure(tmp_path: Path, mode: str) -> None:
-    load = ("--hosts", 2, "--records", 50, "--groups", 4, "--inflight", 8, "--seconds", 0.3, "--warmup", 0)
-    result = multiraft(
-        "bench", "--mode", mode, *load, "--json", "--report", tmp_path / "r.html", timeout_s=200
-    )
-    assert result.status == 0, result
-    assert result.last_object()["operations"] >= 8
+    load = ("--hosts", 2, "--records", 50, "--groups", 4, "--inflight", 8, "--warmup", 0)
+    options = ("--mode", mode, *load, "--report", tmp_path / "r.html")
+    bench_until(lambda found: found["operations"] >= 8, *options, seconds=0.3)

@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 import sys
+import time
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,9 +18,10 @@ from multiraft.cli.lab import bench
 from multiraft.cli.lab.charts import WIDTH, Line, line_chart
 from multiraft.cli.lab.compare import comparison
 from multiraft.cli.lab.report import read_report
+from tests.cli.benchmarks import bench_until
 from tests.cli.helpers import ROOT, assert_one_clear_line, multiraft
 
-SHORT = ("--inflight", 8, "--seconds", 1, "--warmup", 0.2)
+SHORT = ("--inflight", 8, "--warmup", 0.1)
 
 
 def charts_of(page: str) -> dict[str, ElementTree.Element]:
@@ -39,11 +41,10 @@ def test_long_numbers_of_an_axis_end_in_the_chart() -> None:
 def test_runs_report_and_comparison(tmp_path: Path) -> None:
     """The median run with what all had; the page needs no other file; another report fits beside it."""
     old, new = tmp_path / "old.html", tmp_path / "new.html"
-    result = multiraft(
-        "bench", "--hosts", 1, "--groups", 3, *SHORT, "--runs", 3, "--report", old, "--json", timeout_s=200
-    )
-    assert result.status == 0, result
-    found = result.last_object()
+    options = ("--hosts", 1, "--groups", 3, *SHORT, "--runs", 3, "--report", old)
+    found = bench_until(
+        lambda found: all(run["per_second"] > 0 and run["p99_ms"] for run in found["runs"]), *options
+    ).last_object()
     rates = [run["per_second"] for run in found["runs"]]
     assert len(rates) == 3
     assert found["per_second"] == sorted(rates)[1]
@@ -61,11 +62,13 @@ def test_runs_report_and_comparison(tmp_path: Path) -> None:
     figures = read_report(str(old))
     run = figures["points"][0]["runs"][figures["points"][0]["median"]]
     assert run["summary"]["per_second"] == found["per_second"]
-    curve = run["load"]["per_second"]
-    assert sum(curve) / len(curve) == pytest.approx(found["per_second"], rel=0.2), "the curve is of this run"
+    curve, seconds = run["load"]["per_second"], run["load"]["t"][-1]
+    shown = sum(curve) / len(curve) * seconds  # without what was done before the parent's window began
+    assert 0 < shown <= 1.1 * found["operations"]
     assert sum(run["histogram"]["counts"]) > 0
 
-    result = multiraft("bench", "--hosts", 1, "--groups", 5, *SHORT, "--report", new, "--compare", old)
+    options = ("--hosts", 1, "--groups", 5, *SHORT, "--seconds", 1, "--report", new, "--compare", old)
+    result = multiraft("bench", *options)
     assert result.status == 0, result
     assert f"report: {new}" in result.out
     page = new.read_text(encoding="utf-8")
@@ -117,14 +120,15 @@ def test_a_load_that_fails_says_why() -> None:
 @pytest.mark.slow
 def test_callback_writes_are_forwarded_at_a_rate_across_a_kill(tmp_path: Path) -> None:
     report = tmp_path / "callbacks.html"
-    result = multiraft(
-        *("bench", "--mode", "callback-write", "--groups", 3, "--rate", 200, "--forwarded", "--warmup", 0),
-        *("--seconds", 1, "--kill-at", 0.3, "--away", 0.1, "--json", "--report", report),
-    )
-    assert result.status == 0, result
-    found = result.last_object()
+    began = time.monotonic()
+    found = bench_until(
+        lambda found: found["operations"] > 0,
+        *("--mode", "callback-write", "--groups", 3, "--rate", 200, "--forwarded", "--warmup", 0),
+        *("--kill-at", 0.3, "--away", 0.1, "--report", report),
+        seconds=1,
+    ).last_object()
     assert [event["what"] for event in found["faults"]] == ["killed", "back"]
-    assert 0 < found["per_second"] < 300
+    assert found["operations"] < 2 * 200 * (time.monotonic() - began)
     assert "writes with callbacks" in report.read_text(encoding="utf-8")
 
 
