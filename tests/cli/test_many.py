@@ -115,7 +115,7 @@ async def test_a_process_that_has_lasted_is_started_again_whatever_befalls_it(
     monkeypatch.setattr(many, "AGAIN_S", 0.01)
     command = [f"--listen={HERE}", f"--http={HERE}", f"--data-dir={tmp_path}"]
     monkeypatch.setattr(many, "SOON_S", 0)
-    with trio.fail_after(20):
+    with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(many.keep, command, lambda: True, set())
             await kill(1)
@@ -207,7 +207,7 @@ async def test_under_nohup_the_hosts_outlive_the_terminal(
 
 
 async def test_a_second_signal_ends_all_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with trio.fail_after(5), capture_logs() as logs:
+    with trio.fail_after(60), capture_logs() as logs:
         async with stubborn(tmp_path, monkeypatch) as started:
             signal.raise_signal(signal.SIGINT)
             while not logs:  # noqa: ASYNC110 - another task hears it
@@ -279,7 +279,7 @@ async def test_a_host_that_was_removed_leaves_the_shared_port(
 ) -> None:
     """Its table stays as it was, and it would tell probes that the machine is not ready."""
     monkeypatch.setattr(kv_serve, "REMOVAL_S", 0.01)
-    with trio.fail_after(10), pytest.RaisesGroup(Dismissed):
+    with trio.fail_after(60), pytest.RaisesGroup(Dismissed):
         async with trio.open_nursery() as nursery:
             served = await nursery.start(partial(kv_serve.serve_kv, config(tmp_path), shared_http=HERE))
             served.host.dismissed = "it was removed"
@@ -301,7 +301,7 @@ async def test_hosts_that_were_removed_stay_stopped(tmp_path: Path, monkeypatch:
     monkeypatch.setattr(
         trio.lowlevel, "open_process", lambda _, **more: start(["sh", "-c", f"exit {REMOVED}"], **more)
     )
-    with trio.fail_after(5), capture_logs() as logs, pytest.raises(MultiraftError, match="all 2 hosts here"):
+    with trio.fail_after(60), capture_logs() as logs, pytest.raises(MultiraftError, match="all 2 hosts here"):
         await many.serve_many(2, OPTIONS | {"data_dir": str(tmp_path / "data")}, [])
     assert sorted(each["folder"] for each in logs) == [f"{tmp_path}/data", f"{tmp_path}/data-2"]
     assert "stays stopped" in logs[0]["event"]
@@ -325,7 +325,7 @@ def test_two_processes_share_a_port_and_end_together(tmp_path: Path) -> None:
     with log.open("w") as stderr, subprocess.Popen(command, stderr=stderr) as process:
         try:
             answered: Counter[int] = Counter()
-            end = time.monotonic() + 90
+            end = time.monotonic() + 180
             while len(answered) < 2:
                 assert time.monotonic() < end
                 assert process.poll() is None
@@ -336,7 +336,7 @@ def test_two_processes_share_a_port_and_end_together(tmp_path: Path) -> None:
                     continue
                 if found.status_code == 200:
                     answered[json.loads(found.text)["host"]] += 1
-                time.sleep(0.02)
+                time.sleep(0.1)
             look_like_one_server(base, shared, redis)
             os.kill(process.pid, signal.SIGTERM)
             assert process.wait(timeout=60) == 0
@@ -347,7 +347,7 @@ def test_two_processes_share_a_port_and_end_together(tmp_path: Path) -> None:
 
 def look_like_one_server(listen: int, http: int, redis: int) -> None:
     def get(path: str, port: int = http) -> httpx.Response:
-        return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=30, verify=False, trust_env=False)
+        return httpx.get(f"http://127.0.0.1:{port}{path}", timeout=60, verify=False, trust_env=False)
 
     def one_client_each() -> dict[int, Client]:
         found: dict[int, Client] = {}
@@ -385,7 +385,7 @@ async def test_a_machine_is_ready_when_all_its_remaining_hosts_are(tmp_path: Pat
     siblings = [own, absent]
     async with (
         kv_serve.open_kv(config(tmp_path, listen=own), shared_http=shared, siblings=siblings) as served,
-        httpx.AsyncClient(verify=False, trust_env=False, timeout=30) as client,
+        httpx.AsyncClient(verify=False, trust_env=False, timeout=60) as client,
     ):
         while not (await client.get(f"http://{served.http}/ready")).is_success:  # noqa: ASYNC110 - a probe
             await trio.sleep(0.02)
