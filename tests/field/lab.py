@@ -37,6 +37,8 @@ from tests.processes.launcher import ServeHost
 T = TypeVar("T")
 
 POLL_S: Final = 0.1
+ATTEMPT_S: Final = 15.0
+"""The timeout of a request that is repeated if it fails."""
 SLOWED_S: Final = 0.02
 """A slowed host is held once in this time: far shorter than any timeout."""
 
@@ -67,7 +69,7 @@ class Host(ServeHost):
         path: str,
         body: bytes | None = None,
         headers: Mapping[str, str] | None = None,
-        timeout: float = 15,
+        timeout: float = PATIENCE_S,
     ) -> tuple[int, bytes]:
         """Status and body of the answer; status 0, and why, when there is none."""
         connection = http.client.HTTPConnection(self.http, timeout=timeout)
@@ -85,7 +87,7 @@ class Host(ServeHost):
         last = [(0, b"")]
 
         def once() -> bool:
-            last[0] = self.ask("PUT", f"/kv/{key}", value)
+            last[0] = self.ask("PUT", f"/kv/{key}", value, timeout=ATTEMPT_S)
             return last[0][0] == 204
 
         until(once, seconds, lambda: f"PUT {key} through {self.name} is not acknowledged: {last[0]}")
@@ -116,7 +118,8 @@ class Host(ServeHost):
 
         def once() -> bool:
             # A transfer times out if an election comes between, or if this host still lags.
-            done, said = self.call(f"groups/{group}/transfer", to=self.look(f"groups/{group}")["member_id"])
+            member = self.look(f"groups/{group}")["member_id"]
+            done, said = self.call(f"groups/{group}/transfer", ATTEMPT_S, to=member)
             found = self.look(f"groups/{group}")
             last[:] = said, found
             leads = done and found["role"] == "leader"
@@ -153,7 +156,7 @@ class Host(ServeHost):
         until(once, seconds, lambda: f"{self.name} does not show {path}: {last[0]}; {self.child.said()}")
         return json.loads(last[0][1])
 
-    def call(self, path: str, timeout: float = 15, **arguments: object) -> tuple[bool, str]:
+    def call(self, path: str, timeout: float = PATIENCE_S, **arguments: object) -> tuple[bool, str]:
         """A change through the admin API: whether it was done, and the answer."""
         body = json.dumps({"timeout_s": timeout, **arguments}).encode()
         headers = {"Content-Type": "application/json"}

@@ -23,24 +23,26 @@ class Mishap:
     Attributes:
         case: Plays it; returns what was right, or raises `Wrong`.
         limit_s: It counts as wrong after this long.
+        release: It is a dear variant of another one, and does not run in CI.
     """
 
     name: str
     case: Case
     limit_s: float
+    release: bool
 
 
 _found: dict[str, Mishap] = {}
 
 
-def mishap(*, limit_s: float = LIMIT_S) -> Callable[[Case], Case]:
+def mishap(*, limit_s: float = LIMIT_S, release: bool = False) -> Callable[[Case], Case]:
     """Put a function on the list, under its own name."""
 
     def add(case: Case) -> Case:
         name = case.__name__
         assert name not in _found, f"there are two mishaps called {name}"
         assert case.__doc__, f"{name} does not say what happens, and what is right"
-        _found[name] = Mishap(name, case, limit_s)
+        _found[name] = Mishap(name, case, limit_s, release)
         return case
 
     return add

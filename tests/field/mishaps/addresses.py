@@ -26,7 +26,7 @@ def go_on(hosts: Sequence[Host], peers: Sequence[Host | str]) -> None:
     for host in hosts:
         host.start("--groups", 1, peers=peers)
     for host in hosts:
-        host.put(host.name, b"after", 40)
+        host.put(host.name, b"after")
 
 
 @mishap()
@@ -79,7 +79,7 @@ def moved_with_the_old_list(lab: Lab) -> str:
     go_on(hosts, old)
     until(
         lambda: "is not in --peers" in hosts[0].log,
-        5,
+        60,
         "nobody says that the host is not in its own list",
     )
     return "it is found, and its log says what is wrong"

@@ -21,7 +21,7 @@ DISK_MIB: Final = 1536
 VALUE: Final = MIB // 2
 
 
-@mishap()
+@mishap(release=True)
 def full_disk(lab: Lab) -> str:
     """Keys fill a disk, and another program its rest. Right: reads and deletes go on, later writes too."""
     return _filled(lab, 500 * MIB, {})
@@ -57,7 +57,7 @@ def _burst(lab: Lab, count: int, disk_mib: int) -> str:
         hosts[0].lead(1)
 
         def burst() -> bool:
-            keys = [f"/kv/{os.urandom(8).hex()}" for _ in range(3 * disk_mib)]
+            keys = [f"/kv/{os.urandom(8).hex()}" for _ in range(disk_mib * MIB // VALUE)]
             with ThreadPoolExecutor(32) as pool:
                 answers = set(pool.map(lambda key: hosts[0].ask("PUT", key, value, timeout=60), keys))
             if any(status in (0, 500) for status, _ in answers):

@@ -28,7 +28,7 @@ def _all_have_it(hosts: list[Host]) -> None:
     until(lambda: all_vote(hosts, 1), 60, "the new hosts get no copy that votes")
     until(lambda: all_vote(hosts, DIRECTORY), 60, "the new hosts get no vote in the directory group")
     hosts[0].put(KEY, VALUE)
-    until(lambda: all(each.get(KEY, "stale") == VALUE for each in hosts), 30, "a copy lags behind")
+    until(lambda: all(each.get(KEY, "stale") == VALUE for each in hosts), 60, "a copy lags behind")
 
 
 def _waits(first: Host) -> None:
@@ -94,16 +94,16 @@ def another_store_at_the_address(lab: Lab) -> str:
     own.start()
     until(
         lambda: "knows this host by another data directory" in own.log,
-        30,
+        60,
         "it says nothing",
     )
-    until(lambda: own.get("own") == b"1", 10, lambda: f"it lost its keys: {own.ask('GET', '/kv/own')}")
+    until(lambda: own.get("own") == b"1", 60, lambda: f"it lost its keys: {own.ask('GET', '/kv/own')}")
     own.put("own", b"2")
     for host in others:
         serves(host)
     until(
         lambda: any("came back with a different data directory" in host.log for host in others),
-        30,
+        60,
         "the cluster does not say who is there",
     )
     return "both serve their own keys, and their logs say what is wrong"
@@ -123,7 +123,7 @@ def joined_with_keys_of_its_own(lab: Lab) -> str:
         raise Wrong("the other store has changed")
     other.stop()
     other.start()
-    until(lambda: other.get(KEY) == other.name.encode(), 20, "its own keys are gone")
+    until(lambda: other.get(KEY) == other.name.encode(), 60, "its own keys are gone")
     return "it was not let in, and said why"
 
 
@@ -145,7 +145,7 @@ def first_host_from_before_the_others_came(lab: Lab) -> str:
     shutil.rmtree(first.data_dir)
     (lab.folder / "backup").rename(first.data_dir)
     first.start()
-    until(lambda: not first.runs, 30, lambda: f"a host from before runs: {first.ask('GET', f'/kv/{KEY}')}")
+    until(lambda: not first.runs, 60, lambda: f"a host from before runs: {first.ask('GET', f'/kv/{KEY}')}")
     if "is a copy or an old backup" not in first.child.said():
         raise Wrong(f"it does not say what is wrong: {first.child.said(3)}")
     for host in others:

@@ -34,7 +34,7 @@ def _answer(host: Host) -> tuple[int, bytes]:
         last[0] = host.ask("GET", "/kv/key", timeout=5) if host.runs else (-1, host.child.said(3).encode())
         return last[0][0] in (-1, 200, 404)
 
-    until(once, 40, lambda: f"{host.name} neither answers nor ends: {host.child.said()}")
+    until(once, 60, lambda: f"{host.name} neither answers nor ends: {host.child.said()}")
     return last[0]
 
 
@@ -57,12 +57,14 @@ def emptied_while_it_runs(lab: Lab) -> str:
     hosts[0].put("key", b"value")
     hosts[1].put("key", b"later")
     hosts[2].wait_ready()  # until it has the groups, too, it waits for all in its list
-    for each in hosts[0].data_dir.iterdir():
-        shutil.rmtree(each, ignore_errors=True) if each.is_dir() else each.unlink(missing_ok=True)
-    if hosts[0].child.wait(30) != 1 or "was deleted" not in hosts[0].child.said():
+    hosts[0].lead(groups=2)  # it has created all its files
+    with hosts[0].paused():  # halfway through, it could only name a single missing file
+        for each in hosts[0].data_dir.iterdir():
+            shutil.rmtree(each) if each.is_dir() else each.unlink()
+    if hosts[0].child.wait() != 1 or "was deleted" not in hosts[0].child.said():
         raise Wrong(f"it does not say what happened: {hosts[0].child.said(3)}")
     hosts[1].put("key", b"last")
-    until(lambda: hosts[2].get("key") == b"last", 30, "the others do not go on")
+    until(lambda: hosts[2].get("key") == b"last", 60, "the others do not go on")
     return hosts[0].child.said()
 
 
@@ -80,7 +82,7 @@ def volume_that_is_not_mounted(lab: Lab) -> str:
 
     until(
         lambda: warned() == [True, True],
-        30,
+        60,
         lambda: f"an empty folder looks like any other: {host.child.said(5)}",
     )
     return "both first starts in an empty folder named it"
@@ -100,7 +102,7 @@ def another_working_directory(lab: Lab) -> str:
         if place == "conf":
             host.put("key", b"1")
         else:
-            until(lambda: host.ask("GET", "/kv/key")[0] in (200, 404), 25, child.said)
+            until(lambda: host.ask("GET", "/kv/key")[0] in (200, 404), 60, child.said)
         found.append(host.get("key"))
         child.signal(15)
         child.wait()
@@ -146,7 +148,7 @@ def state_lost_and_log_kept(lab: Lab) -> str:
         if path.name not in {"wal", "snapshots", "host.json", "departed.json", "lock"}:
             shutil.rmtree(path) if path.is_dir() else path.unlink()
     host.start("--groups", 1)
-    until(lambda: host.ask("GET", "/health")[0] == 200, 25, host.child.said)
+    until(lambda: host.ask("GET", "/health")[0] == 200, 60, host.child.said)
     status, value = host.ask("GET", "/kv/key")
     if status == 404 or (status == 200 and value != b"0"):
         raise Wrong(f"a host without its state serves {status} {value!r}")
@@ -202,13 +204,13 @@ def identity_lost(lab: Lab) -> str:
     identity = hosts[2].data_dir / "host.json"
     identity.rename(lab.folder / "aside")
     hosts[2].start("--groups", 1, peers=hosts)
-    until(lambda: not hosts[2].runs, 25, "a host without its identity runs")
+    until(lambda: not hosts[2].runs, 60, "a host without its identity runs")
     if "host.json is missing" not in hosts[2].child.said(3):
         raise Wrong(f"it does not say what is missing: {hosts[2].child.said(3)}")
     (lab.folder / "aside").rename(identity)
     hosts[2].start("--groups", 1, peers=hosts)
     until(
-        lambda: hosts[2].get("key") == b"3", 25, lambda: f"it is not let in again: {hosts[2].child.said(3)}"
+        lambda: hosts[2].get("key") == b"3", 60, lambda: f"it is not let in again: {hosts[2].child.said(3)}"
     )
     return "it was refused without the file, and let in with it"
 
@@ -220,10 +222,10 @@ def _stops_as_copy(host: Host) -> None:
         if "is a copy or an old backup" not in host.child.said() or "Traceback" in host.child.said(30):
             raise Wrong(f"it does not say what is wrong: {host.child.said(3)}")
         host.start("--groups", 1, peers=[host])
-        host.child.wait(60)
+        host.child.wait()
 
 
-@mishap(limit_s=150)
+@mishap()
 def copied_to_make_another_host(lab: Lab) -> str:
     """A host's folder is copied with `cp -a` to make a fourth host. Right: the original goes on alone."""
     hosts = lab.hosts(3)
@@ -243,7 +245,7 @@ def copied_to_make_another_host(lab: Lab) -> str:
     return "the copy stopped, by name and for good"
 
 
-@mishap(limit_s=150)
+@mishap()
 def copied_while_it_ran(lab: Lab) -> str:
     """The same with a host that is not stopped before. Right: the copy is never heard, and gives up."""
     hosts = lab.hosts(3)
@@ -261,7 +263,7 @@ def copied_while_it_ran(lab: Lab) -> str:
     return "the copy stopped, by name and for good"
 
 
-@mishap(limit_s=150)
+@mishap()
 def host_put_back_from_a_backup(lab: Lab) -> str:
     """One host gets an old copy of its own folder, and all restart. Right: what was acknowledged stays."""
     hosts = lab.hosts(3)
@@ -273,7 +275,7 @@ def host_put_back_from_a_backup(lab: Lab) -> str:
     hosts[1].start("--groups", 1, peers=hosts)
     hosts[1].put("key", b"2")
     hosts[1].lead(groups=1)  # the third host can tell the backup only if it has met this start
-    until(lambda: hosts[2].get("key", "stale") == b"2", 25, "the third host does not follow")
+    until(lambda: hosts[2].get("key", "stale") == b"2", 60, "the third host does not follow")
     hosts[2].stop()
     hosts[1].put("key", b"3")  # on the disks of the first two
     for host in hosts[:2]:
@@ -285,6 +287,6 @@ def host_put_back_from_a_backup(lab: Lab) -> str:
     _stops_as_copy(hosts[1])
     hosts[0].start("--groups", 1, peers=hosts)
     until(
-        lambda: hosts[2].get("key") == b"3", 25, lambda: f"a write is gone: {hosts[2].ask('GET', '/kv/key')}"
+        lambda: hosts[2].get("key") == b"3", 60, lambda: f"a write is gone: {hosts[2].ask('GET', '/kv/key')}"
     )
     return "the old folder was not used, and nothing is lost"

@@ -109,7 +109,7 @@ def damaged_sst_file(lab):
     return _damage_and_repair(lab, listed=True)
 
 
-@mishap()
+@mishap(release=True)
 def damaged_sst_file_in_a_joined_cluster(lab):
     """A bit flips in an SST file of a host that joined. Right: the same repair works."""
     return _damage_and_repair(lab, listed=False)

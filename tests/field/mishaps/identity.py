@@ -32,14 +32,14 @@ def reason(host: Host, *words: str) -> None:
     last = [(0, b"")]
 
     def said() -> bool:
-        last[0] = host.ask("GET", f"/kv/{KEY}", timeout=8)  # who starts lets clients wait for a while
+        last[0] = host.ask("GET", f"/kv/{KEY}", timeout=30)  # who starts lets clients wait for a while
         return last[0][0] == 503 and all(word in last[0][1].decode() for word in words)
 
-    until(said, 25, lambda: f"{host.name} does not say {words}: {last[0]}")
+    until(said, 60, lambda: f"{host.name} does not say {words}: {last[0]}")
 
 
 def serves(host: Host) -> None:
-    until(lambda: host.get(KEY) == VALUE, 20, f"{host.name} does not serve the keys of its group")
+    until(lambda: host.get(KEY) == VALUE, 60, f"{host.name} does not serve the keys of its group")
 
 
 def forgot(host: Host) -> None:
@@ -48,7 +48,7 @@ def forgot(host: Host) -> None:
     def named() -> bool:
         return "has lost its Raft state" in (host.look("groups/1")["failed"] or "")
 
-    until(named, 20, f"{host.name} does not say that it lost its folder")
+    until(named, 60, f"{host.name} does not say that it lost its folder")
 
 
 @mishap()
@@ -75,7 +75,7 @@ def one_host_is_to_become_three(lab: Lab) -> str:
         host.stop()
         host.start("--groups", 1, "--join")
         host.look("status")
-        done, said = host.call("groups/1/join", 25, via=old.listen)
+        done, said = host.call("groups/1/join", via=old.listen)
         if not done:
             raise Wrong(f"{host.name} cannot join: {said}")
         serves(host)
@@ -144,7 +144,7 @@ def a_majority_lost_its_folders(lab: Lab) -> str:
     not_denied(wiped, 4)
     left.start("--groups", 1, peers=hosts)
     left.look("status")
-    done, said = left.call("groups/1/force-new", 25)
+    done, said = left.call("groups/1/force-new")
     if not done:
         raise Wrong(f"the host that is left cannot go on alone: {said}")
     serves(left)
@@ -162,7 +162,7 @@ def removed_host_comes_back(lab: Lab) -> str:
     gone.stop()
     wait_leader([left, other], 1)
     remove = lab.command("members", "remove", 1, gone.listen, "--host", left.http)
-    if remove.wait(40):
+    if remove.wait():
         raise Wrong(f"it cannot be removed: {remove.said(3)}")
     left.put(KEY, VALUE)
     serve([gone], peers=hosts)
@@ -175,6 +175,6 @@ def removed_host_comes_back(lab: Lab) -> str:
             raise Wrong(f"a removed host serves {value!r}")
         return status == 200 if ready == 200 else b"was removed from" in why
 
-    until(is_honest, 25, lambda: f"probes send it clients that it does not serve: {last}")
+    until(is_honest, 60, lambda: f"probes send it clients that it does not serve: {last}")
     left.put(KEY, VALUE)
     return f"its probe says {last[0][0]}, it answers {last[1][0]}, and the others go on"

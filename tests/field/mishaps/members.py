@@ -35,7 +35,7 @@ def ended_while_it_joins(lab: Lab) -> str:
         if number % 2:
             joins.kill()
         else:
-            joins.stop(signal.SIGTERM, 30)
+            joins.stop(signal.SIGTERM)
         if number >= 3:
             joins.listen = f"127.0.0.1:{free_ports(1)[0]}"
     joins.start("--join", first.listen)
@@ -75,7 +75,7 @@ def two_of_five_are_lost(lab: Lab) -> str:
     return "writes went on with three of five, one of them at a new address"
 
 
-@mishap(limit_s=400)
+@mishap(limit_s=400, release=True)
 def values_of_32_mib(lab: Lab) -> str:
     """Somebody stores films. Right: refused by name, or, where limits allow it, stored on all hosts."""
     hosts = lab.hosts(3)

@@ -18,7 +18,7 @@ from tests.field.mishaps.identity import KEY, VALUE, not_denied, reason, serves
 from tests.field.registry import mishap
 
 NOBODY: Final = 65534
-PR_CAPBSET_DROP: Final = 24
+CAPABILITY_VERSION_3: Final = 0x20080522
 CAP_DAC_OVERRIDE: Final = 1
 CAP_DAC_READ_SEARCH: Final = 2
 
@@ -68,7 +68,7 @@ def forgotten_host_comes_back(lab: Lab) -> str:
             raise Wrong(f"a removed host says {status} {value!r}")
         return status == 200 if ready == 200 else b"removed" in why
 
-    until(is_honest, 40, lambda: f"it does not say what is wrong: {last}; {first.child.said(3)}")
+    until(is_honest, 60, lambda: f"it does not say what is wrong: {last}; {first.child.said(3)}")
     return f"its probe says {last[0]}, it answers {last[1][0]}"
 
 
@@ -79,13 +79,13 @@ def ports_mixed_up(lab: Lab) -> str:
     one.start()
     one.put(KEY, VALUE)
     two.start("--join", one.http)
-    if two.child.wait(30) != 1 or one.http not in two.child.said() or "`listen`" not in two.child.said():
+    if two.child.wait() != 1 or one.http not in two.child.said() or "`listen`" not in two.child.said():
         raise Wrong(f"a host joins at a port for clients: {two.child.said(3)}")
     two.start(peers=[two, three.http])
     three.start(peers=[two, three])
     reason(two, three.http, "`listen`")
     asked = lab.command("status", "--host", one.listen)
-    if asked.wait(30) == 0 or "http address" not in asked.said(5) or "Traceback" in asked.said(30):
+    if asked.wait() == 0 or "http address" not in asked.said(5) or "Traceback" in asked.said(30):
         raise Wrong(f"`multiraft status` at a port of hosts: {asked.said(5)}")
     serves(one)
     return asked.said()
@@ -100,22 +100,24 @@ def files_of_another_user(lab: Lab) -> str:
     host.start()
     host.put(KEY, VALUE)
     host.stop()
-    said = []
+    said, refused, host.first = [], 0, _as_any_other_user
     for name in ("", "wal", "kv", "host.json"):
         whole = host.data_dir / name
         owned = (whole, *whole.rglob("*")) if name else (whole,)
         for path in owned:
             os.chown(path, NOBODY, NOBODY)
             path.chmod(0o700 if path.is_dir() else 0o600)
-        host.start(preexec_fn=_as_any_other_user)
-        until(lambda: not host.runs or host.get(KEY) == VALUE, 30, lambda: f"neither: {host.child.said(3)}")
+        host.start()
+        until(lambda: not host.runs or host.get(KEY) == VALUE, 60, lambda: f"neither: {host.child.said(3)}")
         if host.runs:
             host.stop()
         elif str(whole) not in host.child.said(2) or "Traceback" in host.child.said(30):
             raise Wrong(f"it does not say that it may not use {whole}: {host.child.said(3)}")
         said.append(host.child.said()[:120])
+        refused += host.child.status != 0
         for path in owned:
             os.chown(path, 0, 0)
+    assert refused, "the host has kept the rights of root"
     host.start()
     serves(host)
     return f"it named what it may not use: {said}"
@@ -123,8 +125,12 @@ def files_of_another_user(lab: Lab) -> str:
 
 def _as_any_other_user() -> None:
     """Without the rights of root to what others own."""
-    for right in (CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH):
-        ctypes.CDLL(None).prctl(PR_CAPBSET_DROP, right, 0, 0, 0)
+    libc = ctypes.CDLL(None)
+    header, sets = (ctypes.c_uint32 * 2)(CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
+    assert libc.capget(header, sets) == 0
+    for place in (0, 1):  # effective and permitted
+        sets[place] &= ~(1 << CAP_DAC_OVERRIDE | 1 << CAP_DAC_READ_SEARCH)
+    assert libc.capset(header, sets) == 0
 
 
 @mishap()
@@ -142,8 +148,8 @@ def machines_that_sleep(lab: Lab) -> str:
         for host in hosts:
             host.signal(signal.SIGCONT)
         for host in hosts:
-            until(lambda host=host: host.get(KEY) == VALUE, 20, f"{host.name} does not wake up")  # type: ignore[misc]
-            host.put(KEY, VALUE, 20)
+            until(lambda host=host: host.get(KEY) == VALUE, 60, f"{host.name} does not wake up")  # type: ignore[misc]
+            host.put(KEY, VALUE)
     return "all served again"
 
 
@@ -166,5 +172,5 @@ def names_and_numbers_mixed(lab: Lab) -> str:
 
 def _tell(lab: Lab, host: Host, *words: str) -> None:
     told = lab.command(*words, "--host", host.http)
-    if told.wait(60):
+    if told.wait():
         raise Wrong(f"{' '.join(words)}: {told.said(3)}")

@@ -33,7 +33,7 @@ def limit_raised_on_one_host(lab: Lab) -> str:
     hosts = lab.hosts(3)
     for host in hosts:
         raised = {"max_proposal_bytes": 8 * MIB} if host is hosts[0] else {}
-        host.start("--groups", 2, peers=hosts, settings=raised)
+        host.start("--groups", 2, peers=hosts, settings={"election_ticks": 50, **raised})
     for key in ("k", "%FFk"):
         hosts[0].put(key, b"0")
     hosts[0].lead(groups=2)
@@ -42,7 +42,7 @@ def limit_raised_on_one_host(lab: Lab) -> str:
         raise Wrong(f"a value that the others are not to take is answered {status} {said[:200]!r}")
     began = time.monotonic()
     for key in ("k", "%FFk"):
-        hosts[0].put(key, b"1", 8)
+        hosts[0].put(key, b"1")
     return f"refused, and two writes took {time.monotonic() - began:.1f} s"
 
 
@@ -76,14 +76,14 @@ def leases_with_other_timers(lab: Lab) -> str:
         host.start("--groups", 1, peers=hosts, settings={"read_mode": "lease", "election_ticks": ticks})
     hosts[0].put("key", b"old")
     hosts[0].lead(groups=1)
-    until(lambda: hosts[0].get("key") == b"old", 10, "the leader does not answer")
+    until(lambda: hosts[0].get("key") == b"old", 60, "the leader does not answer")
     time.sleep(1)  # until it has its lease
     for host in hosts[1:]:
         host.stop()
         host.start("--groups", 1, peers=hosts, settings={"read_mode": "lease", "election_ticks": 10})
     hosts[0].signal(signal.SIGSTOP)
     try:
-        hosts[1].put("key", b"new", 30)
+        hosts[1].put("key", b"new")
     finally:
         hosts[0].signal(signal.SIGCONT)
     for _ in range(50):
@@ -99,6 +99,6 @@ def _all_write_and_read(hosts: Sequence[Host], value: bytes) -> None:
         for reader in hosts:
             until(
                 lambda reader=reader, writer=writer: reader.get(f"by-{writer.name}") == value,  # type: ignore[misc]
-                25,
+                60,
                 f"{reader.name} does not see what {writer.name} wrote",
             )

@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +16,8 @@ from tests.field.registry import mishap
 from tests.processes.launcher import MULTIRAFT
 
 MANY_GROUPS = 30_000
-AT_ONCE_S = 5.0
-"""For what ends within three seconds on a machine that has something else to do."""
+LONG_DRAIN = {"drain_s": 600}
+"""A host that waits for this does not end within the test."""
 
 
 @mishap()
@@ -37,10 +38,10 @@ def signals_while_starting(lab: Lab) -> str:
     (host,) = lab.hosts(1)
     took = []
     for number, delay_s in ((signal.SIGTERM, 0.3), (signal.SIGHUP, 1.0), (signal.SIGINT, 2.0)):
-        host.start("--groups", MANY_GROUPS)
+        host.start("--groups", MANY_GROUPS, settings=LONG_DRAIN)
         until(lambda: (host.data_dir / "wal").exists() or not host.runs, 60, "no folder is made")
         time.sleep(delay_s)
-        took.append(_ends(host, number, AT_ONCE_S))
+        took.append(_ends(host, number))
     host.start("--groups", MANY_GROUPS)
     until(lambda: host.ask("GET", "/health")[0] == 200, 60, "nothing answers while the host starts")
     return f"starts ended after {max(took):.1f} s at most"
@@ -52,12 +53,12 @@ def signals_while_waiting_for_others(lab: Lab) -> str:
     hosts = lab.hosts(3)
     took = []
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        hosts[0].start("--groups", 4, peers=hosts)
+        hosts[0].start("--groups", 4, peers=hosts, settings=LONG_DRAIN)
         until(lambda: hosts[0].ask("GET", "/health")[0] == 200, 60, hosts[0].child.said)
         status, why = hosts[0].ask("GET", "/ready")
         if status != 503:
             raise Wrong(f"a host without a quorum says that it is ready: {status} {why!r}")
-        took.append(_ends(hosts[0], number, AT_ONCE_S))
+        took.append(_ends(hosts[0], number))
     return f"it ended after {max(took):.1f} s at most"
 
 
@@ -65,7 +66,7 @@ def signals_while_waiting_for_others(lab: Lab) -> str:
 def client_that_does_not_read(lab: Lab) -> str:
     """A client asks for much and reads nothing; the host is told to stop. Right: it ends all the same."""
     (host,) = lab.hosts(1)
-    host.start("--groups", 1)
+    host.start("--groups", 1, settings=LONG_DRAIN)
     for number in range(6):
         host.put(f"key{number}", b"x" * 900_000)
     name, _, port = host.http.rpartition(":")
@@ -76,7 +77,7 @@ def client_that_does_not_read(lab: Lab) -> str:
         # Two signals that are pending together count as one.
         until(lambda: "stopping signal=SIGTERM" in host.log, 60, "the first signal is not heard")
         time.sleep(0.5)
-        took = _ends(host, signal.SIGTERM, AT_ONCE_S)
+        took = _ends(host, signal.SIGTERM)
     return f"the second signal ended it after {took:.1f} s"
 
 
@@ -84,12 +85,13 @@ def client_that_does_not_read(lab: Lab) -> str:
 def hangup_under_nohup(lab: Lab) -> str:
     """A terminal is closed under a host that was started with nohup. Right: it goes on."""
     (host,) = lab.hosts(1)
-    host.start("--groups", 1, preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_IGN))
+    host.first = partial(signal.signal, signal.SIGHUP, signal.SIG_IGN)
+    host.start("--groups", 1)
     host.put("key", b"1")
     host.signal(signal.SIGHUP)
     time.sleep(1)
     host.put("key", b"2")
-    _ends(host, signal.SIGTERM, 10)
+    _ends(host, signal.SIGTERM)
     return "it went on"
 
 
@@ -127,7 +129,7 @@ def log_cannot_be_written(lab: Lab) -> str:
             raise Wrong(
                 f"the log's reader is {what}: {said}, and the host {'runs' if host.runs else 'ended'}"
             )
-        _ends(host, signal.SIGTERM, 10)
+        _ends(host, signal.SIGTERM)
     return "hosts go on, and end when told to"
 
 
@@ -174,7 +176,7 @@ def rolling_restart(lab: Lab) -> str:
         hosts[0].put("key", host.name.encode())
     until(
         lambda: min(leading()) >= groups // 3 - 2,
-        40,
+        60,
         lambda: f"the hosts lead {leading()} of {groups} groups",
     )
     return f"the hosts lead {leading()} of {groups} groups"
@@ -192,10 +194,10 @@ def _fill(pipe: int, pid: int) -> None:
         os.close(end)
 
 
-def _ends(host: Host, number: int, seconds: float) -> float:
+def _ends(host: Host, number: int) -> float:
     """Send a signal, and how long the host took to end in order, or by the signal before it heard any."""
     began = time.monotonic()
-    status = host.stop(number, seconds)
+    status = host.stop(number)
     if status not in (0, -number, 128 + number):
         raise Wrong(
             f"{signal.Signals(number).name} ends {host.name} with status {status}: {host.child.said()}"

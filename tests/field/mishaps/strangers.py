@@ -15,13 +15,16 @@ from tests.field.registry import mishap
 
 FILES = 256
 """What a host may open: a thousandth of what servers usually may."""
+PIECES = 40
+"""What each kind of hostile client tries to send, at least."""
 
 
 @mishap()
 def more_connections_than_files(lab: Lab) -> str:
     """Far more idle connections than a host may open files, to both addresses. Right: it serves others."""
     (host,) = lab.hosts(1)
-    host.start("--groups", 2, preexec_fn=_few_files)
+    host.first = _few_files
+    host.start("--groups", 2)
     host.put("key", b"0")
     with contextlib.ExitStack() as stack:
         for number in range(1, 901):
@@ -38,18 +41,20 @@ def more_connections_than_files(lab: Lab) -> str:
 def requests_that_never_end(lab: Lab) -> str:
     """Headers and bodies that come a byte at a time, large ones, and garbage. Right: others are served."""
     (host,) = lab.hosts(1)
-    host.start("--groups", 2, preexec_fn=_few_files)
+    host.first = _few_files
+    host.start("--groups", 2)
     host.put("key", b"0")
     stop = threading.Event()
-    threads = [threading.Thread(target=_pester, args=(host, kind, stop)) for kind in PESTS for _ in range(20)]
+    tried = {kind: [] for kind in PESTS}
+    threads = [threading.Thread(target=_pester, args=(host, kind, stop, tried[kind])) for kind in PESTS * 20]
     for thread in threads:
         thread.start()
     try:
-        end = time.monotonic() + 10
         for number in itertools.count():
             _serves(host, number)
-            if time.monotonic() > end:
+            if number >= 2 and all(len(each) >= PIECES for each in tried.values()):
                 break
+            time.sleep(0.05)
     finally:
         stop.set()
         for thread in threads:
@@ -107,11 +112,12 @@ def _half_tls() -> Iterator[bytes]:
 PESTS = (_headers, _body, _large, _garbage, _half_tls)
 
 
-def _pester(host: Host, kind: object, stop: threading.Event) -> None:
+def _pester(host: Host, kind: object, stop: threading.Event, tried: list[str]) -> None:
     assert callable(kind)
     for address in itertools.cycle((host.http, host.listen)):
-        with contextlib.suppress(OSError), _connect(address) as client:
+        with contextlib.suppress(OSError), _connect(address, 10) as client:
             for piece in kind():
+                tried.append(address)
                 client.sendall(piece)
                 if stop.wait(0.05):
                     return
@@ -134,9 +140,9 @@ def _takes_snapshots(host: Host) -> None:
             raise Wrong(f"no snapshot: {said}")
 
 
-def _connect(address: str) -> socket.socket:
+def _connect(address: str, timeout_s: float = 60) -> socket.socket:
     name, _, port = address.rpartition(":")
-    return socket.create_connection((name, int(port)), timeout=10)
+    return socket.create_connection((name, int(port)), timeout=timeout_s)
 
 
 def _few_files() -> None:
