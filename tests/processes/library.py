@@ -19,7 +19,7 @@ from tests.transport.proxy import Proxy, open_proxy
 
 TICK_S = 0.02
 POLL_S = 0.02
-STOPPING_S = 20.0
+STOPPING_S = 60.0
 JOURNAL_HOST = "tests.processes.journal_host"
 
 
