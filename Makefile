@@ -23,8 +23,9 @@ PYTHON ?= $(shell \
   || ! /usr/bin/python3 -c 'import ensurepip, os, sys, sysconfig as s; os.stat(s.get_path("include") + "/Python.h"); sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
   && echo python3 || echo /usr/bin/python3)
 ARGS ?=
-JOBS ?= 3
-TIMING_JOBS ?= $(or $(filter 0 1,$(JOBS)),5)
+# Workers for tests that keep a processor busy, and for those that mostly wait.
+JOBS ?= logical --maxprocesses 8
+TIMING_JOBS ?= $(if $(filter 0 1,$(JOBS)),$(JOBS),5)
 # A marker expression: tests to leave out.
 WITHOUT ?=
 BIN := .venv/bin

@@ -21,6 +21,7 @@ def count(value):
     return 1 + sum(map(count, value)) if isinstance(value, list) else 1
 
 
+@pytest.mark.slow
 @settings(derandomize=True, deadline=None)
 @given(VALUES)
 def test_the_item_limit_is_exact(value):

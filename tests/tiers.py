@@ -61,7 +61,9 @@ def assign(item):
         marks.add("timing")
         if "wall_clock" not in marks:
             item.add_marker(pytest.mark.trio(run=steady.run))
-    if "waits" in marks or (starts_processes(item.module) and not place.startswith("sim/")):
+    if place.startswith("sim/"):
+        marks.add("slow")
+    elif "waits" in marks or starts_processes(item.module):
         marks.add("timing")
     if "plain" in marks or ("smoke" not in marks and marks & {"slow", "timing", "mutants", "release"}):
         marks.add("full")

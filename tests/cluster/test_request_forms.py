@@ -36,6 +36,7 @@ async def placed(fleet):
     return hosts, group
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("missed", "has_replica"),
     [("write", True), ("split", True), ("split", False), ("merge", False), ("creation", False)],

@@ -16,6 +16,7 @@ def hold_reports(hosts, *groups):
         host.node.reconciler._busy.update(groups)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("force", [False, True])
 @pytest.mark.parametrize("is_sealed", [False, True])
 @simulated
@@ -34,6 +35,7 @@ async def test_no_drop_frees_half_of_a_merged_range(fleet, force, is_sealed):
     assert a.node.router.table.find(b"n") is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_sealed", [False, True])
 @simulated
 async def test_a_dropped_range_refuses_no_drop_of_a_later_one_inside_it(fleet, is_sealed):

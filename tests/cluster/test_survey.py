@@ -1,5 +1,6 @@
 """Any host shows the health and load of the whole cluster. Simulated."""
 
+import pytest
 import trio
 
 from multiraft.cluster import by_hand, survey
@@ -31,6 +32,7 @@ async def one_range(fleet):
     return group, having, [each for each in hosts if each not in having]
 
 
+@pytest.mark.slow
 @simulated
 async def test_ranges_on_other_hosts_count(fleet):
     group, having, (asker, _) = await one_range(fleet)
@@ -99,6 +101,7 @@ async def test_an_older_host_is_up_and_viewers_share_a_survey(fleet):
     assert [each["address"] for each in found[0]["hosts"] if each["older"]] == [having[0].address]
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_drained_host_of_a_paused_cluster_gives_up_its_leaders_for_good(fleet):
     hosts = await start(fleet, 3)

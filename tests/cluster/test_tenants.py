@@ -68,6 +68,7 @@ async def test_ranges_are_created_once_and_dropped_everywhere(fleet):
     assert await d.node.propose(b"k", b"k:4") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("joins", [False, True])
 @simulated
 async def test_a_returning_host_discards_before_it_makes_the_new_range(fleet, monkeypatch, joins):
@@ -291,6 +292,7 @@ def once(host, key, item):
     return host.node.propose(key, key + b":" + item, idempotency_key=item)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("threads", [1, 3])
 @simulated
 async def test_a_repeat_returns_the_first_result_whatever_happened_since(fleet, threads):
@@ -389,6 +391,7 @@ async def test_entries_have_a_repeat_that_was_applied_because_its_receipt_had_ex
         assert await take(host.node.entries(b"k", after=after), 3 - seen) == applied[seen:]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("polls", "within_s"), [(1024, 0.3), (0, 1)])
 @simulated
 async def test_waiting_readers_let_the_group_quiesce(fleet, monkeypatch, polls, within_s):
@@ -415,6 +418,7 @@ async def test_waiting_readers_let_the_group_quiesce(fleet, monkeypatch, polls, 
         await a.node.drop_range(b"k")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["move", "drop"])
 @simulated
 async def test_a_poll_that_was_held_longer_than_leader_wait_s_follows_its_range(fleet, monkeypatch, change):

@@ -53,6 +53,7 @@ def live(files: MemoryFiles, entries: int = 60) -> None:
     store.close(partial(note_log_end, files, DATA))
 
 
+@pytest.mark.slow
 def test_a_power_cut_at_any_moment_leaves_a_folder_that_opens() -> None:
     whole = MemoryFiles()
     live(whole)

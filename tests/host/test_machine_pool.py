@@ -200,6 +200,7 @@ async def test_close_comes_once_and_last(tmp_path, blocking, threads):
     assert (removed.calls, kept.calls) == (["discard", "close"], ["close"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_invariants_hold_with_a_pool(seed):
     Cluster(attrs.evolve(draw_plan(seed), blocking=True, durable="memory", machine_threads=3)).run()

@@ -215,6 +215,7 @@ def test_many_connections_are_frozen_only_if_they_last(many):
         assert (freed() is not None) == is_frozen
 
 
+@pytest.mark.slow
 def test_frozen_garbage_is_freed_when_the_heap_outgrows_the_groups(many):
     freed = weakref.ref(many.groups.pop())
     many.groups += [None] * 20_000

@@ -434,6 +434,7 @@ def prepared() -> MemoryFiles:
     return host.power_cut()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_power_cut_at_any_operation_leaves_the_old_generation_or_the_new_one(seed: int) -> None:
     total, told = forced_until_cut(prepared(), None)

@@ -368,6 +368,7 @@ def test_a_reply_over_the_limit_is_refused(monkeypatch, value):
         wire.encode(value, False)
 
 
+@pytest.mark.slow
 def test_encoding_many_elements_takes_little_more_than_the_reply():
     elements = [b"0123456789"] * 100_000
     tracemalloc.start()

@@ -41,9 +41,12 @@ async def pause_the_leader(cluster: Cluster) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("trouble", "read_mode"),
-    [(kill_the_leader, "quorum"), (pause_the_leader, "quorum"), (pause_the_leader, "lease")],
+    [
+        pytest.param(kill_the_leader, "quorum", marks=pytest.mark.smoke),
+        (pause_the_leader, "quorum"),
+        (pause_the_leader, "lease"),
+    ],
 )
-@pytest.mark.smoke
 async def test_what_clients_are_told_is_linearizable(
     tmp_path: Path, trouble: Trouble, read_mode: str
 ) -> None:

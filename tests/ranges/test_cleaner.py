@@ -70,6 +70,7 @@ def test_what_is_left_of_a_snapshot_that_was_cut_short_is_deleted_at_the_next_st
     second.close()
 
 
+@pytest.mark.slow
 def test_the_room_of_deleted_keys_comes_back(machines: RangeMachines) -> None:
     machine = machines(1)
     names = [b"key%d" % i for i in range(60)]

@@ -109,6 +109,7 @@ async def test_without_a_majority_the_range_stays_as_it_is_until_a_state_is_chos
     await a.node.split(b"c")
 
 
+@pytest.mark.slow
 @simulated
 async def test_nothing_is_removed_without_an_export(fleet):
     a, b, _ = hosts = await start(fleet)

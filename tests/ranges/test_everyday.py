@@ -27,6 +27,8 @@ from multiraft.ranges.transactions.coordinator import OPTIMISTIC_ATTEMPTS
 from tests.ranges.hosts import FUNCTIONS, add, listed, push, reshape, until
 from tests.ranges.simulated_cluster import outcome_of, simulated
 
+pytestmark = pytest.mark.slow
+
 
 async def spread(fleet, *functions):
     """Three hosts with one range each."""

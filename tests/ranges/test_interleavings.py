@@ -29,6 +29,7 @@ READS = {
 }
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_transaction_commits_only_what_its_reads_still_return(fleet):
     async def copy(tx, read, changes):
@@ -147,6 +148,7 @@ async def test_a_late_write_of_a_lost_lock_leaves_the_next_holder_alone(fleet, m
         await lose()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["taken", "renewed", "used for data"])
 @simulated
 async def test_a_lock_that_was_seen_free_is_not_taken_after_a_change(fleet, monkeypatch, change):

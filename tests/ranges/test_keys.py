@@ -47,6 +47,7 @@ def test_the_encoding_is_foundationdbs(element, packed):
     assert keys.unpack(packed) == (element,)
 
 
+@pytest.mark.slow
 @given(TUPLES, TUPLES)
 def test_keys_sort_like_their_tuples(a, b):
     assert rank(keys.unpack(keys.pack(a))) == rank(a)

@@ -203,6 +203,7 @@ def test_any_one_operation_may_fail_and_the_others_take_effect(machines: RangeMa
                 assert ask(machine, "get", name) == b"new"
 
 
+@pytest.mark.slow
 @settings(
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],

@@ -1,5 +1,6 @@
 """How long a merge holds up the writers of the range that it ends."""
 
+import pytest
 import trio
 
 from tests.ranges.simulated_cluster import simulated
@@ -7,6 +8,7 @@ from tests.ranges.simulated_cluster import simulated
 BOUNDARIES = [b"b", b"c", b"d"]
 
 
+@pytest.mark.slow
 @simulated
 async def test_writers_of_a_merged_group_wait_for_four_heartbeat_intervals_at_most(fleet):
     hosts = await fleet.start(3, BOUNDARIES)

@@ -175,6 +175,7 @@ def test_parts_are_read_back() -> None:
     assert Parts.decode(one.start + b"+\x82\x41b\x05") == Parts((one, three), (b"b",), shared=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_any_number_of_splits_and_unions_keeps_every_key(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch

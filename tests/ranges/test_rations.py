@@ -270,6 +270,7 @@ async def test_the_leader_runs_the_write_that_it_sent_back(fleet, monkeypatch):
     ] == [1, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [0, 1], ids=["leader", "follower"])
 @simulated
 async def test_a_held_peer_is_noticed_within_an_election_timeout(fleet, place):

@@ -65,6 +65,7 @@ def order(machine: RangeMachine) -> set[bytes]:
 PUT, DELETE, EXPIRING, REFUSED, LOST = range(5)
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow], deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(range(5)), st.sampled_from([b"a", b"b"])), max_size=12))
 def test_both_tables_have_the_same_keys_whatever_came_before(

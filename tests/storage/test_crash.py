@@ -161,6 +161,7 @@ def test_whole_batches_survive_many_crashes_in_a_row(seed: int) -> None:
     assert run_until_crash(machine, None, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cache_bytes", [0, 2000, 1 << 20])
 @pytest.mark.parametrize("seed", range(4))
 def test_a_log_says_the_same_while_it_runs_and_when_it_is_opened_again(seed: int, cache_bytes: int) -> None:

@@ -64,6 +64,7 @@ def check_refused(files):
     ) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "power cut"])
 def test_a_last_segment_that_is_cut_short_is_refused(how):
     whole, path, end = stopped(how)
@@ -123,6 +124,7 @@ def test_deleting_the_file_accepts_the_loss():
     assert 0 < reopen(files).groups()[1].last_index() < 70
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", ["as before", "smaller segments", "full disk", "without a log"])
 def test_no_power_cut_looks_like_a_lost_end(start):
     whole = MemoryFiles()

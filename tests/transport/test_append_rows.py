@@ -33,6 +33,7 @@ def plain(row: AppendRow) -> tuple[object, ...]:
     return (*row[:8], *placed, run.payloads)
 
 
+@pytest.mark.slow
 @given(st.lists(append_rows(), min_size=1, max_size=10))
 def test_appends_arrive_as_they_were_sent(rows: list[AppendRow]) -> None:
     [(group, generation, message)] = decode(encode([(0, 0, Appends(rows))]))

@@ -35,6 +35,7 @@ def body_of(events: list[h2.events.Event]) -> bytes:
 # --- the side that dialed ------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 100_000), max_size=8), st.data())
 def test_a_library_takes_what_we_send_within_its_windows(sizes: list[int], data: st.DataObject) -> None:
     """h2 raises when a frame is too long, or is more than it has granted."""

@@ -135,6 +135,7 @@ def test_each_start_beside_an_original_is_timed_by_itself() -> None:
     assert known.beside(second, "", late + 9 + AWAY_S / 2) is not None
 
 
+@pytest.mark.slow
 def test_a_host_that_keeps_connecting_is_never_forgotten() -> None:
     known, newest = KnownStarts(), started(ORIGINAL, 44)
     for host_id in range(100, 101 + HOSTS_MAX):

@@ -87,6 +87,7 @@ async def test_a_host_that_is_cut_off_lists_no_ranges_for_a_backup(fleet):
     assert (await lagging.node.exports.layout())["starts"] == {b"a": group}
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_restored_range_takes_no_dropped_keys(fleet):
     a, _, lagging, lost = await start(fleet, 4)
@@ -106,6 +107,7 @@ async def test_a_restored_range_takes_no_dropped_keys(fleet):
         await lagging.node.host.restore_group(group, snapshot="/export/saved")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ranges", ["auto", "explicit"])
 @simulated
 async def test_a_range_is_recovered_after_the_directory_has_lost_its_quorum(fleet, ranges):
@@ -124,6 +126,7 @@ async def test_a_range_is_recovered_after_the_directory_has_lost_its_quorum(flee
     assert await survivor.node.propose(b"a", b"a:2") == 2
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_forced_range_takes_no_dropped_keys(fleet):
     a, _, lagging, *others = await start(fleet, 5)

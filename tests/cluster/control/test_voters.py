@@ -59,6 +59,7 @@ def merit(sites, voting):
     return *(2 * max(Counter(each).values()) < len(voting) for each in (machines, zones)), len(voting)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "hosts", [1, 2, 3, 4, 5, *(pytest.param(n, marks=pytest.mark.slow) for n in range(6, 10))]
 )

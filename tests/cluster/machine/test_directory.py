@@ -85,6 +85,7 @@ def check_step(before, after, name):
             assert all(after.hosts[number].state is HostState.UP for number in added)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_a_replica_that_is_restored_before_each_command_agrees_with_one_that_is_not(seed):
     random, kept, log = Random(seed), Directory(), [["explicit", []]] if seed % 2 else []

@@ -158,6 +158,7 @@ def test_conversion_keeps_to_the_pace():
     assert made.copies_left > 150
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hosts", [cores(4, 4, 4), machines(11)])
 def test_load_is_spread_over_the_copysets(hosts):
     paper = grown(hosts, 360)
@@ -244,6 +245,7 @@ def create(table, group, copies=3, silent=frozenset(), rooms=None):
     return hosts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("copies", [1, 2, 3, 4])
 @pytest.mark.parametrize("hosts", [cores(4, 4, 4), cores(5, 4, 4), machines(7), machines(2, 5)])
 def test_new_ranges_are_created_where_the_planner_leaves_them(hosts, copies):
@@ -369,6 +371,7 @@ def test_a_full_host_sheds_ranges_although_its_zone_is_preferred():
     assert paper.carried(1) <= 65
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "zone"), [((2, 2, 1), "zone0"), ((1, 3, 2), "zone0"), ((1, 3, 2), "zone9")]
 )

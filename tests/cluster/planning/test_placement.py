@@ -35,6 +35,7 @@ def test_only_a_table_with_zones_needs_the_new_format():
         assert Table.decode(table.encode()).settings.leader_zones == tuple(zones)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("zones", "copies"), [(3, 3), (5, 3), (3, 5), (3, 1)])
 @pytest.mark.parametrize("load", [0.0, 50.0])
 def test_leaders_settle_in_the_zones_and_a_drain_keeps_them_there(zones, copies, load):

@@ -288,6 +288,7 @@ def test_who_has_no_vote_is_not_to_lead() -> None:
     assert (2, 3) in made.hosts.values(), "the copy of the leader itself moves, as nobody else can lead"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_whatever_hosts_do_it_settles(seed: int) -> None:
     """They come, go, drain, stay after all, and are not heard for a while."""
@@ -337,6 +338,7 @@ def test_small_neighbours_come_together_and_what_they_become_is_spread_again() -
     assert paper.faults() == {}
 
 
+@pytest.mark.slow
 def test_neighbours_that_wait_to_unite_stay_together() -> None:
     """However long that takes: a host may be down, and balance leaves them alone meanwhile."""
     paper = settled(machines(6), 60)

@@ -137,6 +137,7 @@ def test_load_goes_past_an_idle_host_that_can_take_none() -> None:
     assert (3,) in plan(hosts, groups, Settings(copies=1)).hosts.values()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 6])
 def test_of_two_copies_the_one_that_votes_moves_too(count: int) -> None:
     hosts = machines(count)

@@ -68,6 +68,7 @@ async def test_stored_format(command, tag, value, fields):
     assert (item.tag, item.value, item.fields.scan()) == (tag, value, fields)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("front", [True, False])
 @pytest.mark.parametrize("kind", ["list", "set", "zset"])
 def test_pushes_and_pops_do_not_read_deleted_rows(kind, front):
@@ -91,6 +92,7 @@ def test_pushes_and_pops_do_not_read_deleted_rows(kind, front):
     assert rows.read < 200 * 15
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", [b"", b"\xff" * 119, b"\xff" * 200], ids=len)
 @pytest.mark.parametrize("segments_max", [2, 16])
 def test_a_sorted_set_keeps_its_order_across_segments(prefix, segments_max, monkeypatch):
