@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from multiraft import NoLeader, OutcomeUnknown
-from multiraft.ranges import Abort, AccessDenied, FunctionFailed, UnknownFunction, function
+from multiraft.ranges import Abort, AccessDenied, Conflict, FunctionFailed, UnknownFunction, function
 from multiraft.ranges.model.commands import Forget
 from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.remote import wire
@@ -18,6 +18,7 @@ from multiraft.ranges.remote.client.failures import Failed, refused
 from multiraft.ranges.remote.client.hosts import Retry
 from multiraft.ranges.remote.server import coordination
 from multiraft.ranges.remote.server.once import Once
+from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import Coordinator
 from multiraft.stamps import Stamps
@@ -135,6 +136,22 @@ async def test_no_copy_of_a_failed_write_is_applied_later(fleet, monkeypatch, fa
         if fault == "none" or not isinstance(outcome, OutcomeUnknown):
             assert type(outcome) in (error, AccessDenied), number
             assert await own.get(key) == b"5", number
+
+
+@simulated
+async def test_no_copy_of_a_write_that_gave_up_after_conflicts_is_applied_later(fleet, monkeypatch):
+    async def relay(send):
+        sent.append(send)
+        return await send()
+
+    db, own, link = await start(fleet, "post")
+    link.relay, sent = relay, []
+    with monkeypatch.context() as patch:
+        patch.setattr(coordinator, "ATTEMPTS_MAX", 0)
+        assert isinstance(await outcome_of(db.batch([(add, b"a", 1), (add, b"z", 1)])), Conflict)
+    for send in sent:
+        await send()
+    assert await own.get(b"a") is None
 
 
 @simulated
