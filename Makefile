@@ -49,7 +49,7 @@ build: $(STAMP)
 	@$(IS_COMPILED) || [ "$$MULTIRAFT_BUILD" = python ] || $(BIN)/python setup.py -q build_ext --inplace
 
 ifeq ($(ARGS),)
-demo: $(RUNTIME_STAMP)
+demo: $(RUNTIME_STAMP) $(if $(filter compiled,$(MULTIRAFT_BUILD)),build)
 	$(BIN)/multiraft demo --seconds 10
 	@echo
 	@echo "Next, after compiling for about three minutes:"
@@ -70,7 +70,7 @@ TIMING = $(call RUN,$(TIMING_JOBS),full and timing and not plain)
 PLAIN = MULTIRAFT_BUILD=python $(call RUN,$(JOBS),plain or both)
 STRESSED = $(BIN)/python -m tests.stressed $(call RUN,$(TIMING_JOBS),timing and not plain)
 # Status 5 means that ARGS selected nothing in one of the runs.
-VERDICT = case $$codes in *[!0$(if $(ARGS),5)]*) exit 1 ;; *0*) ;; *) exit 1 ;; esac
+VERDICT = case $$codes in *[!0$(if $(ARGS),5)]*) exit 1 ;; *0*) ;; *) echo "No test of this tier was selected. make test-all has all tiers." >&2; exit 1 ;; esac
 
 test: build
 	codes=; $(QUICK); $(VERDICT)

@@ -43,6 +43,11 @@ COMPILER = [
     *(f"-Werror={each}" for each in C_ERRORS),
     *shlex.split(f"{os.environ.get('ARCHFLAGS', '')} {os.environ.get('CFLAGS', '')}"),
 ]
+# Text, because under pip this file is no module that a worker could import.
+END_WITH_PARENT = """
+import multiprocessing, os, threading
+threading.Thread(target=lambda: (multiprocessing.parent_process().join(), os._exit(1)), daemon=True).start()
+"""
 
 
 class BuildFailed(Exception):
@@ -68,7 +73,7 @@ def compile_c(source: Path) -> Path:
 def missing_tool() -> str:
     """Return why nothing can be compiled here, or an empty string."""
     if WANTED == "python":
-        return "MULTIRAFT_BUILD=python was set at installation"
+        return "it was installed with MULTIRAFT_BUILD=python; in a clone, `make build` compiles it"
     if sys.implementation.name != "cpython" or sys.maxsize < 1 << 32:
         return "the compiled build needs a 64-bit CPython"
     if not Path(sysconfig.get_path("include"), "Python.h").exists():
@@ -95,20 +100,32 @@ def directives_of(name: str) -> dict[str, object]:
 
 @cache
 def tools() -> str:
-    return f"{COMPILER} {run(*COMPILER, '--version')} {version('Cython')}"
+    compiler = ""
+    with suppress(BuildFailed):
+        compiler = run(*COMPILER, "--version")
+    return f"{COMPILER} {compiler} {version('Cython')}"
+
+
+def inputs_of(source: Path) -> list[Path]:
+    """Return the source, its .pxd file and all that those cimport."""
+    from Cython.Build.Dependencies import create_dependency_tree
+
+    return sorted(map(Path, create_dependency_tree(quiet=True).all_dependencies(str(source))))
+
+
+def change_times(source: Path) -> list[int]:
+    return [each.stat().st_ctime_ns for each in inputs_of(source)]
 
 
 def cached_binary(name: str, source: Path) -> Path:
     """Return where the cache keeps a module's binary. The file's name depends on all that goes into it."""
-    from Cython.Build.Dependencies import create_dependency_tree
-
-    inputs = create_dependency_tree(quiet=True).all_dependencies(str(source))  # with all cimported .pxd files
-    contents = sorted(Path(each).read_bytes() for each in inputs)
+    contents = sorted(each.read_bytes() for each in inputs_of(source))
     key = hashlib.sha256(repr((tools(), directives_of(name), contents)).encode()).hexdigest()
     return CACHE / f"{name}-{key[:24]}{SUFFIX}"
 
 
-def fill_cache(sources: dict[str, Path], binaries: dict[str, Path], jobs: int) -> None:
+def fill_cache(sources: dict[str, Path], jobs: int) -> dict[str, Path]:
+    """Compile what the cache lacks, and return each module's binary in it."""
     from Cython.Build import cythonize
 
     def build(name: str) -> str:
@@ -120,23 +137,30 @@ def fill_cache(sources: dict[str, Path], binaries: dict[str, Path], jobs: int) -
             quiet=True,
         )
         binary = compile_c(Path(translating.result()[0].sources[0]))
-        if cached_binary(name, sources[name]) != binaries[name]:
+        if (
+            change_times(sources[name]) != changed[name]
+        ):  # the content may be as before, after `git stash pop`
             raise BuildFailed(f"{name} was edited during the build")
         binary.replace(binaries[name])
         return name
 
+    changed = {name: change_times(source) for name, source in sources.items()}
+    binaries = {name: cached_binary(name, source) for name, source in sources.items()}
     missing = [name for name in sources if not binaries[name].exists()]
     missing.sort(key=lambda name: -sources[name].stat().st_size)  # small ones fill the end
     if not missing:
-        return
+        return binaries
     show_progress(f"compiling {len(missing)} of {len(sources)} modules")
     with (
         tempfile.TemporaryDirectory(dir=CACHE) as scratch,
-        ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as translators,
+        ProcessPoolExecutor(
+            jobs, multiprocessing.get_context("spawn"), exec, (END_WITH_PARENT, {})
+        ) as translators,
         ThreadPoolExecutor(jobs) as builders,
     ):
         for done, name in enumerate(builders.map(build, missing), 1):
             show_progress(f"[{done}/{len(missing)}] compiled {name}")
+    return binaries
 
 
 def remove_binaries(target: Path) -> None:
@@ -203,9 +227,7 @@ class BuildBinaries(build_ext):
         named = {".".join(pxd.with_suffix("").parts): source_of(pxd) for pxd in modules}
         jobs = int(self.parallel or min(os.cpu_count() or 1, 8))
         CACHE.mkdir(parents=True, exist_ok=True)
-        binaries = {name: cached_binary(name, source) for name, source in named.items()}
-        fill_cache(named, binaries, jobs)
-        for name, binary in binaries.items():
+        for name, binary in fill_cache(named, jobs).items():
             shutil.copy(binary, target / (name + SUFFIX))
         return "".join(lines)
 

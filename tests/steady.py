@@ -15,8 +15,9 @@ from trio import run as trio_run
 class SteadyClock(trio.abc.Clock, trio.abc.Instrument):
     """Counts the loop's CPU time and the time for which it chose to wait.
 
-    It stands still while the process is paused or has no processor, so neither causes an election or a
-    timeout. It also stands still in a blocking call: a test of that needs the marker `wall_clock`.
+    A pause or a wait for a processor counts at most until the next timer, which with hosts is the next tick.
+    So it causes no election. The clock also stands still in a blocking call: a test of that needs the
+    marker `wall_clock`.
     """
 
     def start_clock(self):

@@ -82,6 +82,18 @@ def test_only_what_an_edit_affects_is_compiled_again(project):
 
 
 @pytest.mark.compiled
+def test_a_source_that_is_touched_during_the_build_is_not_cached(project):
+    """An edit may have been undone after Cython read it."""
+    compiler = project / "cc"
+    compiler.write_text(
+        '#!/bin/sh\ncase "$*" in *sample.c*) touch multiraft/sample.py ;; esac\nexec cc "$@"\n'
+    )
+    compiler.chmod(0o755)
+    assert "edited during the build" in build(project, CC=str(compiler))
+    assert [*(project / "build/cache").iterdir()] == []
+
+
+@pytest.mark.compiled
 def test_an_incompatible_pointer_fails_every_compiler_and_the_build_falls_back(project):
     (project / "multiraft/sample.pyx").write_text(
         'cdef extern from "stdlib.h":\n    int atoi(double *)\n'

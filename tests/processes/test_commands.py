@@ -153,7 +153,6 @@ def test_bench_says_what_it_measured(disk: Path) -> None:
 
 @pytest.mark.waits
 @pytest.mark.slow
-@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_demo_verifies_every_acknowledged_write(disk: Path) -> None:
     """Hosts come, die and leave meanwhile, and the last line says that all is there."""

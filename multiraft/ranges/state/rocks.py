@@ -759,7 +759,7 @@ def _check_deleted(path: str, error: Exception) -> None:
     is_missing = isinstance(error, FileNotFoundError) or "No such file" in str(error)
     if is_missing and not os.path.isdir(path):
         raise StorageFailed(
-            f"{path} was deleted or moved while its host ran. Put it back and restart, or replace the host"
+            f"{path} was deleted or moved, or its volume is not mounted. Put it back and restart"
         ) from error
 
 
