@@ -8,7 +8,7 @@ import resource
 import socket
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from tests.field.lab import Host, Lab, Wrong
 from tests.field.registry import mishap
@@ -44,19 +44,29 @@ def requests_that_never_end(lab: Lab) -> str:
     host.first = _few_files
     host.start("--groups", 2)
     host.put("key", b"0")
-    stop = threading.Event()
+    stop, turns = threading.Event(), threading.Semaphore(0)
+
+    def is_over() -> bool:
+        """Pests take a step for each write: at a fixed rate they would overload a slow machine."""
+        turns.acquire()
+        return stop.wait(0.05)
+
     tried = {kind: [] for kind in PESTS}
-    threads = [threading.Thread(target=_pester, args=(host, kind, stop, tried[kind])) for kind in PESTS * 20]
+    threads = [
+        threading.Thread(target=_pester, args=(host, kind, is_over, tried[kind])) for kind in PESTS * 20
+    ]
     for thread in threads:
         thread.start()
     try:
         for number in itertools.count():
+            turns.release(len(threads))
             _serves(host, number)
             if number >= 2 and all(len(each) >= PIECES for each in tried.values()):
                 break
             time.sleep(0.05)
     finally:
         stop.set()
+        turns.release(len(threads))
         for thread in threads:
             thread.join()
     _serves(host, 0)  # behind the connections that still wait to be accepted
@@ -112,16 +122,16 @@ def _half_tls() -> Iterator[bytes]:
 PESTS = (_headers, _body, _large, _garbage, _half_tls)
 
 
-def _pester(host: Host, kind: object, stop: threading.Event, tried: list[str]) -> None:
+def _pester(host: Host, kind: object, is_over: Callable[[], bool], tried: list[str]) -> None:
     assert callable(kind)
     for address in itertools.cycle((host.http, host.listen)):
         with contextlib.suppress(OSError), _connect(address, 10) as client:
             for piece in kind():
                 tried.append(address)
                 client.sendall(piece)
-                if stop.wait(0.05):
+                if is_over():
                     return
-        if stop.wait(0.05):
+        if is_over():
             return
 
 
