@@ -89,6 +89,7 @@ class HostProcess:
             "listen": self.listen,
             "advertise": self.address,
             "tick_interval_s": TICK_S,
+            "election_ticks": 60,  # longer than a busy machine pauses a host
             "balance_leaders": False,  # tests say who leads
         }
         answers = read_lines(process.stdout)
