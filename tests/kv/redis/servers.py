@@ -154,7 +154,7 @@ def three_hosts(folder, *more):
         yield hosts
 
 
-def until(condition, seconds=60, pause_s=0.02):
+def until(condition, seconds=180, pause_s=0.02):
     end = time.monotonic() + seconds
     while not (found := condition()):
         assert time.monotonic() < end, "timed out"

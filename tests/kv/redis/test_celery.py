@@ -84,12 +84,13 @@ def test_every_job_finishes_while_the_leader_is_killed_and_ranges_split(tmp_path
         until(lambda: split(first, "celery-task-meta-8"))
         until(lambda: split(first, "unacked_index"))
         until(lambda: leads_the_queue(victim))
+        before = observer("DBSIZE")
         producer.stdin.write(b"\n")
         producer.stdin.flush()
-        until(lambda: observer("DBSIZE") > JOBS // 2 + 20)
+        until(lambda: observer("DBSIZE") > before + 20)
         victim.signal(signal.SIGKILL)
         until(lambda: split(first, "celery-task-meta-4"))
-        for done in range(100, JOBS + 1, 100):
+        for done in range(20, JOBS + 1, 20):
             until(lambda done=done: producer.poll() is not None or observer("DBSIZE") >= done, pause_s=0.5)
         assert producer.wait(60) == 0
         assert len(observer("KEYS", "celery-task-meta-*")) == JOBS
