@@ -30,6 +30,7 @@ def nemesis(folder, *arguments):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
+@pytest.mark.waits
 def test_real_hosts_stay_consistent_under_faults(tmp_path):
     faults = ("kill", "pause", "isolate", "stall", "killall", "clock", "restarts", "restored")
     run = nemesis(tmp_path, "--every-call", "--faults", *(each for each in faults if each in FAULTS))
@@ -38,6 +39,7 @@ def test_real_hosts_stay_consistent_under_faults(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
+@pytest.mark.waits
 def test_real_hosts_of_tenants_stay_consistent_under_faults(tmp_path):
     run = nemesis(tmp_path, "--tenants", "--every-call", "--faults", "isolate", "restarts", "drain")
     assert run.returncode == 0, run.stdout
