@@ -52,9 +52,12 @@ class Run:
             for number in range(2):
                 nursery.start_soon(self._reshape, self._random(f"operator {number}"))
             await self._inject_faults(self._random("faults"))
-            nursery.cancel_scope.relative_deadline = TIMEOUT_S
-            while self._missing():  # noqa: ASYNC110 - several sources
+            before = None
+            while missing := self._missing():
+                if missing != before:  # a slow machine takes longer, but gets on
+                    before, nursery.cancel_scope.relative_deadline = missing, TIMEOUT_S
                 await trio.sleep(0.2)
+            nursery.cancel_scope.relative_deadline = TIMEOUT_S
             self._stop.set()
         if nursery.cancel_scope.cancelled_caught:
             raise Violation(f"no progress for {TIMEOUT_S} s after the last fault: no {self._missing()}")
