@@ -14,6 +14,9 @@ IN_FLIGHT_MAX = 50
 class Load:
     """Requests start at a fixed mean rate, however long the earlier ones take."""
 
+    backlog_max = float("inf")
+    """No workload starts while this many requests are in flight."""
+
     def __init__(self, hosts, random):
         self.hosts, self.random = [*hosts], random
         self.outcomes, self.errors = Counter(), Counter()
@@ -35,7 +38,8 @@ class Load:
         async with trio.open_nursery() as nursery:
             while not stop.is_set():
                 await trio.sleep(self.random.expovariate(rate))
-                nursery.start_soon(self.draw("workloads", workloads))
+                if sum(self._in_flight.values()) < self.backlog_max:
+                    nursery.start_soon(self.draw("workloads", workloads))
 
     async def ask(self, name, *arguments, embedded=False):
         host = self.random.choice([each for each in self.hosts if each.is_embedded or not embedded])

@@ -52,6 +52,7 @@ class Run:
             for number in range(2):
                 nursery.start_soon(self._reshape, self._random(f"operator {number}"))
             await self._inject_faults(self._random("faults"))
+            self.clients.backlog_max = 8  # at a fixed rate, a slow machine would never catch up
             before = None
             while missing := self._missing():
                 if missing != before:  # a slow machine takes longer, but gets on
