@@ -137,9 +137,8 @@ def fill_cache(sources: dict[str, Path], jobs: int) -> dict[str, Path]:
             quiet=True,
         )
         binary = compile_c(Path(translating.result()[0].sources[0]))
-        if (
-            change_times(sources[name]) != changed[name]
-        ):  # the content may be as before, after `git stash pop`
+        # Not the contents: an edit may have been undone after Cython read it.
+        if change_times(sources[name]) != changed[name]:
             raise BuildFailed(f"{name} was edited during the build")
         binary.replace(binaries[name])
         return name

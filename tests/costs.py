@@ -1,4 +1,4 @@
-"""A pytest plugin that ends a run with its dearest files: `--costs N`. `--costs-file` records every test."""
+"""A pytest plugin that ends a run with its slowest files: `--costs N`. `--costs-file` records every test."""
 
 import time
 from collections import Counter
