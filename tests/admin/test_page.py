@@ -103,6 +103,7 @@ async def test_a_leader_is_handed_over_by_button(browser: Browser, tmp_path: Pat
         assert group.leader.id == 2
 
 
+@pytest.mark.release
 async def test_a_silent_host_is_the_headline(browser: Browser, tmp_path: Path) -> None:
     """With what happened before anybody looked, and every group that it leaves in trouble."""
     async with served(config(tmp_path)) as each:

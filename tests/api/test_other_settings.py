@@ -149,6 +149,7 @@ class Running:
         await self._stopped.wait()
 
 
+@pytest.mark.release
 async def test_settings_change_host_by_host_there_and_back(tmp_path: Path) -> None:
     """No group is left behind, whichever hosts have the new ones already."""
     cluster = Trio(tmp_path)

@@ -195,6 +195,7 @@ async def test_leadership_may_be_transferred_from_any_member(tmp_path: Path) -> 
         await until(lambda: follower.leader is not None and follower.leader.id == follower.member_id)
 
 
+@pytest.mark.release
 async def test_a_host_that_was_away_catches_up_from_a_snapshot(tmp_path: Path) -> None:
     ports = free_ports(3)
     configs = [

@@ -23,6 +23,7 @@ def test_a_leader_is_killed_and_catches_up(tmp_path):
     assert report["verified"] == report["acknowledged"] >= report["loaded"] > 0
 
 
+@pytest.mark.release
 def test_a_single_host_is_not_killed(tmp_path):
     done = demo(tmp_path, "--hosts", "1", "--seconds", "0.2")
     assert done.status == 0, done.error

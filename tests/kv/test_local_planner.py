@@ -13,6 +13,7 @@ from multiraft.cluster.planning import writers
 from multiraft.kv.config import members_of
 from tests.host.helpers import until
 from tests.kv.hosts import catch_up, open_one, three_hosts, wait_ready
+from tests.tiers import variants
 
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
@@ -59,6 +60,7 @@ async def write_until(hosts, condition, at_least_s=0):
             await trio.sleep(0.01)
 
 
+@pytest.mark.release
 async def test_leaders_follow_the_writer_and_return_when_it_shares_or_is_overloaded(tmp_path, monkeypatch):
     async with store(tmp_path) as hosts:
         groups = groups_of(hosts[0])
@@ -75,7 +77,7 @@ async def test_leaders_follow_the_writer_and_return_when_it_shares_or_is_overloa
         await write_until(hosts[:1], are_spread)
 
 
-@pytest.mark.parametrize("on_leader", [False, True])
+@pytest.mark.parametrize("on_leader", variants([False, True], in_ci=[False]))
 async def test_leaders_stay_where_the_operator_wants_them(tmp_path, on_leader):
     async with store(tmp_path, balance_leaders=False) as (writer, other, exempt):
         placed, kept, free = groups_of(writer)

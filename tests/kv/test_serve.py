@@ -253,6 +253,7 @@ async def test_any_host_answers_for_any_key_and_a_lost_one_is_not_missed(tmp_pat
 
 
 @pytest.mark.slow
+@pytest.mark.release
 async def test_a_host_that_was_away_too_long_gets_snapshots(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -405,6 +406,7 @@ async def test_without_a_quorum_clients_are_told_so(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.release
 async def test_hosts_with_other_boundaries_begin_nothing_together(tmp_path: Path) -> None:
     settings = three_hosts(tmp_path)
     members = members_of(each.listen for each in settings)

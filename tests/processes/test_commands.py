@@ -191,6 +191,7 @@ def test_on_a_terminal_the_demo_names_a_page_that_is_there(disk: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.release
 async def test_who_waits_in_vain_for_a_cluster_is_told_how_it_is(disk: Path) -> None:
     async with open_cluster(str(disk), 2, begin=1) as cluster:
         await cluster.wait_leaders(1)

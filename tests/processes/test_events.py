@@ -139,6 +139,7 @@ async def leads_on(host: FleetHost, hosts: Sequence[FleetHost]) -> dict[str, Any
     return await host.group()
 
 
+@pytest.mark.release
 async def test_snapshots_are_taken_kept_sent_and_installed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -73,6 +73,7 @@ async def test_what_clients_are_told_is_linearizable(
 
 
 @pytest.mark.slow
+@pytest.mark.release
 async def test_stale_reads_are_found_out(tmp_path: Path) -> None:
     """The same clients, who ask followers for what these have: the check must see through it."""
     async with serving(tmp_path) as cluster:

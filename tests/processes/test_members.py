@@ -91,6 +91,7 @@ async def test_a_first_member_alone_works_at_once_and_others_join_through_any(tm
         assert await hosts[3].value("key") == "of the first"
 
 
+@pytest.mark.release
 async def test_every_change_of_members_through_any_member(tmp_path: Path) -> None:
     """Leader, follower and learner take them; when the call returns, its own host shows the change."""
     async with fleet(tmp_path, 4, "election_ticks=1200") as hosts:

@@ -32,6 +32,7 @@ async def has(client: httpx.AsyncClient, host: ServeHost, least: int, most: int 
 
 
 @pytest.mark.waits
+@pytest.mark.release
 async def test_no_request_fails_while_ranges_come_and_go(tmp_path: Path) -> None:
     async with processes(tmp_path, 3) as (hosts, client), trio.open_nursery() as nursery:
         first, *others = hosts

@@ -145,6 +145,7 @@ async def test_a_damaged_snapshot_is_refused_before_it_is_installed(tmp_path: Pa
     ],
     ids=["sent", "received"],
 )
+@pytest.mark.release
 async def test_transfers_at_once_are_capped_at_both_ends(
     tmp_path: Path, limits: dict[str, int], at_once: int
 ) -> None:

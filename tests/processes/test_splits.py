@@ -48,6 +48,7 @@ def judge(history: list[Operation]) -> None:
     )
 
 
+@pytest.mark.release
 async def test_no_request_fails_and_no_write_is_lost(tmp_path: Path) -> None:
     async with serving(tmp_path, "tick_interval_s=0.2") as cluster:  # an election could fail a write
         clients = Clients(cluster, patience_s=60)

@@ -73,6 +73,7 @@ async def applied(hosts: Sequence[HostProcess], groups: Sequence[int]) -> Counte
     [("max_uncommitted_bytes", [7]), ("max_host_uncommitted_bytes", [7, 8, 9, 10])],
     ids=["of a group", "of a host"],
 )
+@pytest.mark.release
 async def test_without_a_quorum_proposals_are_taken_up_to_the_limit(
     tmp_path: Path, limit: str, groups: list[int]
 ) -> None:

@@ -8,11 +8,12 @@ import trio
 
 from multiraft.cluster.sizing import splitter
 from tests.ranges.hosts import one_host
+from tests.tiers import variants
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("step", [1, -1])
+@pytest.mark.parametrize("step", variants([1, -1], in_ci=[1]))
 async def test_sequential_keys_cause_no_split_and_scattered_ones_do(tmp_path, monkeypatch, step):
     monkeypatch.setattr(splitter, "LOOK_S", 0.2)
     async with one_host(tmp_path, boundaries=()) as db:

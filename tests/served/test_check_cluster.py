@@ -8,6 +8,7 @@ import pytest
 from docs.examples.ordered import Range, Store
 from multiraft.testing import check_cluster, check_database, check_machine
 from tests.served.machines import Tally
+from tests.tiers import variants
 
 pytestmark = pytest.mark.slow
 FAULTS = {"crash", "partition", "pause", "slow_disk"}
@@ -103,7 +104,7 @@ def check_sums(machines=Tally, **options):
     return check_cluster(machines, workload, setup=setup, **options)
 
 
-@pytest.mark.parametrize("blocking", [False, True])
+@pytest.mark.parametrize("blocking", variants([False, True], in_ci=[True]))
 def test_a_sum_over_a_scan_is_right_while_ranges_change(blocking):
     report = check_sums(type("Machine", (Tally,), {"blocking": blocking}), seeds=1, faults=[])
     assert report.faults.keys() == {"move", "split", "merge"}

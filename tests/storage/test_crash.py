@@ -16,6 +16,7 @@ from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.store import Store
 from multiraft.storage.writer import InlineWriter, Work
 from tests.storage.helpers import SEGMENT, HeldWriter, Model, Workload, copied_source, observed, reopen
+from tests.tiers import variants
 
 
 class PowerFailed(BaseException):
@@ -129,7 +130,7 @@ def run_until_crash(machine: Machine, limit: int | None, steps: int) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("held", [False, True], ids=["inline", "held"])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", variants(range(3), in_ci=[0]))
 def test_whole_batches_survive_a_crash_at_every_operation(seed: int, held: bool) -> None:
     """One life goes on to its end; before each operation a twin of the machine loses its power."""
     machine = Machine(seed, held=held)

@@ -35,6 +35,7 @@ from tests.storage.helpers import (
     run_of,
     write,
 )
+from tests.tiers import variants
 
 Damager = Callable[[MemoryFiles, random.Random], None]
 
@@ -129,7 +130,7 @@ def check_kept(store: Store, states: list[Model]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damager", [flip, wipe, cut, lose])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", variants(range(3), in_ci=[0]))
 def test_nothing_of_a_group_declared_whole_is_lost_or_changed(seed: int, damager: Damager) -> None:
     """Random damage to a random log, against a model; then the salvaged log works and opens again."""
     whole, states = worked(seed, 120)

@@ -272,6 +272,7 @@ def test_new_ranges_avoid_a_copyset_with_a_silent_or_full_host():
 
 @pytest.mark.slow
 @simulated
+@pytest.mark.release
 async def test_a_cluster_converts_once_its_last_host_is_upgraded(fleet, monkeypatch):
     def hello(*fields, **named):
         return Hello(*fields, **named | ({"newest": 9} if fields[3] in old else {}))

@@ -133,6 +133,7 @@ BUGS: list[Bug] = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS, ids=[bug[0] for bug in BUGS])
+@pytest.mark.release
 def test_it_is_caught(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     _, module, right, wrong, catches = bug
     source = inspect.getsource(module)

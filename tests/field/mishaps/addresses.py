@@ -29,7 +29,7 @@ def go_on(hosts: Sequence[Host], peers: Sequence[Host | str]) -> None:
         host.put(host.name, b"after")
 
 
-@mishap()
+@mishap(release=True)
 def all_hosts_moved(lab: Lab) -> str:
     """All three come back at new addresses, with a new list. Right: they have a leader, and take writes."""
     hosts = begin(lab)

@@ -225,7 +225,7 @@ def _stops_as_copy(host: Host) -> None:
         host.child.wait()
 
 
-@mishap()
+@mishap(release=True)
 def copied_to_make_another_host(lab: Lab) -> str:
     """A host's folder is copied with `cp -a` to make a fourth host. Right: the original goes on alone."""
     hosts = lab.hosts(3)

@@ -23,7 +23,7 @@ CAP_DAC_OVERRIDE: Final = 1
 CAP_DAC_READ_SEARCH: Final = 2
 
 
-@mishap()
+@mishap(release=True)
 def first_host_gets_a_disk_after_it_was_given_up(lab: Lab) -> str:
     """Its copies were made anew long ago, and its old command begins anew. Right: it waits, and says why."""
     hosts = joined(lab)
