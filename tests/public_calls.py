@@ -123,3 +123,7 @@ def recording(kinds, made):
         for kind, name, method in [*_methods(kinds)]:
             stack.enter_context(patch.object(kind, name, recorded(f"{kind.__name__}.{name}", method)))
         yield
+
+
+if __name__ == "__main__":
+    print(*sorted(needing_generators(ENGINE + CLUSTER + CONNECTED + DATABASE)), sep="\n")  # noqa: T201

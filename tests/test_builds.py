@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 
 from multiraft.compiled import BUILD
+from tests.sim.cluster import simulate
+from tests.sim.fleet import simulate_fleet
+from tests.sim.fleet_database import simulate_database
 
 pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[1]
@@ -45,6 +48,7 @@ def project(tmp_path):
 
 
 @pytest.mark.compiled
+@pytest.mark.build_script
 def test_an_edited_source_never_runs_as_a_stale_binary(project):
     assert "compiled multiraft.sample" in build(project)
     assert "compiled multiraft.sample" not in build(project)
@@ -67,6 +71,7 @@ def test_an_edited_source_never_runs_as_a_stale_binary(project):
 
 
 @pytest.mark.compiled
+@pytest.mark.build_script
 def test_only_what_an_edit_affects_is_compiled_again(project):
     (project / "multiraft/base.py").write_text("")
     (project / "multiraft/base.pxd").write_text("cdef enum:\n    VALUE = 1\n")
@@ -82,6 +87,7 @@ def test_only_what_an_edit_affects_is_compiled_again(project):
 
 
 @pytest.mark.compiled
+@pytest.mark.build_script
 def test_a_source_that_is_touched_during_the_build_is_not_cached(project):
     """An edit may have been undone after Cython read it."""
     compiler = project / "cc"
@@ -94,6 +100,7 @@ def test_a_source_that_is_touched_during_the_build_is_not_cached(project):
 
 
 @pytest.mark.compiled
+@pytest.mark.build_script
 def test_an_incompatible_pointer_fails_every_compiler_and_the_build_falls_back(project):
     (project / "multiraft/sample.pyx").write_text(
         'cdef extern from "stdlib.h":\n    int atoi(double *)\n'
@@ -107,6 +114,7 @@ def test_an_incompatible_pointer_fails_every_compiler_and_the_build_falls_back(p
 
 
 @pytest.mark.compiled
+@pytest.mark.build_script
 def test_without_a_compiler_the_build_falls_back_and_says_so(project):
     missing = str(project / "no-compiler")
     said = build(project, CC=missing)
@@ -122,12 +130,11 @@ def test_version_names_the_build():
 
 
 @pytest.mark.compiled
-@pytest.mark.parametrize(
-    ("module", "function", "seeds"),
-    [("cluster", "simulate", 4), ("fleet", "simulate_fleet", 1), ("fleet_database", "simulate_database", 1)],
-)
-def test_both_builds_simulate_the_same_history(module, function, seeds):
-    program = f"from tests.sim.{module} import {function} as run; print([*map(run, range({seeds}))])"
-    compiled, plain = (python(ROOT, "-c", program, MULTIRAFT_BUILD=name) for name in ("compiled", "python"))
-    assert compiled.count("digest=") == seeds, compiled
-    assert compiled == plain
+def test_both_builds_simulate_the_same_history():
+    seeds = {simulate: range(4), simulate_fleet: [0], simulate_database: [0]}
+    calls = [(run, seed) for run in seeds for seed in seeds[run]]
+    program = "\n".join(
+        f"from {run.__module__} import {run.__name__} as run; print(run({seed}))" for run, seed in calls
+    )
+    plain = python(ROOT, "-c", program, MULTIRAFT_BUILD="python")
+    assert plain.splitlines()[: len(calls)] == [str(run(seed)) for run, seed in calls]

@@ -104,6 +104,7 @@ class Timed(Counts):
         return super().one(entry), BEGAN
 
 
+@pytest.mark.slow
 def test_a_good_machine_passes() -> None:
     check_machine(Counts, WORDS, queries=QUERIES)
 
@@ -130,6 +131,7 @@ def test_iterators_will_do() -> None:
         (lambda: Counts, "no StateMachine"),
     ],
 )
+@pytest.mark.slow
 def test_a_mistake_is_told(make: Callable[[], Any], words: str) -> None:
     with pytest.raises(AssertionError, match=f"(?s){words}"):
         check_machine(make, WORDS, queries=QUERIES)

@@ -67,7 +67,7 @@ def assign(item):
         marks.add("timing")
     if "plain" in marks or ("smoke" not in marks and marks & {"slow", "timing", "mutants", "release"}):
         marks.add("full")
-    if "smoke" in marks or (place.startswith(IN_BOTH_BUILDS) and "slow" not in marks):
+    if place.startswith(IN_BOTH_BUILDS) and "slow" not in marks:
         marks.add("both")
     for name in marks - given:
         item.add_marker(name)

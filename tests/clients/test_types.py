@@ -41,6 +41,7 @@ def test_signatures_reach_the_type_checker(tmp_path):
     blocking = PROGRAM.replace("async ", "").replace("await ", "").replace("aio", "sync")
     (tmp_path / "with_asyncio.py").write_text(PROGRAM)
     (tmp_path / "with_threads.py").write_text(blocking)
-    command = [sys.executable, "-m", "mypy", "--follow-imports=silent", *tmp_path.glob("*.py")]
+    # With the options of `make check`, so that its cache is valid.
+    command = [sys.executable, "-m", "mypy", *tmp_path.glob("*.py")]
     done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -225,16 +225,18 @@ async def test_a_backup_restores(release, tmp_path):
         await wait_for_values(client, KEYS, "linearizable")
 
 
-@pytest.mark.parametrize("release", RELEASES)
-async def test_the_public_surface_is_kept(release, tmp_path):
-    then = set((FIXTURES / f"{release}.surface").read_text().splitlines())
+async def test_the_public_surface_is_kept(tmp_path):
     extract("56a5f20c", tmp_path)
     async with open_store(tmp_path / "store", sorted(free_addresses(3))) as [(_, client), *_]:
         (await client.put("/kv/key", content="value")).raise_for_status()
         now = surface(*[await client.get(path) for path in SURFACE_PATHS])
-    gone = {line for line in then - now if " requires " not in line and not line.startswith("hook ")}
-    assert sorted(line for line in gone if not (release == FIRST and SUPERSEDED.match(line))) == []
-    assert sorted(line for line in now - then if line.partition(" requires ")[0] in then) == []
+    for release in RELEASES:
+        then = set((FIXTURES / f"{release}.surface").read_text().splitlines())
+        gone = {line for line in then - now if " requires " not in line and not line.startswith("hook ")}
+        assert sorted(line for line in gone if not (release == FIRST and SUPERSEDED.match(line))) == [], (
+            release
+        )
+        assert sorted(line for line in now - then if line.partition(" requires ")[0] in then) == [], release
 
 
 @pytest.mark.parametrize("release", WITH_STAMPS)

@@ -29,6 +29,9 @@ _CONTEXT.set_forkserver_preload(
     [
         __name__,
         "multiraft.cli.serve",
+        "multiraft.cli.status",
+        "multiraft.cluster.admin",
+        "multiraft.kv.machines",
         "multiraft.kv.serve",
         "multiraft.cli.lab.bench_host",
         "multiraft.cli.lab.bench",

@@ -32,7 +32,7 @@ def test_it_is_served_grows_survives_a_kill_and_is_restored(tmp_path):
             added.start(*ORDERED, "--join", first[0].address)
             wait_ready(added)
             until(lambda: len(parts_of(cluster)) >= 4)
-            until(lambda: len(httpx.get(f"{added.url}/admin/groups").json()["groups"]) > 1)
+            until(lambda: len(httpx.get(f"{added.url}/admin/groups", verify=False).json()["groups"]) > 1)
             previous, data[b"0001"] = data[b"0001"], b"new"
             for _ in range(2):
                 assert cluster.propose(b"0001", b"new", idempotency_key="once") == previous

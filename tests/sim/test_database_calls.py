@@ -33,6 +33,11 @@ def test_locks_exclude_and_each_key_counts_once(workloads, plan):
     assert simulate_database(1, workloads=workloads, **plan).calls.keys() >= {*workloads, "split"}
 
 
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_a_seed_passes_with_the_plan_and_the_workloads_that_it_draws(seed):
+    assert simulate_database(seed).calls
+
+
 @pytest.mark.parametrize("plant", PLANTED)
 @pytest.mark.mutants
 def test_random_runs_catch_a_planted_bug(plant, monkeypatch):

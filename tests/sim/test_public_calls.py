@@ -21,7 +21,7 @@ from tests.sim.tenants import simulate_tenants
 SEEDS_MAX = 40
 
 
-@pytest.mark.slow
+@pytest.mark.mutants  # CI also runs these when the list of calls changes
 @pytest.mark.plain  # compiled callers have no frames, and would pass for the simulator's clients
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(

@@ -49,8 +49,7 @@ def test_no_rule_is_broken_by_a_lost_disk_among_splits_merges_and_changes() -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 3])
-@pytest.mark.smoke
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.smoke), 3])
 def test_a_seed_replays_exactly(seed: int) -> None:
     """The same events at the same times in the same order, to the last byte of every frame."""
     lines: list[str] = []
@@ -79,9 +78,7 @@ def test_a_run_does_not_depend_on_the_hash_seed() -> None:
     assert done.stdout.split(" in ")[0] == str(simulate(9))
 
 
-@pytest.mark.full
 @pytest.mark.slow
-@pytest.mark.smoke
 def test_the_simulator_gets_somewhere() -> None:
     """Rules that nothing tests hold of themselves: things must happen, good and bad."""
     calls: Counter[str] = Counter()
