@@ -195,6 +195,31 @@ async def test_a_transaction_that_a_late_request_begins_again_has_none_of_the_lo
         await play.run(read, "write")
 
 
+@pytest.mark.parametrize("way", ["websocket", "post"])
+@simulated
+async def test_a_concurrent_first_read_that_arrives_after_the_loss_does_not_replace_the_attempt(fleet, way):
+    async def held(send):
+        play.relay = passed_on
+        await is_lost.wait()
+        return await send()
+
+    async def body(tx):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(outcome_of, tx.get(OTHER))
+            await trio.sleep(0.01)
+            found = await tx.get(KEY)
+            if not is_lost.is_set():
+                await cancel(kept)
+                await play.change()
+                is_lost.set()
+        tx.put(COPY, found or b"missing")
+
+    play, kept = await relayed(fleet, way)
+    passed_on, play.relay, is_lost = play.relay, held, trio.Event()
+    await play.db.transact(body)
+    assert await play.own.get(COPY) == b"5"
+
+
 @pytest.mark.parametrize("way", ["post", "legacy"])
 @simulated
 async def test_a_copy_of_a_commit_that_has_conflicted_does_not_end_the_next_attempt(fleet, way):

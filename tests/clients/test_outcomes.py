@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from multiraft import NoLeader, OutcomeUnknown
+from multiraft.groups.later import Later
 from multiraft.ranges import Abort, AccessDenied, Conflict, FunctionFailed, UnknownFunction, function
 from multiraft.ranges.model.commands import Forget
 from multiraft.ranges.model.limits import TIME_MAX
@@ -71,6 +72,73 @@ async def test_no_later_refusal_hides_that_a_write_may_have_been_applied(fleet, 
             await send()
         allowed = {OutcomeUnknown: (None, b"1"), AccessDenied: (None,)}.get(type(outcome), (b"1",))
         assert await own.get(key) in allowed, (outcome, WRITES.index(write), is_keyed, lost)
+
+
+@pytest.mark.parametrize("is_late", [False, True], ids=["lost reply", "late request"])
+@pytest.mark.parametrize("way", ["websocket", "post"])
+@simulated
+async def test_a_write_is_settled_in_the_range_of_its_busiest_key(fleet, way, is_late):
+    async def relay(send):
+        sent.append(send)
+        if len(sent) != lost:
+            return await send()
+        if not is_late:
+            await send()
+        return UNKNOWN
+
+    async def body(tx, reads):
+        if reads:
+            await tx.get(key)
+        tx.call(add, key, 1)
+        tx.call(add, b"z", 1)
+
+    db, own, link = await start(fleet, way)
+    await db.batch([(add, b"a", 0), (add, b"z", 0)])
+    link.relay = relay
+    writes = [
+        lambda: WRITES[1](db, key, 1),
+        lambda: db.transact(body, False),
+        lambda: db.transact(body, True),
+    ]
+    for number, (write, lost) in enumerate(product(writes, (1, 2)), 1):
+        sent, key = [], b"a%d" % number
+        await write()
+        for send in sent[lost - 1 : lost]:
+            await send()
+        assert (await own.get(key), await own.get(b"z")) == (b"1", b"%d" % number)
+
+
+@simulated
+async def test_a_keyed_write_that_gives_up_after_a_refusal_has_barred_its_copy(fleet):
+    async def relay(send):
+        sent.append(send)
+        return DROPPED if len(sent) == 1 else await send()
+
+    async def run(request):
+        if request[0] == "attempt":
+            raise AccessDenied("injected")
+        return await real(request)
+
+    db, own, link = await start(fleet, "post")
+    sent, real = [], link._service.run
+    link.relay, link._service.run = relay, run
+    assert type(await outcome_of(db.call(add, b"a", 1, idempotency_key="a"))) is AccessDenied
+    link._service.run = real
+    await sent[0]()
+    assert await own.get(b"a") is None
+
+
+@simulated
+async def test_a_failure_is_in_doubt_if_its_host_closes_before_it_can_bar_the_write(fleet, monkeypatch):
+    _, own, link = await start(fleet, "websocket")
+    requests = []
+    monkeypatch.setattr(link._service, "submit_step", lambda request, *_: requests.append(request))
+    assert type(await outcome_of(link.db.call(add, b"a", -1))) is Abort
+    *request, (slot, time_us) = requests[0]
+    link._service.submit([*request, [slot, time_us + 1]], later := Later())
+    with monkeypatch.context() as patch:
+        patch.setattr(own._local.tasks, "closed", True)
+        assert isinstance(await outcome_of(later), OutcomeUnknown)
 
 
 @simulated

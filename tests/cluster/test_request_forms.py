@@ -10,6 +10,7 @@ from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import leads
 from multiraft.cluster.routing.routes import CALL
 from multiraft.groups.later import Later
+from multiraft.messages import Appends
 from tests.cluster.tenant_fleet import isolate, start
 from tests.ranges.hosts import reshape
 from tests.ranges.simulated_cluster import UNKNOWN, intercept, outcome_of, simulated
@@ -79,6 +80,58 @@ async def test_a_host_that_missed_a_change_reads_nothing_old_and_writes_once(fle
     for data in WRITES:
         assert not isinstance(found[data], MultiraftError) or isinstance(found[data], OutcomeUnknown), data
         assert applied.count(data) == 1 or (isinstance(found[data], OutcomeUnknown) and data not in applied)
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_leader_that_is_cut_off_answers_no_read_and_exports_nothing(fleet):
+    """It cannot know whether another has been elected."""
+
+    async def is_refused(read):
+        assert isinstance(await outcome_of(read(leader.node)), NoLeader)
+
+    hosts, group = await placed(fleet)
+    leader = next(each for each in hosts[:3] if leads(each.node.host.group(group)))
+    await leader.node.propose(b"m", b"m:old")
+    isolate(fleet, leader)
+    async with trio.open_nursery() as nursery:
+        for read in (*READS.values(), lambda node: node.exports.begin(b"a")):
+            nursery.start_soon(is_refused, read)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_new_term", [False, True])
+@simulated
+async def test_a_write_that_its_host_learns_of_after_a_snapshot_is_applied_once(fleet, has_new_term):
+    async def write(data):
+        found[data] = await outcome_of(WRITES[data](behind.node, data))
+
+    def send(source, address, lane, items):
+        if address == behind.address:
+            items = [each for each in items if each[0] != group and not isinstance(each[2], Appends)]
+        return not items or real(source, address, lane, items)
+
+    hosts = await start(fleet, 3, snapshot_keep_entries=0)
+    group = await hosts[0].node.create_range(b"a", b"z")
+    await fleet.place(group, *hosts)
+    behind, other, leader = sorted(hosts, key=lambda each: leads(each.node.host.group(group)))
+    found, real, fleet.network.send = {}, fleet.network.send, send
+    async with trio.open_nursery() as nursery:
+        for data in WRITES:
+            nursery.start_soon(write, data)
+        await trio.sleep(0.05)
+        if has_new_term:
+            await leader.node.host.group(group).transfer_leadership(other.node.host.group(group).member_id)
+        await other.node.propose(b"n", b"n:before the snapshot")
+        for host in (other, leader):
+            await host.node.host.group(group).snapshot()
+        await other.node.propose(b"n", b"n:after it")
+        fleet.network.send = real
+    applied = [data for _, data in await behind.node.query(b"m", b"m")]
+    assert [applied.count(data) for data in WRITES] == [1] * len(WRITES)
+    # The leader that took a proposal keeps its log for the proposer.
+    assert ("snapshot" in str(found[b"m:single"])) == has_new_term
+    assert all(isinstance(each, (OutcomeUnknown, int, list)) for each in found.values())
 
 
 @simulated

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from multiraft.messages import (
@@ -81,6 +83,32 @@ def test_without_a_quorum_in_the_term_all_voters_are_asked(voters: int, sender: 
     leader = make_leader(voters=range(1, voters + 1), learners=(9,), coalesce_beats=True)
     sent = asked(leader, sender, leader.core.term + ahead)
     assert sent == [(MessageType.HEARTBEAT, each) for each in range(2, voters + 1)]
+
+
+@pytest.mark.parametrize("mode", ReadMode)
+@pytest.mark.parametrize("outgoing", [(1,), (1, 2, 4), (1, 4, 5), (1, 2, 3, 4, 5)])
+@pytest.mark.parametrize("incoming", [(1,), (1, 2, 3), (2, 3, 4), (1, 2, 3, 4, 5)])
+def test_every_read_in_a_joint_configuration_needs_both_majorities(incoming, outgoing, mode):
+    def is_quorum(members):
+        return all(2 * len(members & {*half}) > len(half) for half in (incoming, outgoing))
+
+    def is_answered(sent):
+        return bool(leader.read_states or only(sent, MessageType.READ_INDEX_RESP))
+
+    start = Snapshot(1, 1, ConfState(incoming, voters_outgoing=outgoing))
+    voters = sorted({*incoming, *outgoing})
+    for reader, others in product(voters, (voters[1:], voters[:0:-1])):
+        leader = make_leader(start=start, coalesce_beats=True, read_mode=mode, check_quorum=True)
+        term, confirmed = leader.core.term, {1}
+        leader.core.step(Message(MessageType.READ_INDEX, 1, reader, log_term=term, context=b"r"))
+        sent = leader.process()
+        assert is_answered(sent) == is_quorum({1, reader})
+        for other in () if is_answered(sent) else others:
+            context = only(sent, MessageType.HEARTBEAT)[0].context
+            leader.core.step(Message(MessageType.HEARTBEAT_RESP, 1, other, term, context=context))
+            sent += leader.process()
+            confirmed.add(other)
+            assert is_answered(sent) == is_quorum(confirmed)
 
 
 def test_the_answer_brings_the_commit_index_where_a_notice_was_lost() -> None:
