@@ -26,7 +26,7 @@ class Link:
         self.hello = {"current": True, "host": self.host}
         self._remote = configure([self.host], timeout_s=3600)
         self._remote.is_current = True
-        hosts = Hosts(self._remote, TrioDriver())
+        hosts = self.hosts = Hosts(self._remote, TrioDriver())
         hosts._link_to = self._link
         self.db = Database(RemoteBackend(self._remote, lambda: hosts))
 

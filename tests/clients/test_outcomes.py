@@ -22,6 +22,7 @@ from multiraft.ranges.remote.server.once import Once
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.attempt import Restart
 from multiraft.ranges.transactions.coordinator import Coordinator
+from multiraft.served.client import ClusterClient
 from multiraft.stamps import Stamps
 from tests.clients.network import Network
 from tests.clients.test_forms import DROPPED, UNKNOWN, start
@@ -72,6 +73,22 @@ async def test_no_later_refusal_hides_that_a_write_may_have_been_applied(fleet, 
             await send()
         allowed = {OutcomeUnknown: (None, b"1"), AccessDenied: (None,)}.get(type(outcome), (b"1",))
         assert await own.get(key) in allowed, (outcome, WRITES.index(write), is_keyed, lost)
+
+
+@simulated
+async def test_no_later_refusal_hides_that_a_repeated_cluster_call_may_have_been_applied(fleet):
+    async def relay(_send):
+        return next(replies, DENIED)
+
+    _, _, link = await start(fleet, "post")
+    link.relay, cluster = relay, ClusterClient(lambda: link.hosts)
+    calls = [
+        partial(cluster.propose, b"a", b"", idempotency_key="a"),
+        partial(cluster.create_range, b"a", None),
+    ]
+    for call, faults in product(calls, product((UNKNOWN, DROPPED), repeat=2)):
+        replies = iter(faults)
+        assert type(await outcome_of(call())) is (OutcomeUnknown if UNKNOWN in faults else AccessDenied)
 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["lost reply", "late request"])
