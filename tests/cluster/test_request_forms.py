@@ -8,6 +8,7 @@ import trio
 from multiraft import MultiraftError, NoLeader, NoSuchRange, OutcomeUnknown
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import leads
+from multiraft.cluster.routing import verbs
 from multiraft.cluster.routing.routes import CALL
 from multiraft.groups.later import Later
 from multiraft.messages import Appends
@@ -161,6 +162,28 @@ async def test_a_request_that_may_have_been_applied_is_not_sent_again(fleet):
                 calls.clear()
                 assert isinstance(await outcome_of(request(host.node)), OutcomeUnknown), error
                 assert calls == [error]
+
+
+@pytest.mark.parametrize("asked", [b"m", lambda *_: b"m"], ids=["request", "function"])
+@pytest.mark.parametrize("change", ["merge", "split"])
+@simulated
+async def test_a_scan_has_each_key_once_if_its_range_changes_after_an_answer(
+    fleet, monkeypatch, change, asked
+):
+    async def answer(*arguments):
+        monkeypatch.setattr(verbs, "_answer", real)
+        value = await real(*arguments)
+        await reshape(getattr(host.node, change), b"m")
+        return value
+
+    (host,), real = await start(fleet, 1), verbs._answer
+    await host.node.create_range(b"a", b"z")
+    await host.node.propose(b"m", b"m:1")
+    if change == "merge":
+        await reshape(host.node.split, b"m")
+    monkeypatch.setattr(verbs, "_answer", answer)
+    assert [data async for part in host.node.scan(b"a", b"z", asked) for _, data in part.answer] == [b"m:1"]
+    assert verbs._answer is real
 
 
 @simulated

@@ -75,10 +75,14 @@ def test_each_snapshot_past_a_split_makes_the_missed_member_of_a_founder(is_foun
         assert (new in host.scheduler.groups) == is_founder
 
 
-def test_no_split_takes_the_id_of_a_group_that_was_here():
+@pytest.mark.parametrize("end", ["merged", "removed"])
+def test_no_split_takes_the_id_of_a_group_that_was_here(end):
     """Each host that had it would drop its part of the state."""
     host, group = start()
-    host.scheduler.merged[8] = Merged(7, 1, 3, 1)
+    if end == "merged":
+        host.scheduler.merged[8] = Merged(7, 1, 3, 1)
+    else:
+        host.registry._env.departed.add((8, group.member_id))
     host.elect(group)
     host.acknowledge(group, 2, 3)
     error = host.change(group, Change(split=Split(8, 2, b""))).error

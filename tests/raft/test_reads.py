@@ -123,6 +123,26 @@ def test_the_answer_brings_the_commit_index_where_a_notice_was_lost() -> None:
     assert network[2].read_states == [ReadState(follower.committed, b"r")]
 
 
+@pytest.mark.parametrize("voters", [(1, 2, 3), (1, 2, 3, 4, 5)], ids=["at once", "after a round"])
+def test_the_answer_commits_no_entry_that_the_leader_has_yet_to_replace(voters):
+    options = {"voters": voters, "state": HardState(2, 0, 1), "coalesce_beats": True, "commit_notices": True}
+    leader = make_leader(terms=[1, 2], committed=False, **options)
+    follower = make_member(2, terms=[1, 1, 1], **options)
+    for other in voters[2:]:
+        acknowledge(leader, other)
+    leader.process()
+    follower.core.step(Message(MessageType.HEARTBEAT, 2, 1, leader.core.term))
+    follower.core.read_index(b"r")
+    leader.core.step(*only(follower.process(), MessageType.READ_INDEX))
+    if len(voters) > 3:
+        answer_heartbeats(leader, *voters[2:])
+    for message in leader.process():
+        if message.to == 2 and message.type is not MessageType.APP:
+            follower.core.step(message)
+    follower.process()
+    assert (follower.read_states, follower.core.committed) == ([ReadState(3, b"r")], 1)
+
+
 def test_a_follower_names_its_term_in_its_own_reads_alone() -> None:
     follower = make_member(2, coalesce_beats=True)
     follower.core.step(Message(MessageType.HEARTBEAT, 2, 1, 7))
