@@ -19,17 +19,18 @@ BETWEEN_PAUSES_S = (1.0, 5.0)
 
 def pause(root, seconds):
     """Parents stop first and resume last, so that a host which its test has paused is left paused."""
+    # Listed beforehand: on a busy machine that would make the pause several times as long.
+    parents = {each: each.info["ppid"] for each in psutil.process_iter(["ppid"])}
     with ExitStack() as paused:
         generation = [root]
         while generation:
-            children = []
             for process in generation:
                 with suppress(psutil.Error):
                     if process.status() != psutil.STATUS_STOPPED:
                         process.suspend()
                         paused.callback(resume, process)
-                    children += process.children()
-            generation = children
+            pids = {each.pid for each in generation}
+            generation = [each for each, parent in parents.items() if parent in pids]
             time.sleep(0.01)  # signals that these have sent arrive
         time.sleep(seconds)
 
