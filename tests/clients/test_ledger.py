@@ -15,6 +15,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from tests.formats.test_rolling import eventually, get
 from tests.test_tutorial import BLOCK, ROOT, Block, Reader
 
 BLOCKS = [
@@ -42,7 +43,11 @@ class LedgerReader(Reader):
         return super().here(text).replace("--port 900", f"--port {self.decades['900']}")
 
     def wait_until_up(self, terminal):
-        if terminal == "terminal 4":
+        if terminal == "terminal 3":  # the application gives up if the hosts start slowly
+            for number in "123":
+                url = self.here(f"http://127.0.0.1:800{number}/ready")
+                eventually(lambda url=url: get(url).is_success)
+        elif terminal == "terminal 4":
             until(lambda: self.said(terminal).count("startup complete") >= 2)
 
 

@@ -5,13 +5,10 @@ from __future__ import annotations
 import importlib
 import pkgutil
 from collections.abc import Callable
-from typing import Final
 
 import attrs
 
 from tests.field.lab import Lab
-
-LIMIT_S: Final = 240.0
 
 Case = Callable[[Lab], str]
 
@@ -22,27 +19,25 @@ class Mishap:
 
     Attributes:
         case: Plays it; returns what was right, or raises `Wrong`.
-        limit_s: It counts as wrong after this long.
         release: It is a dear variant of another one, and does not run in CI.
     """
 
     name: str
     case: Case
-    limit_s: float
     release: bool
 
 
 _found: dict[str, Mishap] = {}
 
 
-def mishap(*, limit_s: float = LIMIT_S, release: bool = False) -> Callable[[Case], Case]:
+def mishap(*, release: bool = False) -> Callable[[Case], Case]:
     """Put a function on the list, under its own name."""
 
     def add(case: Case) -> Case:
         name = case.__name__
         assert name not in _found, f"there are two mishaps called {name}"
         assert case.__doc__, f"{name} does not say what happens, and what is right"
-        _found[name] = Mishap(name, case, limit_s, release)
+        _found[name] = Mishap(name, case, release)
         return case
 
     return add

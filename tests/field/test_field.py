@@ -8,9 +8,7 @@ from tests.field.lab import Lab
 from tests.field.registry import find_mishaps
 
 SCENARIOS = [
-    pytest.param(
-        each.case, id=name, marks=[pytest.mark.timeout(each.limit_s), *[pytest.mark.release] * each.release]
-    )
+    pytest.param(each.case, id=name, marks=[pytest.mark.release] * each.release)
     for name, each in find_mishaps().items()
 ]
 

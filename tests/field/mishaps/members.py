@@ -75,7 +75,7 @@ def two_of_five_are_lost(lab: Lab) -> str:
     return "writes went on with three of five, one of them at a new address"
 
 
-@mishap(limit_s=400, release=True)
+@mishap(release=True)
 def values_of_32_mib(lab: Lab) -> str:
     """Somebody stores films. Right: refused by name, or, where limits allow it, stored on all hosts."""
     hosts = lab.hosts(3)

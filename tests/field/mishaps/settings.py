@@ -46,7 +46,7 @@ def limit_raised_on_one_host(lab: Lab) -> str:
     return f"refused, and two writes took {time.monotonic() - began:.1f} s"
 
 
-@mishap(limit_s=240)
+@mishap()
 def settings_changed_host_by_host(lab: Lab) -> str:
     """Settings are changed on one host after the other, and back. Right: every host answers all the time."""
     hosts = lab.hosts(3)

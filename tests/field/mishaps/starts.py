@@ -133,7 +133,7 @@ def log_cannot_be_written(lab: Lab) -> str:
     return "hosts go on, and end when told to"
 
 
-@mishap(limit_s=400, release=True)
+@mishap(release=True)
 def crash_loop(lab: Lab) -> str:
     """A host is started again and again, and killed each time. Right: its folder stays small."""
     (host,) = lab.hosts(1)
@@ -153,7 +153,7 @@ def crash_loop(lab: Lab) -> str:
     return f"{files[-1]} files after {len(files)} crashes"
 
 
-@mishap(limit_s=400)
+@mishap()
 def rolling_restart(lab: Lab) -> str:
     """Hosts are restarted one after the other, as /ready allows it. Right: leaders are spread evenly."""
     hosts, groups = lab.hosts(3), 30

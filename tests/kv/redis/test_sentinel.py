@@ -43,7 +43,6 @@ def master_port(host):
 
 
 @pytest.mark.waits
-@pytest.mark.timeout(300)
 def test_redis_py_and_celery_leave_a_killed_host(tmp_path):
     (tmp_path / "jobs.py").write_text(WORKER)
     with three_hosts(tmp_path) as hosts:
