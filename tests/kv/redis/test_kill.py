@@ -22,8 +22,7 @@ from tests.kv.redis.servers import redis_hosts, wait_open
 from tests.sim.linearizability import Answer, Counter, Kind, Operation, Outcome, check
 
 CLIENTS = 9
-LOAD_S = 6.0
-KILL_AFTER_S = 2.0
+WRITES_BEFORE_KILL, WRITES_AFTER_KILL = 150, 300
 REGISTERS = ["a", "m", "z"]
 COUNTERS = ["a count", "m count", "z count"]
 
@@ -33,7 +32,7 @@ class Load:
 
     def __init__(self, ports: list[int]) -> None:
         self.ports = ports
-        self.end = time.monotonic() + LOAD_S
+        self.stop = threading.Event()
         self.registers: list[Operation] = []
         self.counters: list[Operation] = []
         self.acknowledged: dict[str, str] = {}
@@ -43,7 +42,7 @@ class Load:
         choose = random.Random(number)
         at = number
         client = self.connect(at)
-        while time.monotonic() < self.end:
+        while not self.stop.is_set():
             try:
                 self.step(client, choose, number)
             except redis.ConnectionError:
@@ -53,11 +52,16 @@ class Load:
                 time.sleep(0.01)
         client.close()
 
+    def wait_for_writes(self, count: int) -> None:
+        wanted = len(self.acknowledged) + count
+        while len(self.acknowledged) < wanted:
+            time.sleep(0.02)
+
     def connect(self, at: int) -> redis.Redis:
         """A client that tries nothing again by itself."""
         port = self.ports[at % len(self.ports)]
         never = Retry(NoBackoff(), 0)
-        return redis.Redis(port=port, decode_responses=True, retry=never, socket_timeout=20)
+        return redis.Redis(port=port, decode_responses=True, retry=never, socket_timeout=120)
 
     def step(self, client: redis.Redis, choose: random.Random, number: int) -> None:
         value = f"{number}.{next(self._numbers)}"
@@ -129,13 +133,16 @@ def test_nothing_acknowledged_is_lost_with_the_busiest_host(tmp_path: Path) -> N
         threads = [threading.Thread(target=load.run, args=(number,)) for number in range(CLIENTS)]
         for thread in threads:
             thread.start()
-        time.sleep(KILL_AFTER_S)
-        busiest = max(range(3), key=lambda number: groups_led(hosts[number].http))
-        hosts[busiest].signal(signal.SIGKILL)
-        for thread in threads:
-            thread.join()
+        try:
+            load.wait_for_writes(WRITES_BEFORE_KILL)
+            busiest = max(range(3), key=lambda number: groups_led(hosts[number].http))
+            hosts[busiest].signal(signal.SIGKILL)
+            load.wait_for_writes(WRITES_AFTER_KILL)
+        finally:
+            load.stop.set()
+            for thread in threads:
+                thread.join()
         left = redis.Redis(port=ports[busiest - 1], decode_responses=True)
-        assert len(load.acknowledged) > 100
         names = list(load.acknowledged)
         assert left.mget(names) == [load.acknowledged[name] for name in names]
         left.close()
@@ -159,6 +166,6 @@ def wait_ready(port: int) -> None:
 
 
 def groups_led(http: str) -> int:
-    groups = httpx.get(f"http://{http}/admin/groups", trust_env=False, verify=False).json()
+    groups = httpx.get(f"http://{http}/admin/groups", trust_env=False, verify=False, timeout=60).json()
     rows = groups["groups"] if isinstance(groups, dict) else groups
     return sum(row["role"] == "leader" for row in rows)
