@@ -137,4 +137,5 @@ def test_both_builds_simulate_the_same_history():
         f"from {run.__module__} import {run.__name__} as run; print(run({seed}))" for run, seed in calls
     )
     plain = python(ROOT, "-c", program, MULTIRAFT_BUILD="python")
+    assert not plain.endswith("FAILED"), plain
     assert plain.splitlines()[: len(calls)] == [str(run(seed)) for run, seed in calls]

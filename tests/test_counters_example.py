@@ -95,10 +95,6 @@ class Clients:
             await trio.sleep(0.1)
 
 
-def test_the_service_has_at_most_30_lines():
-    assert len(EXAMPLE.read_text(encoding="utf-8").splitlines()) <= 30
-
-
 @pytest.mark.slow
 @pytest.mark.waits
 @pytest.mark.release

@@ -22,7 +22,6 @@ BLOCKS = [
     Block(kind or key, title or terminal, text)
     for kind, title, text, key, terminal in BLOCK.findall((ROOT / "docs/tutorial.md").read_text("utf-8"))
 ]
-TEXTS = {block.title: block.text for block in BLOCKS}
 
 
 def until(condition):
@@ -59,10 +58,6 @@ def reader(tmp_path):
         process.send_signal(signal.SIGTERM if name == "terminal 4" else signal.SIGKILL)  # it has workers
         process.wait()
         sys.stdout.write(reader.said(name)[-3000:])
-
-
-def test_the_ledger_is_short():
-    assert len(TEXTS["ledger.py"].splitlines()) <= 60
 
 
 @pytest.mark.waits

@@ -406,7 +406,6 @@ async def test_without_a_quorum_clients_are_told_so(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.release
 async def test_hosts_with_other_boundaries_begin_nothing_together(tmp_path: Path) -> None:
     settings = three_hosts(tmp_path)
     members = members_of(each.listen for each in settings)

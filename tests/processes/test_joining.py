@@ -186,7 +186,6 @@ async def shows(client: httpx.AsyncClient, host: ServeHost, condition: Callable[
 
 @pytest.mark.waits
 @pytest.mark.parametrize("is_lost", [True, pytest.param(False, marks=pytest.mark.release)])
-@pytest.mark.release
 async def test_concurrent_commands_remove_a_voter_of_the_directory_group(tmp_path, monkeypatch, is_lost):
     monkeypatch.setattr("multiraft.cli.cluster_commands.POLL_S", 0.05)  # so that they overlap
     async with processes(tmp_path, 4) as (hosts, client):

@@ -106,7 +106,6 @@ async def test_a_restarted_host_with_an_old_table_finds_every_key(
         assert silent == {host.address for host in lost}, "nobody leads the table, so it says what it hears"
 
 
-@pytest.mark.release
 async def test_a_table_that_is_wrong_costs_no_error_and_nothing_is_done_twice(tmp_path: Path) -> None:
     async with processes(tmp_path, 5) as (hosts, client):
         await begin(hosts, client)

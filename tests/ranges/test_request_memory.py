@@ -196,7 +196,6 @@ def small_entries(folder, **fields):
 @pytest.mark.parametrize(
     "boundaries", [[], pytest.param(KEYS[20::20], marks=pytest.mark.release)], ids=["one range", "many"]
 )
-@pytest.mark.release
 async def test_on_the_calling_host(tmp_path, boundaries):
     async with open_database(small_entries(tmp_path, boundaries=boundaries), FUNCTIONS) as db:
         await check(db)

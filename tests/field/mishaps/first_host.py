@@ -40,7 +40,7 @@ def _waits(first: Host) -> None:
         raise Wrong(f"probes send it clients: {status} {why!r}")
 
 
-@mishap(release=True)
+@mishap()
 def first_host_loses_its_folder(lab: Lab) -> str:
     """Its old command has no --join. Right: it begins no second store, and says how to get its place back."""
     hosts = joined(lab)
@@ -127,7 +127,7 @@ def joined_with_keys_of_its_own(lab: Lab) -> str:
     return "it was not let in, and said why"
 
 
-@mishap(release=True)
+@mishap()
 def first_host_from_before_the_others_came(lab: Lab) -> str:
     """It gets a backup from when it was alone. Right: its old keys are never served, and the others go on."""
     (first, *others) = hosts = lab.hosts(3)

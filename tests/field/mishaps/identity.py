@@ -51,7 +51,7 @@ def forgot(host: Host) -> None:
     until(named, 60, f"{host.name} does not say that it lost its folder")
 
 
-@mishap(release=True)
+@mishap()
 def one_host_is_to_become_three(lab: Lab) -> str:
     """The new hosts come while the old one is down. Right: none denies its keys, all name what is wrong."""
     hosts = lab.hosts(3)
@@ -82,7 +82,7 @@ def one_host_is_to_become_three(lab: Lab) -> str:
     return "the new hosts wait, say why, and join when they are told to"
 
 
-@mishap(release=True)
+@mishap()
 def lists_that_differ(lab: Lab) -> str:
     """One host is in the lists of two clusters. Right: the first one goes on, the second names it."""
     a, b, c, d, e = lab.hosts(5)
@@ -151,7 +151,7 @@ def a_majority_lost_its_folders(lab: Lab) -> str:
     return "the two wait for the third, then stop by name; it goes on alone when it is told to"
 
 
-@mishap(release=True)
+@mishap()
 def removed_host_comes_back(lab: Lab) -> str:
     """A host was removed while it was down. Right: no old keys, and ready only if it serves."""
     hosts = lab.hosts(3)
