@@ -72,6 +72,27 @@ async def add_hashes(group: Group, *keys: bytes) -> None:
         )
 
 
+async def test_a_range_that_is_being_measured_keeps_no_compacted_files(tmp_path):
+    """Reading all of it is paced and takes long. On a full disk, these files left no space for deletes."""
+
+    def weigh(apart_bytes):
+        for piece in group.machine.weigh(apart_bytes):
+            database.compact(b"", b"\xff" * 9, thorough=True)
+            while files:  # the host's own samples may hold them for a moment
+                trio.from_thread.run(trio.sleep, 0.01)
+                files.intersection_update(tmp_path.rglob("*.sst"))
+            yield piece
+
+    async with light_keys(tmp_path) as (group, sizes):
+        database = group.machine.keys.state.database
+        group.machine.sync()
+        files = {*tmp_path.rglob("*.sst")}
+        assert files
+        sizes.begin(group, SimpleNamespace(measure=group.machine.measure, weigh=weigh))
+        await sizes.look(LIMIT)
+    assert not files
+
+
 async def test_one_heavy_key_in_the_sample_makes_no_group_large(tmp_path: Path) -> None:
     """Its halves would have other samples, unite, and divide again."""
     async with light_keys(tmp_path) as (group, sizes):

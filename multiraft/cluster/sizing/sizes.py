@@ -199,9 +199,12 @@ class Sizes:
             await self._ask_hooks(known)
             return
         measure = known.machine.measure()
-        sampled, middle = (0, None) if measure is None else await run_in_thread(measure)
-        if measure is not None and self._is_in_doubt(known, max(0, sampled + known.off)):
-            await self._weigh(known, sampled, middle)
+        sampled = 0
+        if measure is not None:
+            sampled, middle = await run_in_thread(measure)
+            del measure  # its iterators keep compacted files on disk, and the next step takes long
+            if self._is_in_doubt(known, max(0, sampled + known.off)):
+                await self._weigh(known, sampled, middle)
         if not self._is_current(known) or self.is_outdated(group.id):
             return
         known.size = max(0, sampled + known.off)
