@@ -9,6 +9,7 @@ import gc
 import importlib
 import io
 import os
+import signal
 import sys
 from collections.abc import Sequence
 from difflib import get_close_matches
@@ -105,7 +106,12 @@ class LazyGroup(click.Group):
         if cmd_name not in COMMANDS:
             return None
         module, _, name = COMMANDS[cmd_name][0].partition(":")
-        command = getattr(importlib.import_module(module), name)
+        # Imports run weakref callbacks, in which Python would print a KeyboardInterrupt and ignore it.
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+        try:
+            command = getattr(importlib.import_module(module), name)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
         assert isinstance(command, click.Command)
         return command
 

@@ -280,3 +280,13 @@ def test_ctrl_c_during_the_imports_says_nothing(mark: str) -> None:
             process.send_signal(signal.SIGINT)
             assert "Traceback" not in process.stderr.read()
     assert process.returncode in {-signal.SIGINT, 130}
+
+
+@pytest.mark.usefixtures("hears_ctrl_c")
+def test_ctrl_c_in_a_callback_of_an_import_ends_the_command(tmp_path, monkeypatch):
+    (tmp_path / "interrupted.py").write_text(
+        "import signal, weakref\nweakref.finalize(set(), signal.raise_signal, signal.SIGINT)\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setitem(main.COMMANDS, "top", ("interrupted:top", ""))
+    assert main.run(["top"]) == 130
