@@ -61,7 +61,7 @@ def eventually(attempt):
 
 
 def get(url):
-    return httpx.get(url, timeout=None, verify=False)
+    return httpx.get(url, timeout=None, verify=False, trust_env=False)
 
 
 class Hosts:

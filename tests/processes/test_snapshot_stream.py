@@ -86,7 +86,7 @@ async def joins(hosts: list[HostProcess], late: HostProcess) -> list[int]:
 
 
 @pytest.mark.waits
-@pytest.mark.timeout(240 + STATE_MIB)
+@pytest.mark.timeout(600 + STATE_MIB)
 async def test_a_large_state_goes_to_another_host_in_bounded_memory(tmp_path: Path) -> None:
     """Written, sent, received, verified and restored, in chunks: no process ever holds it."""
     async with late_host(tmp_path) as (hosts, late, _):

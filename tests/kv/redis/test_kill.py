@@ -52,9 +52,10 @@ class Load:
                 time.sleep(0.01)
         client.close()
 
-    def wait_for_writes(self, count: int) -> None:
+    def wait_for_writes(self, count: int, clients: list[threading.Thread]) -> None:
         wanted = len(self.acknowledged) + count
         while len(self.acknowledged) < wanted:
+            assert all(each.is_alive() for each in clients)
             time.sleep(0.02)
 
     def connect(self, at: int) -> redis.Redis:
@@ -134,10 +135,10 @@ def test_nothing_acknowledged_is_lost_with_the_busiest_host(tmp_path: Path) -> N
         for thread in threads:
             thread.start()
         try:
-            load.wait_for_writes(WRITES_BEFORE_KILL)
+            load.wait_for_writes(WRITES_BEFORE_KILL, threads)
             busiest = max(range(3), key=lambda number: groups_led(hosts[number].http))
             hosts[busiest].signal(signal.SIGKILL)
-            load.wait_for_writes(WRITES_AFTER_KILL)
+            load.wait_for_writes(WRITES_AFTER_KILL, threads)
         finally:
             load.stop.set()
             for thread in threads:
