@@ -52,7 +52,7 @@ ifeq ($(ARGS),)
 demo: $(RUNTIME_STAMP) $(if $(filter compiled,$(MULTIRAFT_BUILD)),build)
 	$(BIN)/multiraft demo --seconds 10
 	@echo
-	@echo "Next, after compiling for about three minutes:"
+	@echo "Next, after compiling for about four minutes:"
 	@echo "  make demo-full                               the full demo: hosts join, die and leave while ranges split"
 	@echo '  make bench ARGS="--groups 5000 --rate 500"   a load test of thousands of groups'
 else
