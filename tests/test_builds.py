@@ -138,4 +138,5 @@ def test_both_builds_simulate_the_same_history():
     )
     plain = python(ROOT, "-c", program, MULTIRAFT_BUILD="python")
     assert not plain.endswith("FAILED"), plain
+    assert plain.count("digest=") == len(calls), plain
     assert plain.splitlines()[: len(calls)] == [str(run(seed)) for run, seed in calls]

@@ -253,7 +253,6 @@ async def test_any_host_answers_for_any_key_and_a_lost_one_is_not_missed(tmp_pat
 
 
 @pytest.mark.slow
-@pytest.mark.release
 async def test_a_host_that_was_away_too_long_gets_snapshots(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -118,7 +118,6 @@ async def test_a_wiped_host_that_joins_at_its_old_address_gets_its_copies_back(t
 
 
 @pytest.mark.waits
-@pytest.mark.release
 async def test_a_host_that_began_the_cluster_and_lacks_its_volume_is_told_what_helps(tmp_path: Path) -> None:
     """It is started as ever. Both ways out that it names have to work: the right folder, and --join."""
     async with processes(tmp_path, 3) as (hosts, client):
@@ -222,7 +221,6 @@ async def test_hosts_that_all_join_each_other_say_how_a_store_begins(tmp_path: P
 
 
 @pytest.mark.waits
-@pytest.mark.release
 async def test_a_dead_host_keeps_no_new_one_out_and_its_copies_are_made_anew(tmp_path: Path) -> None:
     """Nobody had joined before, so there is no directory yet when the first host dies."""
     async with processes(tmp_path, 5) as (hosts, client):

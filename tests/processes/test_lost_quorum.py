@@ -144,7 +144,6 @@ async def test_one_of_three_goes_on_and_the_dead_are_told_when_they_are_back(
         assert await dead[0].value("stray") is None
 
 
-@pytest.mark.release
 async def test_a_new_cluster_comes_from_a_snapshot_file(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -97,7 +97,6 @@ async def is_dismissed(client: httpx.AsyncClient, host: ServeHost) -> bool:
 
 
 @pytest.mark.waits
-@pytest.mark.release
 async def test_hosts_come_die_and_leave_and_every_write_is_there(tmp_path: Path) -> None:
     async with processes(tmp_path, 5) as (hosts, client), trio.open_nursery() as nursery:
         first = hosts[0]

@@ -29,7 +29,6 @@ async def removed(host: FleetHost) -> str | None:
     return failed if failed is not None and "was removed" in failed else None
 
 
-@pytest.mark.release
 async def test_dead_and_unreachable_members_are_removed_without_waiting_for_them(tmp_path: Path) -> None:
     """A killed one, and the leader itself while it stands still; both addresses are used again."""
     async with fleet(tmp_path, 5, "tick_interval_s=0.1") as hosts:

@@ -29,7 +29,7 @@ def test_serve_keeps_its_data_over_a_clean_stop(tmp_path: Path) -> None:
         f'listen = "127.0.0.1:{listen}"\nhttp = "127.0.0.1:{http}"\ndata_dir = "{tmp_path / "data"}"\n'
         "tick_interval_s = 0.01\n[kv]\ngroups = 2\n"
     )
-    for stored in (None, "first"):
+    for stored in (None, "first", "second"):
         process = subprocess.Popen(
             command_line("serve", "--config", path),
             stdout=subprocess.PIPE,
@@ -41,7 +41,7 @@ def test_serve_keeps_its_data_over_a_clean_stop(tmp_path: Path) -> None:
             url = f"http://127.0.0.1:{http}/kv/key"
             answer = _ask_until_ready(url)
             assert (answer.text if answer.status_code == 200 else None) == stored
-            written = {None: "first", "first": "second"}[stored]
+            written = {None: "first", "first": "second", "second": "third"}[stored]
             assert (
                 httpx.put(url, content=written, trust_env=False, verify=False, timeout=60).status_code == 204
             )

@@ -22,7 +22,6 @@ def items_of(cluster):
     return [tuple(item) for part in parts_of(cluster) for item in part]
 
 
-@pytest.mark.release
 def test_it_is_served_grows_survives_a_kill_and_is_restored(tmp_path):
     data = {b"%04d" % n: os.urandom(2000) for n in range(1500)}
     with serve_hosts(tmp_path, 5) as (*first, added, restored):

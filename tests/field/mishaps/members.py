@@ -50,7 +50,7 @@ def ended_while_it_joins(lab: Lab) -> str:
     return "it joined after six ends, and so did the next one"
 
 
-@mishap(release=True)
+@mishap()
 def two_of_five_are_lost(lab: Lab) -> str:
     """Of five hosts two are killed under load, and a third moves. Right: writes go on, and all come back."""
     hosts = lab.hosts(5)

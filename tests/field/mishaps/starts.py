@@ -133,7 +133,7 @@ def log_cannot_be_written(lab: Lab) -> str:
     return "hosts go on, and end when told to"
 
 
-@mishap(release=True)
+@mishap()
 def crash_loop(lab: Lab) -> str:
     """A host is started again and again, and killed each time. Right: its folder stays small."""
     (host,) = lab.hosts(1)
