@@ -147,8 +147,6 @@ class SimHost(Process):
         self.machines = {}
         if self.plan.seed % 2:
             scheduler._requests.crowd_groups = 1  # a simulated host has few groups; these are a crowd, too
-        if self.plan.seed % 4 >= 2:
-            scheduler._applier.early_groups = 1
         if self.plan.seed % 3 == 0:
             scheduler._results.piece = 1  # nor do they ever have that many proposals under way
         self.events = scheduler.events.reader(EVENTS_MAX)

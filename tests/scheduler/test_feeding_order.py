@@ -1,10 +1,9 @@
-"""When many groups commit, fast machines are fed between the pieces of the inbox. Slow ones are not."""
+"""Machines are fed at the end of a pass, however many groups commit."""
 
 import pytest
 
 from multiraft.messages import AppendAcks, Appends, Hello, Lane, MessageType, Run
 from multiraft.queues.inbox import PIECE_ROWS
-from multiraft.scheduler.apply import EARLY_GROUPS
 from tests.scheduler.bench_host import BenchHost
 from tests.scheduler.many import Nothing
 
@@ -15,7 +14,7 @@ class Follower(Nothing):
     """A host that follows many groups. Each `apply` notes how many rows wait, and whether acks have left."""
 
     def __init__(self, groups):
-        self.host, self.apply_s, self.seen, self.last = BenchHost(), 0.0, [], 1
+        self.host, self.seen, self.last = BenchHost(), [], 1
         self.groups = [self.host.create(id_, hosts=3) for id_ in range(1, groups + 1)]
         for group in self.groups:
             group.machine = self
@@ -24,7 +23,6 @@ class Follower(Nothing):
         self.next_appends()
 
     def apply(self, entries):
-        self.host.time += self.apply_s
         has_acked = any(type(item[2]) is AppendAcks for _, _, item in self.host.wires.sent)
         self.seen.append((self.host.scheduler._inbox.weight, has_acked))
         return super().apply(entries)
@@ -44,21 +42,6 @@ class Follower(Nothing):
         return self.seen[:]
 
 
-@pytest.mark.parametrize(("groups", "is_early"), [(EARLY_GROUPS, False), (2 * PIECE_ROWS, True)])
-def test_many_groups_are_fed_early_but_never_before_frames_that_are_ready(groups, is_early):
-    seen = Follower(groups).next_appends()
-    assert len(seen) == groups
-    assert any(waiting for waiting, _ in seen) == is_early
-    assert all(has_acked for _, has_acked in seen)
-
-
-def test_slow_machines_wait_for_the_end_of_the_pass_until_they_are_fast_again():
-    follower = Follower(2 * PIECE_ROWS)
-    follower.apply_s = 0.0004
-    assert len(follower.next_appends()) < PIECE_ROWS, "the deadline ends it"
-    follower.apply_s = 0.0
-    assert set(follower.next_appends()) == {(0, True)}
-    for _ in range(6):
-        follower.host.time += 0.5
-        seen = follower.next_appends()
-    assert seen[0][0] > 0
+@pytest.mark.parametrize("groups", [64, 2 * PIECE_ROWS])
+def test_machines_are_fed_after_the_inbox_and_after_frames_that_are_ready(groups):
+    assert Follower(groups).next_appends() == [(0, True)] * groups
