@@ -18,6 +18,7 @@ from multiraft.errors import MultiraftError
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
 from multiraft.logs import get_logger
 from multiraft.messages import Envelope, Hello, Lane, Question
+from multiraft.protocols import SMALL_SNAPSHOTS_PROTOCOL
 from multiraft.runtime.threads import run_in_thread
 from multiraft.transport.frames import WireError, loads
 from multiraft.transport.handshake import offer_row, read_offer
@@ -26,8 +27,6 @@ from multiraft.transport.server import Server
 SNAPSHOT: Final = "snapshot"
 TAKEN: Final = "snapshot-taken"
 """Topics of the two words."""
-PROTOCOL: Final = 4
-"""The first version whose hosts know them. Others would let the sender wait for nothing."""
 FRAME_BYTES: Final = 64 << 10
 """A larger file would keep the lane's other frames waiting."""
 COMING_MAX: Final = 32
@@ -68,7 +67,10 @@ class SmallSnapshots:
         self, address: str, offer: SnapshotOffer, chunks: Callable[[int], Iterator[bytes]]
     ) -> bool:
         """Whether the file is on the other host's disk now. False: it may be, but nobody said so."""
-        if offer.file_bytes > FRAME_BYTES or self._lanes.version(address, Lane.BULK) < PROTOCOL:
+        if (
+            offer.file_bytes > FRAME_BYTES
+            or self._lanes.version(address, Lane.BULK) < SMALL_SNAPSHOTS_PROTOCOL
+        ):
             return False
         try:
             data = await run_in_thread(lambda: b"".join(chunks(0)))

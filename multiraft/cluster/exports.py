@@ -21,10 +21,10 @@ from multiraft.errors import NoLeader, NoSuchRange, SnapshotUnavailable
 from multiraft.failover import identity
 from multiraft.groups.group import Group
 from multiraft.label import MACHINES
+from multiraft.protocols import EXPORTS_PROTOCOL
 from multiraft.runtime.threads import run_in_thread
 
 OPEN, READ = "export", "cluster-export"
-PROTOCOL: Final = 10
 CHUNK_BYTES: Final = 1 << 20
 OPEN_MAX: Final = 64
 LEASE_S: Final = 60.0
@@ -59,7 +59,7 @@ class Exports:
         groups = self._host.groups
         return (
             self._router.has_table
-            and groups[DIRECTORY].older_host(PROTOCOL) is None
+            and groups[DIRECTORY].older_host(EXPORTS_PROTOCOL) is None
             and all(key_range(each) for id_, each in groups.items() if id_ != DIRECTORY and is_member(each))
         )
 

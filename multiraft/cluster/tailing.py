@@ -22,10 +22,10 @@ from multiraft.errors import EntriesCompacted, HostClosed, MembershipRejected, N
 from multiraft.groups.group import Group
 from multiraft.groups.tail import EntryReader, Tail
 from multiraft.groups.unions import Unite
+from multiraft.protocols import TAILING_PROTOCOL
 from multiraft.types import Entry, GroupId, Index
 
 ENTRIES: Final = "entries"
-PROTOCOL: Final = 9
 POLL_S: Final = 5.0
 POLLS_MAX: Final = 1024
 """Long polls that a host sends, and that it answers, at once. They share a limit with all other calls between
@@ -72,7 +72,7 @@ class Tailing:
 
     async def poll(self, key: bytes, after: Index, group: GroupId | None) -> tuple[GroupId, Any, Index]:
         """Return the group, a page of rows, and the index that it reaches."""
-        if (older := self._host.group(DIRECTORY).older_host(PROTOCOL)) is not None:
+        if (older := self._host.group(DIRECTORY).older_host(TAILING_PROTOCOL)) is not None:
             raise MembershipRejected(f"the host at {older} runs a version without `entries`")
         firsts, began = dict[str, Index](), trio.current_time()
         while True:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Collection, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -23,8 +23,6 @@ from multiraft.types import Chunk, Index
 
 if TYPE_CHECKING:
     from multiraft.groups.group import Group
-
-CHECK_PROTOCOL: Final = 9
 
 
 @attrs.define(eq=False)

@@ -53,14 +53,10 @@ SPENT_MAX: Final = MEMBER_ID_MAX - PICK_SPAN
 FORGETS_SINCE: Final = 4
 """The format of changes and lists of members that forget who was removed (formats.py)."""
 
-FORGETS_PROTOCOL: Final = 4
-"""The first version of the protocol whose hosts know that format."""
 
 KEYS_SINCE: Final = 5
 """The format of changes that give a group its keys."""
 
-KEYS_PROTOCOL: Final = 7
-"""The first version of the protocol whose hosts know that format."""
 
 SEALS_SINCE: Final = 7
 """The format of changes that seal a group, and of its list of members afterwards."""

@@ -20,8 +20,6 @@ from multiraft.errors import (
 )
 from multiraft.groups.halves import AWAITS_ITS_PART, NOT_AT_WORK, NOT_EVERYWHERE, Split
 from multiraft.groups.members import (
-    FORGETS_PROTOCOL,
-    KEYS_PROTOCOL,
     OTHER_VERSION,
     UNDER_WAY,
     Change,
@@ -46,6 +44,7 @@ from multiraft.groups.unions import (
     Freeze,
 )
 from multiraft.groups.waiters import LastWords, TaskWaiter
+from multiraft.protocols import FORGETS_PROTOCOL, KEYS_PROTOCOL
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
 if TYPE_CHECKING:

@@ -26,12 +26,11 @@ from multiraft.groups.proposals import Waiter
 from multiraft.host.registry import Registry
 from multiraft.interfaces import GroupLog, SnapshotFile, StateMachine
 from multiraft.messages import EntryKind, HardState, Run
+from multiraft.protocols import FIRST_ENTRY_PROTOCOL
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.snapshots.take import Standing, standing_of
 from multiraft.types import GroupId, MemberId
 
-FIRST_ENTRY_PROTOCOL: Final = 9
-"""An older host that joined the group would stop at the machine's first entry."""
 NO_SEQUENCE: Final = (1 << 40) - 1
 """No proposal has this number, so none takes that entry's result."""
 

@@ -17,20 +17,12 @@ from multiraft.config import dialable
 from multiraft.errors import ConfigError, MembershipRejected, NotLeader
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
-from multiraft.groups.members import (
-    FORGETS_PROTOCOL,
-    UNDER_WAY,
-    Change,
-    Membership,
-    Step,
-    Verb,
-    already_there,
-    was_removed,
-)
+from multiraft.groups.members import UNDER_WAY, Change, Membership, Step, Verb, already_there, was_removed
 from multiraft.groups.proposals import QueuedChange, Waiter
 from multiraft.messages import Hello, JoinAnswer, JoinRequest, Message, MessageType
 from multiraft.peers.greetings import Greetings
 from multiraft.peers.sender import Sender
+from multiraft.protocols import FORGETS_PROTOCOL
 from multiraft.types import GroupId, MemberId, Role
 
 UNCERTAIN_MAX = 1024

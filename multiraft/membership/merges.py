@@ -45,6 +45,7 @@ from multiraft.logs import get_logger
 from multiraft.membership.validation import Verdict
 from multiraft.membership.witnesses import Testimony, Witnesses, generations
 from multiraft.messages import PLACED, ConfChange, Run
+from multiraft.protocols import MERGES_PROTOCOL
 from multiraft.queues.log_batch import LogBatch
 from multiraft.raft.core import RaftRole
 from multiraft.raft.progress import SNAPSHOT, Progress
@@ -55,8 +56,6 @@ if TYPE_CHECKING:
 
 logger = get_logger("multiraft")
 
-MERGES_PROTOCOL: Final = 3
-"""The first version of the protocol whose hosts know what a merge is."""
 
 FROZEN_MAX: Final = 4
 """Groups of one host that may be frozen at once: their callers wait."""

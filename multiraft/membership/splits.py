@@ -27,7 +27,7 @@ from multiraft.groups.group import Group
 from multiraft.groups.guard import shown
 from multiraft.groups.halves import AWAITS_ITS_PART, NOT_AT_WORK, NOT_EVERYWHERE, Half, Split
 from multiraft.groups.host_state import HostState
-from multiraft.groups.members import FORGETS_PROTOCOL, Change, Membership, Verb
+from multiraft.groups.members import Change, Membership, Verb
 from multiraft.groups.proposals import QueuedChange
 from multiraft.groups.unions import TAKES_IN, Freeze, Gone, Unite
 from multiraft.interfaces import StateMachine
@@ -36,12 +36,10 @@ from multiraft.membership.merges import Merges, lagging
 from multiraft.membership.validation import Verdict
 from multiraft.messages import ConfChange
 from multiraft.peers.questions import Questions
+from multiraft.protocols import FORGETS_PROTOCOL, SPLITS_PROTOCOL
 from multiraft.queues.log_batch import LogBatch
 from multiraft.raft.core import RaftRole
 from multiraft.types import GroupId, Index, MemberId
-
-SPLITS_PROTOCOL: Final = 2
-"""The first version of the protocol whose hosts know what a split is."""
 
 KEY_SHARE: Final = 4
 """A key that divides has at most one part in so many of a proposal: a cluster reports two of them in one."""

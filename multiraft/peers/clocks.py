@@ -21,8 +21,8 @@ from multiraft.interfaces import Clock
 from multiraft.logs import get_logger
 from multiraft.messages import Hello
 from multiraft.peers.questions import Questions
+from multiraft.protocols import CLOCKS_PROTOCOL
 
-CLOCKS_PROTOCOL: Final = 8
 TOLERANCE_MS: Final = 2000
 """A clock further than this from the reference is an outlier."""
 ROUND_TRIP_MS_MAX: Final = 1000

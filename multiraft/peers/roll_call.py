@@ -26,12 +26,11 @@ from multiraft.peers.peer import Peer
 from multiraft.peers.questions import Questions
 from multiraft.peers.routes import Routes
 from multiraft.peers.sender import Sender
+from multiraft.protocols import ROLL_CALL_PROTOCOL
 from multiraft.raft.core import RaftRole
 from multiraft.types import DIRECTORY, MemberId
 
 ROLL_CALL: Final = "roll-call"
-ROLL_CALL_PROTOCOL: Final = 10
-"""While a host of an earlier version is known, all hosts keep links to each other."""
 REPEAT_S: Final = 5.0
 """Between two roll calls that say the same."""
 LASTS_S: Final = 3 * REPEAT_S

@@ -17,8 +17,9 @@ from multiraft.cluster.whole import described_whole
 from multiraft.errors import HostUnreachable
 from multiraft.groups.host_state import as_keeper
 from multiraft.host.health import ALIVE
-from multiraft.messages import PROTOCOL_NEWEST, Hello, Lane
+from multiraft.messages import Hello, Lane
 from multiraft.peers.roll_call import ROLL_CALL
+from multiraft.protocols import PROTOCOL_NEWEST
 from multiraft.ranges import function
 from multiraft.storage.memory import MemoryFiles
 from multiraft.testing.simulator import process

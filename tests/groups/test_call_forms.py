@@ -10,9 +10,10 @@ from trio.testing import wait_all_tasks_blocked
 from multiraft import KeyRange, Member, ReadMode, errors
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
-from multiraft.groups.members import KEYS_PROTOCOL, OTHER_VERSION, Change, Step, Verb
+from multiraft.groups.members import OTHER_VERSION, Change, Step, Verb
 from multiraft.groups.unions import Freeze, Thaw, Unite
 from multiraft.messages import MessageType, Run
+from multiraft.protocols import KEYS_PROTOCOL
 from tests.host.test_forced_merges import TERM, hear
 from tests.host.test_recovery import changed, data_of
 from tests.membership.test_merges import Uniting

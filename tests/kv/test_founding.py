@@ -22,8 +22,8 @@ from multiraft.groups.later import Later
 from multiraft.kv.config import RedisPort, members_of
 from multiraft.kv.ranges import FIRST_GROUP, Ranges
 from multiraft.kv.serve import Served, open_kv
+from multiraft.protocols import CLEAR_PROTOCOL, FOUND_PROTOCOL
 from multiraft.ranges import StoreState
-from multiraft.ranges.model.legacy import CLEAR_PROTOCOL, FOUND_PROTOCOL
 from tests.cluster.test_any_key import until
 from tests.kv.hosts import config, free_addresses, open_one, wait_ready
 

@@ -8,10 +8,10 @@ import pytest
 import trio
 
 from multiraft import Host, MembershipRejected, Role
-from multiraft.groups.members import FORGETS_PROTOCOL
 from multiraft.groups.meta import GroupMeta
 from multiraft.groups.waiters import TaskWaiter
 from multiraft.host.halves import may_come_back
+from multiraft.protocols import FORGETS_PROTOCOL
 from multiraft.types import Member
 from tests.api.programs import Accounts, change
 from tests.host.helpers import cluster, until

@@ -11,10 +11,11 @@ import pytest
 from multiraft.errors import MembershipRejected
 from multiraft.groups.group import Group
 from multiraft.groups.halves import NOT_AT_WORK, NOT_EVERYWHERE, Split
-from multiraft.groups.members import KEYS_PROTOCOL, Change
+from multiraft.groups.members import Change
 from multiraft.interfaces import StateMachine
 from multiraft.membership import splits
 from multiraft.membership.splits import Splits
+from multiraft.protocols import KEYS_PROTOCOL
 from multiraft.raft.progress import SNAPSHOT
 from multiraft.types import Entry, KeyRange
 from tests.host.machines import Journal

@@ -9,7 +9,8 @@ import trio
 import trio.testing
 
 from multiraft.errors import AddressInUse, ConfigError
-from multiraft.messages import PROTOCOL_NEWEST, PROTOCOL_OLDEST, Lane
+from multiraft.messages import Lane
+from multiraft.protocols import PROTOCOL_NEWEST, PROTOCOL_OLDEST
 from multiraft.transport import wire
 from multiraft.transport.link import HANDSHAKES_UNPACED
 from tests.transport.helpers import (

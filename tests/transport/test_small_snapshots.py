@@ -11,10 +11,11 @@ import pytest
 import trio
 
 from multiraft.interfaces import SnapshotOffer
-from multiraft.messages import PROTOCOL_NEWEST, Hello
+from multiraft.messages import Hello
+from multiraft.protocols import PROTOCOL_NEWEST, SMALL_SNAPSHOTS_PROTOCOL
 from multiraft.transport import small_snapshots
 from multiraft.transport.http import HttpTransport
-from multiraft.transport.small_snapshots import FRAME_BYTES, PROTOCOL
+from multiraft.transport.small_snapshots import FRAME_BYTES
 from tests.transport.helpers import BULK, Recorder, Sink, hello, open_lane, serve
 from tests.transport.test_snapshots import Source, Store, digest_of, some_bytes
 
@@ -72,7 +73,7 @@ async def test_a_larger_one_has_a_transfer_of_its_own() -> None:
 async def test_an_older_host_gets_a_transfer_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(small_snapshots, "ANSWER_S", 120)
     store, source = Store(), Source(some_bytes(4096))
-    async with two_hosts(store, newest=PROTOCOL - 1) as (one, two):
+    async with two_hosts(store, newest=SMALL_SNAPSHOTS_PROTOCOL - 1) as (one, two):
         source.send(one, two.address)
         with trio.fail_after(small_snapshots.ANSWER_S / 2):
             assert await source.done() is None

@@ -20,7 +20,8 @@ from hypercorn.trio import serve as serve_app
 from quart_trio import QuartTrio
 
 from multiraft.agreement import HostSettings
-from multiraft.messages import PROTOCOL_NEWEST, Hello
+from multiraft.messages import Hello
+from multiraft.protocols import PROTOCOL_NEWEST
 from multiraft.transport import handshake
 from multiraft.transport.bounds import Bounds
 from multiraft.transport.client import ClientSession, Dialer, OneChunk

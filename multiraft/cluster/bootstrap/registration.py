@@ -20,13 +20,12 @@ from multiraft.cluster.routing.router import Router
 from multiraft.errors import HostClosed, MembershipRejected, MultiraftError
 from multiraft.host.host import Host
 from multiraft.logs import get_logger
+from multiraft.protocols import MOVES_PROTOCOL
 
 MOVED: Final = "cluster-moved"
 KNOWN: Final = "cluster-known"
 PAUSE_S: Final = 0.25
 MEET_S: Final = 1.0
-MOVES_PROTOCOL: Final = 6
-"""From which version of the protocol on hosts know `MOVE`."""
 
 log = get_logger("multiraft.cluster")
 

@@ -57,6 +57,7 @@ from multiraft.errors import HostClosed, MultiraftError
 from multiraft.groups.group import Group
 from multiraft.logs import get_logger
 from multiraft.moved import gained_fields
+from multiraft.protocols import CALLS_PROTOCOL, COPYSETS_PROTOCOL, PLACEMENT_PROTOCOL
 from multiraft.runtime.threads import run_in_thread
 from multiraft.statistics import Durations, Timings
 from multiraft.types import GroupId, MemberId, Role
@@ -66,13 +67,6 @@ OVERVIEW: Final = "cluster-overview"
 COPIES: Final = "cluster-copies"
 LEAD: Final = "lead"
 FOLLOW: Final = "follow"
-CALLS_PROTOCOL: Final = 6
-"""Hosts of this version of the protocol, and of later ones, take reports with `Report.calls` and more."""
-PLACEMENT_PROTOCOL: Final = 9
-"""The same for `Report.balances_leaders` and the fields after it."""
-COPYSETS_PROTOCOL: Final = 10
-"""The planners of earlier versions would scatter ranges again, so until all hosts have this one nothing moves
-only to be in a copyset."""
 PLAN_S: Final = 1.0
 """Between two rounds of the planner, while copies stay where they are."""
 PLANNING_SHARE: Final = 100

@@ -45,10 +45,9 @@ from multiraft.errors import (
 )
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
+from multiraft.protocols import PROVISIONING_PROTOCOL
 from multiraft.types import GroupId, KeyRange, Role
 
-PROTOCOL: Final = 9
-"""The first protocol version whose hosts know these directory commands, and seals."""
 KEY_SHARE: Final = 4
 """A row with its two keys must fit a proposal to the directory."""
 SEAL: Final = "seal"
@@ -217,7 +216,7 @@ class Provisioning:
         return None
 
     def _check_versions(self) -> None:
-        if (older := self._host.group(DIRECTORY).older_host(PROTOCOL)) is not None:
+        if (older := self._host.group(DIRECTORY).older_host(PROVISIONING_PROTOCOL)) is not None:
             raise MembershipRejected(f"the host at {older} runs a version that cannot create or drop ranges")
 
     async def _repeat(self, *command: object) -> object:

@@ -29,7 +29,7 @@ from multiraft.cluster.control.provisioning import Provisioning
 from multiraft.cluster.control.provisioning import propose as propose
 from multiraft.cluster.control.rebuilding import Rebuilding
 from multiraft.cluster.control.voters import keep_voters
-from multiraft.cluster.machine.machines import DIRECTORY, PARENTS_PROTOCOL
+from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.reach import far
 from multiraft.cluster.machine.standing import (
     Stand,
@@ -61,6 +61,7 @@ from multiraft.groups.host_state import as_keeper
 from multiraft.groups.later import Later
 from multiraft.groups.logged import freezes_of, may_merge
 from multiraft.logs import get_logger
+from multiraft.protocols import PARENTS_PROTOCOL
 from multiraft.types import GroupId, Index, KeyRange, Member, MemberId, Role
 
 CALL: Final = "cluster-member"

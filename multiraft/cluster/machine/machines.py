@@ -28,9 +28,6 @@ FORMAT: Final = 1
 """Of proposals, in the directory and in programs' groups."""
 FORMAT_KEYED: Final = 2
 """Of proposals with an idempotency key."""
-KEYED_PROTOCOL: Final = 9
-PARENTS_PROTOCOL: Final = 11
-"""From this version on, hosts apply `Table.check_parents`."""
 MOVE: Final = "move"
 """The directory's command for a known host that comes to the address of another one."""
 

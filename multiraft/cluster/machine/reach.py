@@ -15,9 +15,9 @@ from multiraft import cbor
 from multiraft.cluster.machine.standing import present
 from multiraft.errors import MultiraftError
 from multiraft.host.host import Host
+from multiraft.protocols import RELAY_PROTOCOL
 from multiraft.types import DIRECTORY, Role
 
-RELAY_PROTOCOL: Final = 10
 ANSWER_S: Final = 1.0
 
 

@@ -10,14 +10,16 @@ import attrs
 from multiraft.cluster.model.site import NAME_MAX
 from multiraft.errors import ConfigError
 from multiraft.moved import gained_fields
+from multiraft.protocols import IDEMPOTENCY_PROTOCOL, PLACEMENT_PROTOCOL, SHARES_PROTOCOL
 
 COPIES_MAX: Final = 15
 ZONES_MAX: Final = 64
 SPLIT_BYTES: Final = 64 << 20
 SHARES: Final = frozenset({"split_share", "split_load_share"})
-SHARES_PROTOCOL: Final = 7
-"""From which version of the protocol on hosts know these settings."""
-PROTOCOLS: Final = dict.fromkeys(SHARES, SHARES_PROTOCOL) | {"idempotency_s": 8, "leader_zones": 9}
+PROTOCOLS: Final = dict.fromkeys(SHARES, SHARES_PROTOCOL) | {
+    "idempotency_s": IDEMPOTENCY_PROTOCOL,
+    "leader_zones": PLACEMENT_PROTOCOL,
+}
 """The first protocol version with each setting that not all versions have."""
 
 

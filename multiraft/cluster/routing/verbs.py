@@ -10,14 +10,7 @@ import cbor2
 import trio
 
 from multiraft.cluster.machine.answers import DEFERRED, BudgetedQuery
-from multiraft.cluster.machine.machines import (
-    DIRECTORY,
-    FORMAT_KEYED,
-    KEYED_PROTOCOL,
-    NOT_MINE,
-    Guarded,
-    pack,
-)
+from multiraft.cluster.machine.machines import DIRECTORY, FORMAT_KEYED, NOT_MINE, Guarded, pack
 from multiraft.cluster.machine.receipts import Stored, Token, digest_of, would_lose_receipts
 from multiraft.cluster.machine.standing import key_range, stamp
 from multiraft.cluster.model.arguments import raw_idempotency_key
@@ -26,6 +19,7 @@ from multiraft.cluster.routing.routes import BARRIER, Verb
 from multiraft.cluster.routing.wire import UNENCODABLE, is_elsewhere
 from multiraft.errors import MembershipRejected, MultiraftError, OutcomeUnknown, ProposalDropped
 from multiraft.groups.group import Group
+from multiraft.protocols import KEYED_PROTOCOL
 
 AT_ONCE: Final = 4096
 AT_ONCE_BYTES: Final = 4 << 20

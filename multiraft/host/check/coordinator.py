@@ -13,7 +13,6 @@ import trio
 
 from multiraft import cbor
 from multiraft.errors import GroupNotFound, HostUnreachable, MultiraftError
-from multiraft.groups.checks import CHECK_PROTOCOL
 from multiraft.groups.contract import inner
 from multiraft.groups.digests import Key, differing_keys, uncommon_blocks
 from multiraft.groups.group import Group
@@ -22,6 +21,7 @@ from multiraft.host.calls import Calls
 from multiraft.host.check.replica import CALL, LEASE_S, NotChecked, ReplicaService
 from multiraft.host.check.verdict import Answer, compare, sides, suspects, trusted
 from multiraft.logs import get_logger
+from multiraft.protocols import CHECK_PROTOCOL
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.status import CheckResult, ReplicaCheck
 from multiraft.types import GroupId, Member, Role

@@ -24,6 +24,7 @@ from multiraft.cluster.model.table import HostState
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER
 from multiraft.errors import MultiraftError, NoLeader
+from multiraft.protocols import DATABASE_PROTOCOL
 from multiraft.ranges.backup.protocol import (
     CALL,
     CUT,
@@ -41,7 +42,6 @@ from multiraft.ranges.backup.protocol import (
 from multiraft.ranges.model.errors import BackupFailed, Conflict, TooManySnapshots, UpgradeInProgress
 from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
 from multiraft.ranges.model.spans import EVERYTHING, Span, lower
-from multiraft.ranges.requests.peers import PROTOCOL
 from multiraft.ranges.requests.tasks import Tasks, gather
 from multiraft.types import DIRECTORY, GroupId
 
@@ -108,7 +108,7 @@ class Cuts:
 
     def _check_upgraded(self) -> None:
         for group in filter(is_member, self._host.groups.values()):
-            if (older := group.older_host(PROTOCOL)) is not None:
+            if (older := group.older_host(DATABASE_PROTOCOL)) is not None:
                 raise UpgradeInProgress(f"a consistent backup needs the host at {older} upgraded")
             if group.id != DIRECTORY and key_range(group) is None:
                 raise UpgradeInProgress(f"group {group.id} has no key range")

@@ -6,9 +6,10 @@ from typing import cast
 
 from multiraft.errors import ProposalDropped
 from multiraft.groups.group import Group
+from multiraft.protocols import FOUND_PROTOCOL
 from multiraft.ranges.machine.claims import CLAIM_BYTES
 from multiraft.ranges.machine.machine import RangeMachine
-from multiraft.ranges.model.legacy import FOUND_PROTOCOL, encode_claim, encode_found
+from multiraft.ranges.model.legacy import encode_claim, encode_found
 from multiraft.ranges.model.values import Refused
 
 

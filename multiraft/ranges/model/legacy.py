@@ -29,8 +29,6 @@ from multiraft.types import GroupId
 FORMAT: Final = 1
 PUT, DELETE, MULTI, CLAIM, OPERATE, FOUND, CLEAR = range(7)
 MIGRATED: Final = 64
-FOUND_PROTOCOL, CLEAR_PROTOCOL = 5, 6
-"""The first wire protocols whose hosts know these kinds."""
 MOVED_TAG: Final = 25502
 
 READS: Final = frozenset(

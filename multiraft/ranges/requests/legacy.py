@@ -25,6 +25,7 @@ from multiraft.errors import (
     ProposalTooLarge,
     StorageFull,
 )
+from multiraft.protocols import CLEAR_PROTOCOL
 from multiraft.ranges.model import legacy as commands
 from multiraft.ranges.model.commands import Body, Call
 from multiraft.ranges.model.errors import TransactionTooLarge, UpgradeInProgress, WatchConflict
@@ -137,7 +138,7 @@ class LegacyClient:
 
     def check_clear(self) -> None:
         for group in self._router.host.groups.values():
-            if (older := group.older_host(commands.CLEAR_PROTOCOL)) is not None:
+            if (older := group.older_host(CLEAR_PROTOCOL)) is not None:
                 raise ProposalDropped(f"the host at {older} runs an earlier version, which cannot do this")
 
     async def clear(self, key: bytes) -> Any:

@@ -22,6 +22,7 @@ from multiraft.cluster.model.table import HostState
 from multiraft.cluster.routing.router import Router
 from multiraft.errors import MultiraftError, NoLeader
 from multiraft.groups.later import Later
+from multiraft.protocols import DATABASE_PROTOCOL, EFFECTS_PROTOCOL
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import Call
@@ -40,10 +41,6 @@ REFRESH_S: Final = 1.0
 FAR_S: Final = 3.0
 """Between two questions to the directory group's leader about hosts to which there is no link."""
 RETRY_S: Final = 0.02
-PROTOCOL: Final = 8
-"""The first wire protocol whose hosts apply entries of format 2."""
-EFFECTS_PROTOCOL: Final = 9
-"""The same for format 3."""
 GROUPS_SAMPLED: Final = 16
 """Without a directory all groups have the same hosts, unless members were changed by hand."""
 
@@ -110,7 +107,7 @@ class Peers:
         groups = self._host.groups.values()
         if self.upgraded or not self.may_be_older or not groups or self._has_new_format():
             return None
-        return next(filter(None, (group.older_host(PROTOCOL) for group in groups)), None)
+        return next(filter(None, (group.older_host(DATABASE_PROTOCOL) for group in groups)), None)
 
     def _outdated_peer(self) -> str | None:
         """A host that would stop at an entry of format 3, unless there is one already."""

@@ -20,7 +20,8 @@ from multiraft.host.identity import (
 from multiraft.host.registry import Registry
 from multiraft.host.runner import Receiver
 from multiraft.interfaces import LogStore, MachineFactory, Random, SnapshotOffer
-from multiraft.messages import PROTOCOL_NEWEST, Envelope, Hello, Lane
+from multiraft.messages import Envelope, Hello, Lane
+from multiraft.protocols import PROTOCOL_NEWEST
 from multiraft.scheduler.scheduler import Scheduler
 from multiraft.storage.memory import MemoryFiles
 from multiraft.storage.snapshots import SnapshotFiles

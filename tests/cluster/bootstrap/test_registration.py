@@ -10,9 +10,10 @@ import trio
 
 from multiraft import HostConfig
 from multiraft.cluster import ClusterConfig, open_cluster
-from multiraft.cluster.bootstrap.registration import MOVES_PROTOCOL, put_host
+from multiraft.cluster.bootstrap.registration import put_host
 from multiraft.cluster.control.reconciler import propose
 from multiraft.cluster.machine.machines import DIRECTORY
+from multiraft.protocols import MOVES_PROTOCOL
 from tests.api.programs import Ledger
 from tests.cluster.test_any_key import until, words
 from tests.kv.hosts import free_addresses

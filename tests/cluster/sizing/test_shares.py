@@ -12,10 +12,11 @@ import pytest
 from multiraft import MembershipRejected
 from multiraft.cluster import ClusterConfig, open_cluster
 from multiraft.cluster.machine.machines import DIRECTORY
-from multiraft.cluster.model.settings import SHARES, SHARES_PROTOCOL, Settings
+from multiraft.cluster.model.settings import SHARES, Settings
 from multiraft.cluster.model.table import FORMAT, FORMAT_SHARES, HostRow, Table
 from multiraft.cluster.planning.presence import Presence, Report
 from multiraft.cluster.sizing.sizes import share_limit
+from multiraft.protocols import SHARES_PROTOCOL
 from tests.cluster.test_any_key import Words
 from tests.host.helpers import config
 from tests.processes.joined import command, processes, until, write

@@ -1,0 +1,37 @@
+"""The versions of the protocol between hosts (docs/wire-format.md), and the first one with each feature.
+
+During a rolling upgrade, a feature is used only once the hosts concerned have its version: an older host
+would stop at the entry, or not answer. See `Replica.older_host`.
+"""
+
+from typing import Final
+
+PROTOCOL_OLDEST: Final = 1
+PROTOCOL_NEWEST: Final = 11
+"""The versions that this release speaks."""
+
+SPLITS_PROTOCOL: Final = 2
+MERGES_PROTOCOL: Final = 3
+FORGETS_PROTOCOL: Final = 4  # member lists that forget removed members
+SMALL_SNAPSHOTS_PROTOCOL: Final = 4
+FOUND_PROTOCOL: Final = 5  # the legacy store's `FOUND` entry
+CLEAR_PROTOCOL: Final = 6  # its `CLEAR` entry
+MOVES_PROTOCOL: Final = 6  # the directory's `MOVE` command
+CALLS_PROTOCOL: Final = 6  # `Report.calls` and the fields after it
+KEYS_PROTOCOL: Final = 7  # assigning a key range to an existing group
+SHARES_PROTOCOL: Final = 7  # the settings `split_share` and `split_load_share`
+CLOCKS_PROTOCOL: Final = 8
+DATABASE_PROTOCOL: Final = 8  # database entries of format 2
+IDEMPOTENCY_PROTOCOL: Final = 8  # the setting `idempotency_s`
+EFFECTS_PROTOCOL: Final = 9  # database entries of format 3
+CHECK_PROTOCOL: Final = 9  # consistency checks
+KEYED_PROTOCOL: Final = 9  # idempotency keys of plain state machines
+FIRST_ENTRY_PROTOCOL: Final = 9  # a state machine's first entry in a restored or forced group
+PROVISIONING_PROTOCOL: Final = 9  # the directory's commands that create and drop ranges, and seals
+TAILING_PROTOCOL: Final = 9  # `Cluster.entries`
+PLACEMENT_PROTOCOL: Final = 9  # `leader_zones`, pinned and planned transfers, `Report.balances_leaders`
+COPYSETS_PROTOCOL: Final = 10  # earlier planners would scatter the ranges again
+ROLL_CALL_PROTOCOL: Final = 10  # earlier hosts need links between all hosts
+RELAY_PROTOCOL: Final = 10  # learners of the directory group reach each other through its leader
+EXPORTS_PROTOCOL: Final = 10  # exporting a snapshot from another host
+PARENTS_PROTOCOL: Final = 11  # `Table.check_parents`
