@@ -30,6 +30,7 @@ import httpx
 
 from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
 from multiraft.counts import count
+from multiraft.database_errors import Compacted
 from multiraft.errors import ConfigError, MultiraftError, NoLeader, OutcomeUnknown
 from multiraft.failover import (
     CLUSTER_HEADER,
@@ -42,7 +43,6 @@ from multiraft.failover import (
     split,
 )
 from multiraft.ranges.feeds.change import Change, ChangePage
-from multiraft.ranges.model.errors import Compacted
 from multiraft.stamps import ATTEMPT_HEADER, TIME_HEADER, Stamps, as_key
 from multiraft.transport.tls import load_tls
 

@@ -19,9 +19,11 @@ MOVED = {
     "multiraft.cluster.status": "multiraft.cluster.planning.status",
     "multiraft.cluster.table": "multiraft.cluster.model.table",
     "multiraft.engine": "multiraft.host.host",
+    "multiraft.ranges.model.errors": "multiraft.database_errors",
+    "multiraft.ranges.model.values": "multiraft.values",
     "multiraft.ranges.requests.scans": "multiraft.ranges.reads.scans",
     "multiraft.ranges.scans": "multiraft.ranges.reads.scans",
-    "multiraft.ranges.values": "multiraft.ranges.model.values",
+    "multiraft.ranges.values": "multiraft.values",
 }
 
 

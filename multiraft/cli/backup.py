@@ -99,8 +99,8 @@ def backup(
     if base is None and read_manifest(folder) is not None:
         return _keep(folder, as_json)
     if base is not None or not (per_group or has_group_snapshots(folder)):
+        from multiraft.database_errors import UpgradeInProgress
         from multiraft.ranges.backup.copy import BackupExists
-        from multiraft.ranges.model.errors import UpgradeInProgress
 
         try:
             return _save_consistently(folder, base, pause_s, timeout_s, api, as_json)

@@ -12,6 +12,7 @@ import attrs
 
 from multiraft.cluster import Cluster, Node
 from multiraft.cluster.routing.batching import Order, Waiter
+from multiraft.database_errors import AccessDenied
 from multiraft.failover import CLUSTER_HEADER
 from multiraft.ranges.backend import Backend
 from multiraft.ranges.backup.copy import write_backup
@@ -22,7 +23,6 @@ from multiraft.ranges.everyday.snapshot import Snapshot
 from multiraft.ranges.feeds.change import ChangePage
 from multiraft.ranges.local import LocalBackend, token_for
 from multiraft.ranges.model.commands import Call
-from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.item import Item, Pair
 from multiraft.ranges.model.limits import check_bytes, check_key, checked_keys

@@ -20,7 +20,6 @@ from multiraft.ranges.feeds.service import Feeds
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.outcomes import code_of, error_of
 from multiraft.ranges.model.tokens import IdempotencyKey, Token, make_token, stamp_token
-from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.reads.listing import Listing
 from multiraft.ranges.reads.long_polls import LongPolls
 from multiraft.ranges.reads.scans import Page, read_page
@@ -32,6 +31,7 @@ from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.coordinator import Body, Coordinator
 from multiraft.ranges.upkeep.housekeeping import Housekeeping
 from multiraft.stamps import stamp_in
+from multiraft.values import dumps, loads
 
 BOUNDARIES_MAX: Final = 1024
 

@@ -5,7 +5,6 @@ import time
 from multiraft.admin.memory import MemoryBudget
 from multiraft.groups.later import Later
 from multiraft.ranges import Database
-from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client.client import RemoteBackend, configure
 from multiraft.ranges.remote.client.driver import TrioDriver, wake
@@ -13,6 +12,7 @@ from multiraft.ranges.remote.client.failures import reported
 from multiraft.ranges.remote.client.hosts import Hosts
 from multiraft.ranges.remote.client.link import LEASES
 from multiraft.ranges.remote.server.service import Service
+from multiraft.values import dumps, loads
 
 
 class Link:

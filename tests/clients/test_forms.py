@@ -13,10 +13,10 @@ from multiraft.ranges import Abort, IdempotencyError, TransactionTooLarge, Watch
 from multiraft.ranges.backup import snapshots
 from multiraft.ranges.everyday import bulk
 from multiraft.ranges.model.limits import BYTES_MAX
-from multiraft.ranges.model.values import copied
 from multiraft.ranges.remote import wire
 from multiraft.ranges.transactions import coordinator
 from multiraft.ranges.transactions.contention import HOT_CONFLICTS
+from multiraft.values import copied
 from tests.clients.simulated import Link
 from tests.ranges import test_reads
 from tests.ranges.hosts import FUNCTIONS, add, lease, push, reshape

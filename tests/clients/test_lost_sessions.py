@@ -22,9 +22,9 @@ from multiraft.ranges import (
 )
 from multiraft.ranges.backup import pins, snapshots
 from multiraft.ranges.backup.protocol import PIN, RELEASE, SNAPSHOT_CALL
-from multiraft.ranges.model.values import copied
 from multiraft.ranges.remote.client import transaction
 from multiraft.ranges.remote.server import sessions
+from multiraft.values import copied
 from tests.clients.network import Network
 from tests.clients.test_forms import TRANSACTION_READS, each_way, look, start
 from tests.ranges.hosts import FUNCTIONS, reshape, until

@@ -9,12 +9,12 @@ from multiraft.kv.types import FUNCTIONS
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.functions import by_name
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.reads import listing, scans
 from multiraft.ranges.requests.replica import read_now
 from multiraft.ranges.state.rocks import TABLE_BYTES
 from multiraft.ranges.state.rows import KEY_AT, NUMBER
 from multiraft.ranges.state.shared import open_directory
+from multiraft.values import dumps
 
 _ids = count(1)
 

@@ -10,8 +10,8 @@ import cbor2
 from multiraft.ranges.model import commands as c
 from multiraft.ranges.model.limits import SKEW_MS
 from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.model.values import dumps
 from multiraft.types import Entry
+from multiraft.values import dumps
 from tests.ranges.replay import KEYS, SPAN, open_machines
 
 VALUES = [b"", b"1", b"value", None]

@@ -7,10 +7,9 @@ import attrs
 import pytest
 import trio
 
-from multiraft import HostConfig, MultiraftError, errors
+from multiraft import HostConfig, MultiraftError, database_errors, errors
 from multiraft.groups.later import Later
 from multiraft.ranges.backup.restore import stage
-from multiraft.ranges.model import errors as database_errors
 from multiraft.testing.simulator.database import DatabaseProcess
 from multiraft.testing.simulator.network import FleetNetwork
 from multiraft.testing.simulator.node import simulated_threads, without_real_resources

@@ -9,10 +9,10 @@ import trio
 
 from multiraft import MultiraftError
 from multiraft.ranges.model import commands as c
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.state.rows import EXPIRES, Space
 from multiraft.ranges.state.shares import others
 from multiraft.types import Entry
+from multiraft.values import dumps
 from tests.ranges.hosts import push
 from tests.ranges.replay import open_machines
 from tests.ranges.simulated_cluster import outcome_of, simulated

@@ -16,8 +16,8 @@ from multiraft.ranges.machine import apply, deletions
 from multiraft.ranges.machine.execution import validate
 from multiraft.ranges.model import commands as c
 from multiraft.ranges.model.outcomes import FAILED, Rejected
-from multiraft.ranges.model.values import dumps, loads
 from multiraft.types import Entry
+from multiraft.values import dumps, loads
 from tests.ranges.hosts import config
 from tests.ranges.random_log import RandomLog
 from tests.ranges.replay import KEYS, facts, open_machines, replay

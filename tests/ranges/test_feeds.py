@@ -11,10 +11,10 @@ import trio
 from multiraft import HostClosed
 from multiraft.ranges import Abort, Change, Compacted, function, open_database
 from multiraft.ranges.feeds import pages, reader
-from multiraft.ranges.model.span_map import SpanMap
 from multiraft.ranges.reads import long_polls
 from multiraft.ranges.state.rows import CHANGES
 from multiraft.ranges.upkeep import housekeeping
+from multiraft.span_map import SpanMap
 from tests.ranges.hosts import FUNCTIONS, add, config, lease, one_host, push, reshape, two_hosts, until
 
 pytestmark = pytest.mark.slow

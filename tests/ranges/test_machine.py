@@ -27,10 +27,10 @@ from multiraft.ranges.model.outcomes import (
     Rejected,
 )
 from multiraft.ranges.model.tokens import make_token
-from multiraft.ranges.model.values import Refused, dumps, loads
 from multiraft.ranges.reads.scans import page_of
 from multiraft.ranges.state.shared import open_directory
 from multiraft.types import Entry, KeyRange
+from multiraft.values import Refused, dumps, loads
 from tests.ranges.hosts import FUNCTIONS
 
 FIXTURE = Path(__file__).with_name("formats.cbor")

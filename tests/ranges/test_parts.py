@@ -9,12 +9,12 @@ import pytest
 
 from multiraft.ranges.machine.machine import RangeMachine, RangeMachines
 from multiraft.ranges.model.outcomes import CHANGED
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.state import parts
 from multiraft.ranges.state.parts import Parts
 from multiraft.ranges.state.rows import DELETED, Space, after
 from multiraft.ranges.state.sizes import SIZE_KEYS
 from multiraft.types import Entry, KeyRange
+from multiraft.values import dumps
 from tests.ranges.machines import (
     ask,
     encode_clear,

@@ -13,9 +13,9 @@ import pytest
 from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.ranges.machine.machine import RangeMachine, RangeMachines
 from multiraft.ranges.model.outcomes import MOVED, Rejected
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.state.rows import DELETED, SHARED_UNSAID, Space, after, part_row
 from multiraft.types import Entry, KeyRange
+from multiraft.values import dumps
 from tests.ranges.machines import (
     ask,
     encode_multi,

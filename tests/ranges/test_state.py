@@ -18,11 +18,11 @@ from multiraft.ranges.legacy.claims import _record
 from multiraft.ranges.machine.machine import RangeMachine, RangeMachines
 from multiraft.ranges.model.commands import UnknownCommand
 from multiraft.ranges.model.legacy import encode_claim
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.state.rows import DELETED, FORMAT_ROW, SUM_BYTES, after, part_row
 from multiraft.ranges.state.shared import STAGED_ROWS_MAX
 from multiraft.ranges.state.spaces import DELETED_MAX
 from multiraft.types import Entry, KeyRange
+from multiraft.values import dumps
 from tests.ranges.machines import (
     ask,
     encode_clear,

@@ -17,13 +17,13 @@ import cbor2
 import trio
 
 from multiraft.backup import MANIFEST, Manifest, SavedRange, write_manifest
+from multiraft.database_errors import BackupFailed
 from multiraft.errors import ConfigError, HostUnreachable, OutcomeUnknown
 from multiraft.host.saved import has_group_snapshots, range_files
 from multiraft.label import FILE, Label, write_label
 from multiraft.ranges.backup.chain import Chain, RangeWriter
 from multiraft.ranges.backup.pages import Segment
 from multiraft.ranges.backup.protocol import CUT, LABEL, LEASE_S, READ, RELEASE, RENEW, check_pause, decode
-from multiraft.ranges.model.errors import BackupFailed
 from multiraft.runtime.threads import run_in_thread
 
 RANGES_PER_HOST: Final = 2

@@ -23,6 +23,7 @@ from multiraft.cluster.machine.standing import is_member, key_range, present
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER
+from multiraft.database_errors import BackupFailed, Conflict, TooManySnapshots, UpgradeInProgress
 from multiraft.errors import MultiraftError, NoLeader
 from multiraft.protocols import DATABASE_PROTOCOL
 from multiraft.ranges.backup.protocol import (
@@ -39,7 +40,6 @@ from multiraft.ranges.backup.protocol import (
     decode,
     encode_error,
 )
-from multiraft.ranges.model.errors import BackupFailed, Conflict, TooManySnapshots, UpgradeInProgress
 from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
 from multiraft.ranges.model.spans import EVERYTHING, Span, lower
 from multiraft.ranges.requests.tasks import Tasks, gather

@@ -14,12 +14,12 @@ import trio
 
 from multiraft import cbor
 from multiraft.cluster.machine.standing import key_range, leads
+from multiraft.database_errors import BackupFailed
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.ranges.backup.pages import BaseMarks, read_page
 from multiraft.ranges.backup.protocol import CALL, LEASE_S, PIN, READ, RELEASE, RESUME, encode_error
 from multiraft.ranges.machine.machine import RangeMachine
-from multiraft.ranges.model.errors import BackupFailed
 from multiraft.ranges.model.outcomes import Rejected
 from multiraft.ranges.model.spans import EVERYTHING, Span, overlap
 from multiraft.ranges.requests.replica import Replicas, machine_of

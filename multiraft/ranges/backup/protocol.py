@@ -21,8 +21,8 @@ from typing import Any, Final
 import cbor2
 
 from multiraft import cbor
+from multiraft.database_errors import BackupFailed, Conflict, TooManySnapshots, UpgradeInProgress
 from multiraft.errors import HostUnreachable, NoLeader, OutcomeUnknown
-from multiraft.ranges.model.errors import BackupFailed, Conflict, TooManySnapshots, UpgradeInProgress
 
 CALL: Final = "ranges-backup"
 CUT, PIN, RESUME, READ, RENEW, RELEASE = "cut", "pin", "resume", "read", "renew", "release"

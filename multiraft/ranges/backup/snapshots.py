@@ -13,6 +13,7 @@ import cbor2
 import trio
 
 from multiraft.cluster.routing.router import Router
+from multiraft.database_errors import SnapshotLost, TooManySnapshots
 from multiraft.errors import ClusterMismatch, HostUnreachable, MultiraftError, OutcomeUnknown
 from multiraft.groups.group import Group
 from multiraft.ranges.backup.cut import ROUND_S, Cuts
@@ -33,16 +34,15 @@ from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.machine.runner import Runner
 from multiraft.ranges.model.commands import Call, Sweep, encode
-from multiraft.ranges.model.errors import SnapshotLost, TooManySnapshots
 from multiraft.ranges.model.functions import GET
 from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.model.outcomes import Rejected, error_of
 from multiraft.ranges.model.spans import Span, lower
-from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.reads.scans import PAGE_BYTES, PAGE_ITEMS, check_span, page_of
 from multiraft.ranges.requests.replica import NotHere, Replicas, machine_of
 from multiraft.ranges.requests.tasks import Tasks, gather
 from multiraft.types import GroupId, KeyRange
+from multiraft.values import dumps, loads
 
 READ_CALL: Final = "ranges-snapshot-read"
 SNAPSHOTS_MAX: Final = 64

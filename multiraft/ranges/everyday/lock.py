@@ -19,12 +19,12 @@ from itertools import islice
 from math import ceil
 from typing import Any, Final, Self
 
+from multiraft.database_errors import LockLost, WatchConflict
 from multiraft.errors import MultiraftError
 from multiraft.ranges import keys
 from multiraft.ranges.backend import Backend, Flag, LockWaiters
 from multiraft.ranges.everyday.lease import RENEWALS, Lease
 from multiraft.ranges.model.commands import Call
-from multiraft.ranges.model.errors import LockLost, WatchConflict
 from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.limits import KEY_BYTES_MAX, check_key
 from multiraft.ranges.model.standard import PUT_TTL, ttl_ms

@@ -12,10 +12,10 @@ from typing import Any, Final, NamedTuple, NoReturn
 import cbor2
 
 from multiraft import cbor
+from multiraft.database_errors import Compacted
 from multiraft.ranges.machine.history import POSITION_BYTES
-from multiraft.ranges.model.errors import Compacted
 from multiraft.ranges.model.limits import check_bytes
-from multiraft.ranges.model.span_map import SpanMap
+from multiraft.span_map import SpanMap
 
 FORMAT: Final = b"\1"
 DECODED_BYTES_MAX: Final = 8 << 20

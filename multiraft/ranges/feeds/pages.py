@@ -14,8 +14,8 @@ import cbor2
 from multiraft.ranges.feeds.cursors import Cursor, Piece, Place, advanced
 from multiraft.ranges.machine.history import History, Stored, position_after
 from multiraft.ranges.machine.keyspace import Keyspace
-from multiraft.ranges.model.span_map import SpanMap
 from multiraft.ranges.state.rows import Head, after
+from multiraft.span_map import SpanMap
 
 PAGE_BYTES: Final = 512 << 10
 """A page ends with the change that fills this."""

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import trio
 
+from multiraft.database_errors import Compacted
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.groups.group import Group
 from multiraft.host.unexpected import log_unexpected
@@ -19,7 +20,6 @@ from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model.commands import (
     Retain,
 )
-from multiraft.ranges.model.errors import Compacted
 from multiraft.ranges.model.outcomes import error_of
 from multiraft.ranges.model.spans import Span, lower
 from multiraft.ranges.reads.long_polls import LongPolls

@@ -10,7 +10,7 @@ from multiraft.protocols import FOUND_PROTOCOL
 from multiraft.ranges.machine.claims import CLAIM_BYTES
 from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.model.legacy import encode_claim, encode_found
-from multiraft.ranges.model.values import Refused
+from multiraft.values import Refused
 
 
 def _record(machine: RangeMachine) -> bytes:

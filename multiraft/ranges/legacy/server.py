@@ -7,12 +7,12 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
+from multiraft import values
 from multiraft.cluster.machine.machines import NOT_MINE
 from multiraft.cluster.routing.wire import is_elsewhere
 from multiraft.errors import GroupMerged, MultiraftError, OutcomeUnknown, ProposalTooLarge, StorageFull
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
-from multiraft.ranges.model import values
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.legacy import MANY_KEYS, Moved, calls_of, dumps
 from multiraft.ranges.model.limits import FIRST_KEY

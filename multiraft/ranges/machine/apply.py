@@ -61,7 +61,7 @@ from multiraft.ranges.model.outcomes import (
 )
 from multiraft.ranges.model.spans import lower, outside
 from multiraft.ranges.model.timing import Timing, timing_in
-from multiraft.ranges.model.values import Refused, dumps
+from multiraft.values import Refused, dumps
 
 if TYPE_CHECKING:
     from multiraft.ranges.machine.machine import RangeMachine

@@ -10,7 +10,7 @@ from typing import Final
 
 from multiraft.cluster.bootstrap.state import FOUNDED, INSTEAD_OF, number_in
 from multiraft.ranges.machine.keyspace import Keyspace
-from multiraft.ranges.model.values import Refused
+from multiraft.values import Refused
 
 CLAIM_BYTES: Final = 32
 

@@ -38,7 +38,7 @@ from multiraft.ranges.model.item import Effect, Item
 from multiraft.ranges.model.limits import BYTES_MAX, FIELDS_MAX, WRITES_TOO_MUCH
 from multiraft.ranges.model.outcomes import AGAIN, ALONE, BLOCKED, FAILED, LATE, SLOW, TOO_LARGE, Rejected
 from multiraft.ranges.model.timing import timing_in
-from multiraft.ranges.model.values import dumps
+from multiraft.values import dumps
 
 if TYPE_CHECKING:
     from multiraft.ranges.machine.machine import RangeMachine

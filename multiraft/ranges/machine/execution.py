@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Any, Final
 
+from multiraft.database_errors import Abort
 from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import Keyspace, ReadFailed
 from multiraft.ranges.machine.loaded import DROPPED, HELD_BYTES, Kept, restore
 from multiraft.ranges.machine.runner import Runner, describe
 from multiraft.ranges.model.commands import Call, Check
 from multiraft.ranges.model.effects import field_bytes, is_packed, pack
-from multiraft.ranges.model.errors import Abort
 from multiraft.ranges.model.functions import BUILT_IN_NAMES, EFFECT, UNRETAINED, VERSION, AnyFunction
 from multiraft.ranges.model.item import Effect, Item, OverLimit
 from multiraft.ranges.model.limits import BYTES_MAX, WRITES_TOO_MUCH
@@ -27,7 +27,7 @@ from multiraft.ranges.model.outcomes import (
     Rejected,
 )
 from multiraft.ranges.model.timing import Timing
-from multiraft.ranges.model.values import copied, dumps
+from multiraft.values import copied, dumps
 
 RESULT_BYTES_MAX: Final = 64 << 20
 """Values that the calls of one request return."""

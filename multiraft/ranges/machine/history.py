@@ -22,10 +22,10 @@ import cbor2
 
 from multiraft.ranges.machine.watches import Watches
 from multiraft.ranges.model.item import Effect
-from multiraft.ranges.model.span_map import SpanMap
 from multiraft.ranges.model.spans import within
 from multiraft.ranges.state.parts import Parts
 from multiraft.ranges.state.rows import CHANGES, KEY_AT, NUMBER, Row, Space, history_row
+from multiraft.span_map import SpanMap
 from multiraft.types import GroupId
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from multiraft.cbor import sort_sets
 from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.model.outcomes import REPLAYED, REUSED, Rejected
 from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.state.rows import IDEMPOTENCY, KEY_AT, NUMBER, Row, ended, key_of_field
+from multiraft.values import dumps
 
 if TYPE_CHECKING:
     from multiraft.ranges.machine.keyspace import Keyspace

@@ -30,8 +30,8 @@ from multiraft.ranges.model.legacy import (
     dumps,
 )
 from multiraft.ranges.model.outcomes import UNKNOWN_FUNCTION, Rejected
-from multiraft.ranges.model.values import Refused
 from multiraft.types import Entry
+from multiraft.values import Refused
 
 if TYPE_CHECKING:
     from multiraft.ranges.machine.machine import RangeMachine

@@ -42,7 +42,6 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import MOVED, Rejected
-from multiraft.ranges.model.values import Refused
 from multiraft.ranges.state import received
 from multiraft.ranges.state.parts import NOWHERE, Parts
 from multiraft.ranges.state.rows import (
@@ -76,6 +75,7 @@ from multiraft.ranges.state.stream import (
     write_stream,
 )
 from multiraft.types import Chunk, Entry, GroupId, KeyRange
+from multiraft.values import Refused
 
 ALL_KEYS: Final = KeyRange()
 _ITEMS, _SIDE, _HISTORY, _PENDING = range(4)

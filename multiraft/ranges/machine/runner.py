@@ -17,17 +17,17 @@ from typing import Any, Final
 import attrs
 import trio
 
+from multiraft.database_errors import TRACEBACK, Abort
 from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import ReadFailed
 from multiraft.ranges.machine.rations import TURN_S, Pace, Turns
 from multiraft.ranges.machine.safe_points import forget_partial_imports
 from multiraft.ranges.machine.watchdog import TIMEOUT_S_MAX, Interrupted, Watchdog
-from multiraft.ranges.model.errors import TRACEBACK, Abort
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.item import Item, OverLimit
 from multiraft.ranges.model.outcomes import ABORTED, FAILED, SLOW, Rejected
-from multiraft.ranges.model.values import SCALARS, copied, dumps, unshared
 from multiraft.types import GroupId
+from multiraft.values import SCALARS, copied, dumps, unshared
 
 TICK_S: Final = 0.05
 HOLD_FACTOR, HOLD_S = 1.25, 1.0

@@ -12,7 +12,7 @@ from typing import Any, Final
 from multiraft.ranges.machine.receipts import Pending
 from multiraft.ranges.model.commands import Call, is_call
 from multiraft.ranges.model.outcomes import BARRED, FAILED, Rejected
-from multiraft.ranges.model.values import loads
+from multiraft.values import loads
 
 RESULTS: Final = -1
 """The position of the results."""

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 
 import attrs
 
-from multiraft.ranges.model.span_map import SpanMap
 from multiraft.ranges.model.spans import Span
+from multiraft.span_map import SpanMap
 
 
 @attrs.define

@@ -2,7 +2,7 @@ import cython
 
 from multiraft.ranges.model.effects cimport is_packed
 from multiraft.ranges.model.locks cimport Footprint
-from multiraft.ranges.model.values cimport loads
+from multiraft.values cimport loads
 
 @cython.final
 cdef class Body:

@@ -26,7 +26,7 @@ from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.model.values import dumps, loads
+from multiraft.values import dumps, loads
 
 FORMAT: Final = 2
 FORMAT_EFFECTS: Final = 3

@@ -13,7 +13,7 @@ from heapq import merge
 from typing import Any, Final, cast
 from zlib import crc32
 
-from multiraft.ranges.model.errors import TransactionTooLarge
+from multiraft.database_errors import TransactionTooLarge
 from multiraft.ranges.model.item import Effect, Item, Pair, StoredFields
 from multiraft.ranges.model.limits import BYTES_MAX, DELETED_BYTES_MAX, TIME_MAX, WRITES_TOO_MUCH
 

@@ -23,8 +23,8 @@ import cbor2
 
 from multiraft.ranges.model.commands import Call, UnknownCommand
 from multiraft.ranges.model.limits import KEY_BYTES_MAX, TIME_MAX, check_key
-from multiraft.ranges.model.values import REFUSED_TAG, Refused
 from multiraft.types import GroupId
+from multiraft.values import REFUSED_TAG, Refused
 
 FORMAT: Final = 1
 PUT, DELETE, MULTI, CLAIM, OPERATE, FOUND, CLEAR = range(7)

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from multiraft import database_errors as errors
 from multiraft.errors import MultiraftError
-from multiraft.ranges.model import errors
 from multiraft.ranges.model.timing import Late
-from multiraft.ranges.model.values import loads
+from multiraft.values import loads
 
 # Rejections after which the sender tries again.
 MOVED: Final = 0

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from multiraft.ranges.model.errors import Conflict
+from multiraft.database_errors import Conflict
 from multiraft.ranges.model.limits import SKEW_MS, TIME_MAX
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.spans import Span, lower

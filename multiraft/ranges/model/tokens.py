@@ -18,7 +18,7 @@ import attrs
 import cbor2
 
 from multiraft.ranges.model.limits import check_bytes
-from multiraft.ranges.model.values import dumps, loads
+from multiraft.values import dumps, loads
 
 IdempotencyKey = bytes | str | UUID
 

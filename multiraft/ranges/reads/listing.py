@@ -22,11 +22,11 @@ from multiraft.ranges.model.commands import (
 )
 from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.model.outcomes import Rejected
-from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import gather
 from multiraft.ranges.state.rows import SUMS, Row
+from multiraft.values import dumps, loads
 
 NAMES: Final = "ranges-names"
 COUNT: Final = "ranges-count"

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, NoReturn
 
-from multiraft import cbor, errors
+from multiraft import cbor, database_errors, errors
 from multiraft.errors import MultiraftError, OutcomeUnknown, outcome_unknown
-from multiraft.ranges.model import errors as database_errors
 from multiraft.ranges.model.limits import BYTES_MAX
-from multiraft.ranges.model.values import REFUSED_TAG, Refused, copied, dumps, loads
 from multiraft.ranges.transactions.attempt import Restart
+from multiraft.values import REFUSED_TAG, Refused, copied, dumps, loads
 
 PATH: Final = "/db/v1"
 CLUSTER_PATH: Final = "/cluster/v1"

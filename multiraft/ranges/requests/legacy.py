@@ -16,6 +16,7 @@ import trio
 from multiraft.cluster.routing.batching import Batch
 from multiraft.cluster.routing.range_map import UNKNOWN, Range
 from multiraft.cluster.routing.router import Router
+from multiraft.database_errors import TransactionTooLarge, UpgradeInProgress, WatchConflict
 from multiraft.errors import (
     GroupMerged,
     MultiraftError,
@@ -28,17 +29,16 @@ from multiraft.errors import (
 from multiraft.protocols import CLEAR_PROTOCOL
 from multiraft.ranges.model import legacy as commands
 from multiraft.ranges.model.commands import Body, Call
-from multiraft.ranges.model.errors import TransactionTooLarge, UpgradeInProgress, WatchConflict
 from multiraft.ranges.model.functions import GET, PUT, VERSION
 from multiraft.ranges.model.item import Item, Pair
 from multiraft.ranges.model.legacy import LOCKED, OPERATIONS, READS, TWO_GROUPS, Moved, loads
 from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.model.outcomes import BARRED, Rejected
 from multiraft.ranges.model.spans import lower
-from multiraft.ranges.model.values import Refused, copied, unshared
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.request import Read, Request
 from multiraft.ranges.state.rows import HASH, SUM_BYTES
+from multiraft.values import Refused, copied, unshared
 
 WRITE, READ, ASK, SCAN, NAMES, COUNT = "kv-write", "kv-read", "kv-ask", "kv-scan", "kv-names", "kv-count"
 DONE, FAILED, MAYBE, TOO_LARGE, FULL = range(5)

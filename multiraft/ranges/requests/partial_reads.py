@@ -12,10 +12,10 @@ from typing import Any, Final
 import trio
 
 from multiraft.cluster.routing.batching import Waiter
+from multiraft.database_errors import TransactionTooLarge
 from multiraft.groups.later import Later
 from multiraft.ranges.machine.execution import RESULT_BYTES_MAX, result_bytes
 from multiraft.ranges.model.commands import Call
-from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.model.functions import GET, AnyFunction
 
 TOTAL_BYTES: Final = 16 << 20

@@ -20,13 +20,13 @@ from multiraft.cluster.machine.reach import ask_leader, far, has_witness
 from multiraft.cluster.machine.standing import present
 from multiraft.cluster.model.table import HostState
 from multiraft.cluster.routing.router import Router
+from multiraft.database_errors import UpgradeInProgress
 from multiraft.errors import MultiraftError, NoLeader
 from multiraft.groups.later import Later
 from multiraft.protocols import DATABASE_PROTOCOL, EFFECTS_PROTOCOL
 from multiraft.ranges.machine.machine import RangeMachines
 from multiraft.ranges.model import commands
 from multiraft.ranges.model.commands import Call
-from multiraft.ranges.model.errors import UpgradeInProgress
 from multiraft.ranges.model.functions import EFFECT
 from multiraft.ranges.requests.needed import Needed
 from multiraft.ranges.requests.request import Invocation, make_call

@@ -12,6 +12,7 @@ from heapq import merge
 from math import inf
 from typing import Any, Final, NamedTuple
 
+from multiraft.database_errors import TransactionTooLarge
 from multiraft.groups.group import Group
 from multiraft.ranges.machine.execution import (
     CHANGED_BYTES_MAX,
@@ -27,19 +28,18 @@ from multiraft.ranges.machine.machine import RangeMachine
 from multiraft.ranges.machine.runner import Runner
 from multiraft.ranges.model.commands import Call, is_call
 from multiraft.ranges.model.effects import Layer, Packed, check_effect_bytes, field_bytes, is_packed, unpack
-from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.model.functions import STAGED, AnyFunction
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.limits import WRITES_TOO_MUCH, check_key
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.outcomes import AGAIN, SLOW, TOO_LARGE, Rejected
 from multiraft.ranges.model.timing import Timing, Window
-from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.pacing import paced
 from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE, Reply, encoded_bytes, value_bytes
 from multiraft.ranges.requests.proposer import Proposer
 from multiraft.ranges.requests.replica import INLINE_FIELDS, Replicas
 from multiraft.ranges.requests.retry import Retry
+from multiraft.values import dumps, loads
 
 PREVIEW: Final = "ranges-preview"
 NAMED_FIELDS: Final = 16

@@ -38,13 +38,13 @@ from multiraft.ranges.model.commands import (
 from multiraft.ranges.model.limits import FIRST_KEY, SKEW_MS
 from multiraft.ranges.model.outcomes import AHEAD, BARRED, CHANGED, FORGOTTEN, MOVED, code_of
 from multiraft.ranges.model.spans import Span, outside
-from multiraft.ranges.model.values import Refused
 from multiraft.ranges.requests.entry_waves import EntryWaves
 from multiraft.ranges.requests.peers import Peers
 from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.samples import Samples
 from multiraft.ranges.requests.tasks import gather
 from multiraft.types import GroupId
+from multiraft.values import Refused
 
 PROPOSE: Final = "ranges-propose"
 QUEUE: Final = "ranges-queue"

@@ -45,13 +45,13 @@ from multiraft.ranges.model.locks import Footprint, Lock
 from multiraft.ranges.model.outcomes import AGAIN, ALONE, BARRED, BLOCKED, SLOW, UNKNOWN_FUNCTION, Rejected
 from multiraft.ranges.model.timing import timing_in
 from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.pause import Pause
 from multiraft.ranges.requests.proposer import PROPOSE, QUEUE
 from multiraft.ranges.requests.queue import LockQueue
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.state.rows import HEAD_BYTES, STRING
 from multiraft.types import KeyRange
+from multiraft.values import dumps, loads
 
 T = TypeVar("T")
 

@@ -9,20 +9,20 @@ from typing import Any, Final
 import attrs
 
 from multiraft.cluster.routing.batching import Routed, Waiter
+from multiraft.database_errors import TransactionTooLarge, UnknownFunction
 from multiraft.ranges.model.commands import (
     Call,
     Check,
     body_of,
 )
-from multiraft.ranges.model.errors import TransactionTooLarge, UnknownFunction
 from multiraft.ranges.model.functions import PUT, AnyFunction, Function
 from multiraft.ranges.model.limits import BYTES_MAX, KEYS_MAX, check_key
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.spans import lower
 from multiraft.ranges.model.timing import Timing
 from multiraft.ranges.model.tokens import ClientToken, Token
-from multiraft.ranges.model.values import SCALARS, copied
 from multiraft.ranges.requests.retry import Retry
+from multiraft.values import SCALARS, copied
 
 OVERHEAD_BYTES: Final = 16
 """At most this much is added to a request in an entry."""

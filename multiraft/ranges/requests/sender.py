@@ -41,7 +41,6 @@ from multiraft.ranges.model.limits import SKEW_MS
 from multiraft.ranges.model.outcomes import AHEAD, REPLAYED, Rejected, code_of
 from multiraft.ranges.model.timing import Timing
 from multiraft.ranges.model.tokens import ClientToken, Token, replayed
-from multiraft.ranges.model.values import Refused, dumps, loads
 from multiraft.ranges.requests.counts import Counts
 from multiraft.ranges.requests.legacy import Answer, LegacyClient
 from multiraft.ranges.requests.peers import Peers
@@ -52,6 +51,7 @@ from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.samples import Samples
 from multiraft.ranges.requests.waves import Waves
 from multiraft.runtime.poller import Standby
+from multiraft.values import Refused, dumps, loads
 
 PUT_RESULTS: Final = (None,)
 

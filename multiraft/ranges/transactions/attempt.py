@@ -10,6 +10,13 @@ import trio
 
 from multiraft.cluster.machine.standing import is_member, key_range
 from multiraft.cluster.routing.range_map import Range
+from multiraft.database_errors import (
+    Abort,
+    Conflict,
+    FunctionFailed,
+    TransactionTooLarge,
+    UpgradeInProgress,
+)
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.host.unexpected import failure
 from multiraft.ranges.machine.execution import result_bytes
@@ -23,20 +30,12 @@ from multiraft.ranges.model.commands import (
     logged_footprint,
     used_keys,
 )
-from multiraft.ranges.model.errors import (
-    Abort,
-    Conflict,
-    FunctionFailed,
-    TransactionTooLarge,
-    UpgradeInProgress,
-)
 from multiraft.ranges.model.functions import EFFECT, PUT, STAGED, frees_space
 from multiraft.ranges.model.limits import BYTES_MAX, TIME_MAX, WRITES_TOO_MUCH
 from multiraft.ranges.model.outcomes import BARRED_NOW, REPLAYED, code_of, error_of
 from multiraft.ranges.model.spans import Span
 from multiraft.ranges.model.timing import Timing, Window
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token, replayed
-from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.requests.pacing import FIRST_CALLS, paced
 from multiraft.ranges.requests.previews import Preview, preview_ranges
 from multiraft.ranges.requests.proposer import DROP_BYTES, Proposer
@@ -46,6 +45,7 @@ from multiraft.ranges.requests.retry import Retry
 from multiraft.ranges.requests.tasks import Tasks, gather
 from multiraft.ranges.transactions.latches import Holder
 from multiraft.ranges.transactions.work import Work
+from multiraft.values import dumps, loads
 
 HEADER_BYTES: Final = 128
 """An entry without its keys, addresses and requests."""

@@ -13,25 +13,25 @@ from typing import Final
 
 import trio
 
+from multiraft.database_errors import Conflict, WatchConflict
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, outcome_unknown
 from multiraft.groups.later import Later
 from multiraft.host.unexpected import failure
 from multiraft.ranges.machine.keyspace import Keyspace
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer, field_bytes, pack, put_effect, unpack
-from multiraft.ranges.model.errors import Conflict, WatchConflict
 from multiraft.ranges.model.functions import EFFECT, GET, PUT, UNRETAINED, frees_space
 from multiraft.ranges.model.item import Item
 from multiraft.ranges.model.limits import TIME_MAX
 from multiraft.ranges.model.locks import Footprint
 from multiraft.ranges.model.tokens import Replayed, Token, bundle
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.transactions.attempt import Attempt, Restart
 from multiraft.ranges.transactions.contention import Contention
 from multiraft.ranges.transactions.latches import Holder, Latches
 from multiraft.ranges.transactions.reads import read_ranges
 from multiraft.ranges.transactions.work import Work
+from multiraft.values import dumps
 
 RIDERS_MAX: Final = 128
 WAITING_MAX: Final = 4096

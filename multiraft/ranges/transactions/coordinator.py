@@ -9,16 +9,15 @@ from typing import Any, Final
 
 import trio
 
+from multiraft.database_errors import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict
 from multiraft.errors import HostClosed, MultiraftError, OutcomeUnknown, ProposalDropped
 from multiraft.groups.proposals import listens
 from multiraft.host.unexpected import failure
 from multiraft.ranges.model.commands import Call, are_built_in
-from multiraft.ranges.model.errors import Abort, Conflict, FunctionFailed, TransactionTooLarge, WatchConflict
 from multiraft.ranges.model.limits import BYTES_MAX, FIRST_KEY, KEYS_MAX
 from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.timing import Late, Timing
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
-from multiraft.ranges.model.values import copied, dumps
 from multiraft.ranges.requests.recovery import Recovery
 from multiraft.ranges.requests.request import OVERHEAD_BYTES, Read, Request, Seen, SeenSpan, check_size
 from multiraft.ranges.requests.sender import NeedsWorker, Sender, SpansRanges
@@ -31,6 +30,7 @@ from multiraft.ranges.transactions.reads import read_ranges
 from multiraft.ranges.transactions.rider import BATCH_BYTES_MAX, LOCKS_MAX, OtherAnchor, Rider
 from multiraft.ranges.transactions.transaction import HostTransaction, Transaction
 from multiraft.ranges.transactions.work import Work
+from multiraft.values import copied, dumps
 
 ATTEMPTS_MAX: Final = 100
 OPTIMISTIC_ATTEMPTS: Final = 3

@@ -9,9 +9,9 @@ import trio
 
 from multiraft.groups.later import Later
 from multiraft.host.host import Host
-from multiraft.ranges.model.values import loads
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.transactions.latch_table import Claim, LatchTable, Modes
+from multiraft.values import loads
 
 ACQUIRE, RELEASE = "ranges-latch", "ranges-unlatch"
 WAITED: Final = b"waited"

@@ -20,7 +20,6 @@ import trio
 from multiraft.errors import MultiraftError
 from multiraft.groups.group import Group
 from multiraft.ranges.model.spans import Span, within
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.requests.retry import LIMIT_S_MIN
 from multiraft.ranges.requests.sender import Sender
 from multiraft.ranges.requests.tasks import gather
@@ -28,6 +27,7 @@ from multiraft.ranges.transactions.contention import KEYS_KEPT, KEYS_NOTED
 from multiraft.ranges.transactions.latch_server import ACQUIRE, RELEASE, SWEEP_S, LatchServer
 from multiraft.ranges.transactions.latch_table import Claim, LatchTable, Modes
 from multiraft.types import GroupId
+from multiraft.values import dumps
 
 LEASE_S, LEASE_S_MAX, LEASE_FACTOR = 0.25, 5.0, 4
 """Within these limits, a lease is a multiple of the time for which a host usually holds latches."""

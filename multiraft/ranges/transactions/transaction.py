@@ -12,10 +12,10 @@ from typing import Any, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
+from multiraft.database_errors import Abort, FunctionFailed, TransactionTooLarge, WatchConflict
 from multiraft.ranges.machine.execution import expires_at_once, result_bytes
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer, field_bytes, unpack
-from multiraft.ranges.model.errors import Abort, FunctionFailed, TransactionTooLarge, WatchConflict
 from multiraft.ranges.model.functions import EFFECT, GET, PUT, STANDARD, VERSION, AnyFunction, frees_space
 from multiraft.ranges.model.item import Effect, Item, Pair, overlay
 from multiraft.ranges.model.limits import KEYS_MAX, check_bytes, check_key, checked_keys, key_before
@@ -23,7 +23,6 @@ from multiraft.ranges.model.outcomes import AGAIN, error_of
 from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.timing import Window
-from multiraft.ranges.model.values import dumps, unshared
 from multiraft.ranges.reads.scans import Page, checked_span, read_page, rest_of
 from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE
 from multiraft.ranges.requests.previews import Preview, Previewed, preview_ranges
@@ -44,6 +43,7 @@ from multiraft.ranges.transactions.latches import Holder
 from multiraft.ranges.transactions.reads import read_ranges
 from multiraft.ranges.transactions.work import Work
 from multiraft.ranges.transactions.writes import Writes
+from multiraft.values import dumps, unshared
 
 Ts = TypeVarTuple("Ts")
 R = TypeVar("R")

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from multiraft.kv.redis.commands import COMMANDS
 from multiraft.kv.redis.words import Wrong
 from multiraft.ranges import Item, Refused
-from multiraft.ranges.model.values import copied
+from multiraft.values import copied
 
 
 class InMemory:

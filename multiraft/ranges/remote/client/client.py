@@ -13,13 +13,13 @@ from typing import Any, Final
 import trio
 
 from multiraft.config import TlsConfig, check_token_format, normalize_address, read_token
+from multiraft.database_errors import UpgradeInProgress
 from multiraft.errors import ConfigError
 from multiraft.failover import Failover
 from multiraft.ranges.backend import Flag, Job, LockWaiters, TrioFlag
 from multiraft.ranges.database import Database
 from multiraft.ranges.feeds.change import Change, ChangePage
 from multiraft.ranges.model.commands import Call
-from multiraft.ranges.model.errors import UpgradeInProgress
 from multiraft.ranges.model.functions import PUT, Function, by_name
 from multiraft.ranges.model.limits import FIRST_KEY, KEY_BYTES_MAX, check_bytes
 from multiraft.ranges.model.tokens import IdempotencyKey

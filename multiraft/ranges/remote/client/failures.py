@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from multiraft.cluster.routing.wire import NOT_HERE
+from multiraft.database_errors import AccessDenied, TransactionTooLarge, UpgradeInProgress
 from multiraft.errors import (
     ClusterMismatch,
     ConfigError,
@@ -21,7 +22,6 @@ from multiraft.errors import (
     outcome_unknown,
 )
 from multiraft.failover import MISDIRECTED
-from multiraft.ranges.model.errors import AccessDenied, TransactionTooLarge, UpgradeInProgress
 from multiraft.ranges.remote import wire
 
 TRANSIENT: Final = (*NOT_HERE, HostUnreachable, NoLeader, NotLeader, ProposalDropped)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from multiraft.ranges.model.span_map import SpanMap
+from multiraft.span_map import SpanMap
 
 BYTES_MAX: Final = 8 << 20
 """After hints of this size the table starts again."""

@@ -6,6 +6,7 @@ import time
 from collections.abc import Awaitable, Collection, Mapping, Sequence
 from typing import Any, Final
 
+from multiraft.database_errors import AccessDenied
 from multiraft.errors import (
     ClusterMismatch,
     ConfigError,
@@ -19,7 +20,6 @@ from multiraft.errors import (
 from multiraft.failover import name_of
 from multiraft.ranges.backend import LockWaiters
 from multiraft.ranges.model.commands import Call
-from multiraft.ranges.model.errors import AccessDenied
 from multiraft.ranges.model.functions import VERSION
 from multiraft.ranges.model.limits import FIRST_KEY
 from multiraft.ranges.remote import wire

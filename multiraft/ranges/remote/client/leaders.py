@@ -13,9 +13,9 @@ from dataclasses import replace
 from typing import Any, Final
 
 from multiraft.config import dialable
+from multiraft.database_errors import TransactionTooLarge, UnknownFunction, UpgradeInProgress
 from multiraft.errors import ConfigError
 from multiraft.failover import Failover
-from multiraft.ranges.model.errors import TransactionTooLarge, UnknownFunction, UpgradeInProgress
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client.driver import Driver
 from multiraft.ranges.remote.client.failures import Failed

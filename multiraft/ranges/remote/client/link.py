@@ -20,15 +20,15 @@ from typing import Any, Final
 
 from websockets.utils import accept_key, generate_key
 
+from multiraft.database_errors import TransactionTooLarge
 from multiraft.errors import HostClosed, HostUnreachable, ProposalTooLarge
 from multiraft.failover import CLUSTER_HEADER, Failover, name_of
-from multiraft.ranges.model.errors import TransactionTooLarge
-from multiraft.ranges.model.values import dumps, loads
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.client.driver import Driver, Signal, wake
 from multiraft.ranges.remote.client.failures import Failed, broken, foreign, refused, reported
 from multiraft.ranges.remote.client.sockets import HttpConnection, Outcome, Response, Target
 from multiraft.ranges.remote.frames import SUBPROTOCOL, Frames
+from multiraft.values import dumps, loads
 
 CALLS, READS, ENDS, POLLS, LEASES = range(5)
 """Lanes, with separate limits: neither polls nor requests that wait for a lock may hold up its release."""

@@ -7,9 +7,9 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final
 
+from multiraft.database_errors import TransactionTooLarge, UpgradeInProgress
 from multiraft.errors import MultiraftError, ProposalDropped
 from multiraft.ranges.model.commands import Call
-from multiraft.ranges.model.errors import TransactionTooLarge, UpgradeInProgress
 from multiraft.ranges.model.limits import KEY_BYTES_MAX
 from multiraft.ranges.model.tokens import IdempotencyKey
 from multiraft.ranges.reads.scans import Page

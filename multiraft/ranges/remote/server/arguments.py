@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from multiraft.database_errors import UnknownFunction
 from multiraft.ranges.local import LocalBackend
 from multiraft.ranges.model.commands import Call, is_call
-from multiraft.ranges.model.errors import UnknownFunction
 from multiraft.ranges.model.functions import EFFECT, GET, PUT, STANDARD, VERSION, AnyFunction
 from multiraft.ranges.model.limits import check_key
 from multiraft.ranges.model.tokens import ClientToken, Token

@@ -16,13 +16,13 @@ from multiraft.admin.memory import BUSY, DECODED_FACTOR, LARGE_BYTES, SMALL_BYTE
 from multiraft.admin.upgrade import Upgraded
 from multiraft.errors import HostClosed, ProposalDropped
 from multiraft.host.unexpected import log_unexpected
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.frames import BATCH_BYTES, Frames
 from multiraft.ranges.remote.server.base import BaseService, is_read
 from multiraft.ranges.remote.server.hints import EVERYTHING_HERE, Guided, endpoint, is_one_machine
 from multiraft.ranges.remote.server.sessions import Session
 from multiraft.runtime.poller import Standby
+from multiraft.values import dumps
 
 READ_BYTES: Final = 1 << 16
 REQUESTS_MAX: Final = 4096

@@ -15,12 +15,11 @@ from typing import Any, Final, cast
 
 import trio
 
+from multiraft.database_errors import Abort, IdempotencyError
 from multiraft.errors import MultiraftError, OutcomeUnknown
 from multiraft.ranges.local import LocalBackend
-from multiraft.ranges.model.errors import Abort, IdempotencyError
 from multiraft.ranges.model.limits import KEYS_MAX
 from multiraft.ranges.model.tokens import Token
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.reads.scans import check_span
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.server.arguments import Arguments
@@ -32,6 +31,7 @@ from multiraft.ranges.transactions.coordinator import ReadOnly
 from multiraft.ranges.transactions.rider import Rider
 from multiraft.ranges.transactions.transaction import Transaction
 from multiraft.runtime.shares import Slots
+from multiraft.values import dumps
 
 READ_BYTES: Final = 256
 """The memory for recording one read of a transaction, besides its key."""

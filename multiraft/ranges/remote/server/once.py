@@ -13,20 +13,20 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from multiraft.errors import MultiraftError, OutcomeUnknown
-from multiraft.ranges.local import LocalBackend, stamped
-from multiraft.ranges.model.errors import (
+from multiraft.database_errors import (
     Abort,
     Conflict,
     FunctionFailed,
     IdempotencyError,
     TransactionTooLarge,
 )
+from multiraft.errors import MultiraftError, OutcomeUnknown
+from multiraft.ranges.local import LocalBackend, stamped
 from multiraft.ranges.model.limits import TIME_MAX, check_key
 from multiraft.ranges.model.tokens import Replayed, Token
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
 from multiraft.stamps import SLOT_BYTES
+from multiraft.values import dumps
 
 DEPENDS_ON_DATA: Final = (Abort, Conflict, FunctionFailed, TransactionTooLarge)
 REPEATED: Final = "an earlier copy of the request has started, or was barred"

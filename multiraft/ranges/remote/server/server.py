@@ -15,12 +15,12 @@ from multiraft.errors import ProposalDropped
 from multiraft.failover import CLUSTER_HEADER, MISDIRECTED, is_same_cluster
 from multiraft.ranges.database import Database
 from multiraft.ranges.model.functions import AnyFunction
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.frames import SUBPROTOCOL
 from multiraft.ranges.remote.server.base import CLIENT, BaseService, is_poll, is_read
 from multiraft.ranges.remote.server.connection import Connection
 from multiraft.ranges.remote.server.service import Service
+from multiraft.values import dumps
 
 
 def serve_clients(

@@ -21,7 +21,6 @@ from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.functions import AnyFunction
 from multiraft.ranges.model.limits import KEYS_MAX
 from multiraft.ranges.model.tokens import ClientToken, Replayed, Token
-from multiraft.ranges.model.values import dumps
 from multiraft.ranges.reads.scans import PAGE_BYTES, Page, check_span
 from multiraft.ranges.remote import wire
 from multiraft.ranges.remote.server.arguments import Arguments, checked_tag, watches
@@ -33,6 +32,7 @@ from multiraft.ranges.remote.server.sessions import Session, Sessions
 from multiraft.ranges.remote.wire import POLL_S
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.runtime.shares import Slots
+from multiraft.values import dumps
 
 STEP: Final = "ranges-client-step"
 """The call that takes a step of a transaction to its coordinator, if a load balancer chose another host."""

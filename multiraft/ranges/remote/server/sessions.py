@@ -11,8 +11,8 @@ from typing import Any, Final
 import trio
 
 from multiraft.admin.memory import BUSY, MemoryBudget
+from multiraft.database_errors import TransactionTooLarge
 from multiraft.errors import OutcomeUnknown, ProposalDropped
-from multiraft.ranges.model.errors import TransactionTooLarge
 from multiraft.ranges.requests.tasks import Tasks
 from multiraft.ranges.transactions.coordinator import Body
 from multiraft.ranges.transactions.latches import LEASE_S

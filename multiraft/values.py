@@ -1,4 +1,4 @@
-"""Arguments and results of functions as CBOR."""
+"""Arguments and results as CBOR: those of database functions, and all that clients send and receive."""
 
 from __future__ import annotations
 
