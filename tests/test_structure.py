@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from multiraft import Host
-from multiraft.host.recovery_calls import RecoveryCalls
 
 PACKAGE = Path(__file__).resolve().parents[1] / "multiraft"
 
@@ -14,7 +13,7 @@ PACKAGE = Path(__file__).resolve().parents[1] / "multiraft"
 @pytest.mark.slow
 def test_upper_layers_assign_no_attribute_of_a_host() -> None:
     """They attach themselves to `Host.upper`."""
-    known = {*vars(Host), *vars(RecoveryCalls), "upper"}
+    known = {*vars(Host), "upper"}
     assigned = [
         f"{file.name}: {ast.unparse(node)}"
         for layer in ("admin", "cluster", "ranges", "bridge", "kv", "cli")

@@ -32,10 +32,9 @@ from multiraft.host.clock import HostClock
 from multiraft.host.disk_watch import DiskWatch
 from multiraft.host.factory import AnyFactory, Wrap, opened_factory
 from multiraft.host.folder import Leftovers, knows_others, report_new
-from multiraft.host.group_calls import largest_message
 from multiraft.host.halves import may_come_back
 from multiraft.host.handover import leave
-from multiraft.host.host import Host
+from multiraft.host.host import Host, largest_message
 from multiraft.host.identity import (
     MET,
     Identity,

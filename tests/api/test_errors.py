@@ -40,7 +40,7 @@ from multiraft import (
 )
 from multiraft.cli.ports import free_ports
 from multiraft.errors import outcome_unknown
-from multiraft.host import group_calls
+from multiraft.host import host as host_module
 from tests.api.programs import (
     PATIENCE_S,
     Ledger,
@@ -249,7 +249,7 @@ async def test_who_waits_to_join_by_a_host_that_is_not_there_is_told(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It waits for as long as its caller does, as the host may be about to start."""
-    monkeypatch.setattr(group_calls, "ASK_AGAIN_S_MAX", 0.2)
+    monkeypatch.setattr(host_module, "ASK_AGAIN_S_MAX", 0.2)
     (port,) = free_ports(1)
     async with open_hosts(tmp_path, "a") as (host,):
         with trio.fail_after(PATIENCE_S), capture_logs() as lines:

@@ -7,7 +7,7 @@ from multiraft.cluster.machine.machines import NOT_MINE, Guarded, pack
 from multiraft.cluster.routing import verbs
 from multiraft.errors import OutcomeUnknown
 from multiraft.groups.waiters import ManyWaiter
-from multiraft.host.group_calls import GroupCalls
+from multiraft.host.host import Host
 from multiraft.peers.sender import Sender
 from multiraft.transport.starts import KnownStarts
 from tests.sim.calls import simulate_calls
@@ -53,7 +53,7 @@ def propose_many_takes_unknown_outcomes_for_refusals():
 
 @planted(simulate_calls, "a second time")
 def a_member_that_left_is_made_again():
-    with replaced(GroupCalls, "_check_tombstones", lambda *_: None):
+    with replaced(Host, "_check_tombstones", lambda *_: None):
         yield
 
 

@@ -22,7 +22,7 @@ from multiraft.cluster.routing.router import Router
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import as_keeper
 from multiraft.groups.members import Membership
-from multiraft.host import group_calls
+from multiraft.host import host as host_module
 from multiraft.testing.simulator.node import HERE
 from multiraft.types import Entry, GroupId, Member, MemberId
 from tests.sim.mutants import replaced
@@ -221,7 +221,7 @@ def who_begins_alone_does_not_listen() -> Iterator[None]:
 @planted
 def hosts_have_ids_of_their_own() -> Iterator[None]:
     """A host's members are told apart by what the group is at, and not by chance."""
-    with replaced(group_calls, "pick_id", lambda spent=0: spent + 1 + HERE.get().number):
+    with replaced(host_module, "pick_id", lambda spent=0: spent + 1 + HERE.get().number):
         yield
 
 

@@ -14,7 +14,7 @@ from multiraft.cluster import Cluster, ClusterConfig, Node
 from multiraft.cluster.control import overseer
 from multiraft.errors import HostClosed
 from multiraft.groups.waiters import TaskWaiter
-from multiraft.host import group_calls
+from multiraft.host import host as host_module
 from multiraft.host.calls import Calls
 from multiraft.host.folder import Leftovers
 from multiraft.host.host import Host
@@ -163,7 +163,7 @@ async def in_simulated_thread(function: Callable[..., Any], *arguments: Any) -> 
 def without_real_resources() -> Iterator[None]:
     """Keep the cluster's code away from the real disk and CPU clock."""
     with (
-        patch.object(group_calls, "run_in_thread", in_simulated_thread),
+        patch.object(host_module, "run_in_thread", in_simulated_thread),
         patch.multiple(
             overseer, run_in_thread=in_simulated_thread, _no_room=lambda _: None, thread_time=lambda: 0.0
         ),
