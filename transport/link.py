@@ -16,6 +16,7 @@ import attrs
 import httpx
 import trio
 
+from multiraft.backoff import pause_after
 from multiraft.config import has_dns_name
 from multiraft.interfaces import Random, Receiver
 from multiraft.logs import get_logger
@@ -379,7 +380,7 @@ class Link:
         if not ended.retry:
             pause = bounds.retry_refused_s
         else:
-            pause = min(bounds.retry_max_s, math.ldexp(bounds.retry_min_s, min(failures - 1, 16)))
+            pause = pause_after(failures, bounds.retry_min_s, bounds.retry_max_s)
         return pause * (0.5 + self._random(1 << 16) / (1 << 17))
 
     async def write(self) -> None:

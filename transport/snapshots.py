@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 import httpx
 import trio
 
+from multiraft.backoff import Backoff
 from multiraft.errors import HostClosed, MultiraftError
 from multiraft.interfaces import SnapshotOffer, SnapshotSink
 from multiraft.logs import get_logger
@@ -72,8 +73,8 @@ class SnapshotSender:
         self._scopes: dict[trio.CancelScope, str] = {}
         self._queued: dict[tuple[str, int], trio.CancelScope] = {}
         """By address and group, the transfer that has not started. Each election offers a snapshot again."""
-        self._pauses: dict[tuple[str, int], tuple[float, float]] = {}
-        """By address and group, after a transfer that failed: how long the next one waits, and until when."""
+        self._pauses: dict[tuple[str, int], Backoff] = {}
+        """By address and group, after a transfer that failed."""
         self._closing = False
 
     def start(self, address: str, offer: SnapshotOffer, chunks: Chunks, done: Done) -> None:
@@ -103,9 +104,8 @@ class SnapshotSender:
         error: BaseException | None = HostClosed("the transport closed during a snapshot transfer")
         try:
             with scope:
-                pause_s, until = self._pauses.pop((address, offer.group), (0.0, 0.0))
-                if pause_s:
-                    await trio.sleep_until(until)
+                if backoff := self._pauses.pop((address, offer.group), None):
+                    await trio.sleep_until(backoff.until)
                 async with self._turns[_is_small(offer)].take(address, offer.group):
                     self._dequeue(scope, address, offer)
                     if await self._small.send(address, offer, chunks):
@@ -113,7 +113,7 @@ class SnapshotSender:
                     else:
                         error = await self._transfer(address, offer, chunks)
                 if error is not None:
-                    self._pause(address, offer, pause_s)
+                    self._pause(address, offer, backoff)
             if scope.cancelled_caught and not self._closing:
                 reason = "the link was released, or a newer transfer replaced this one"
                 error = SnapshotNotSent(address, reason, retry=False)
@@ -126,13 +126,14 @@ class SnapshotSender:
         if self._queued.get((address, offer.group)) is scope:
             del self._queued[address, offer.group]
 
-    def _pause(self, address: str, offer: SnapshotOffer, before_s: float) -> None:
+    def _pause(self, address: str, offer: SnapshotOffer, backoff: Backoff | None) -> None:
         """Raft offers it again at once, and a host without room would refuse it many times a second."""
         bounds = self._dialer.bounds
         if len(self._pauses) >= PAUSES_MAX:
             del self._pauses[next(iter(self._pauses))]
-        pause_s = min(max(bounds.retry_min_s, 2 * before_s), bounds.retry_max_s)
-        self._pauses[address, offer.group] = pause_s, trio.current_time() + pause_s
+        backoff = backoff or Backoff(bounds.retry_min_s, bounds.retry_max_s)
+        backoff.failed(trio.current_time())
+        self._pauses[address, offer.group] = backoff
 
     async def _transfer(self, address: str, offer: SnapshotOffer, chunks: Chunks) -> SnapshotNotSent | None:
         opening = handshake.snapshot_request(self._dialer.hello, offer)

@@ -10,7 +10,7 @@ cdef class Round:
 cdef class ReadTable:
     cdef public dict _rounds
     cdef public list queued, applying
-    cdef public object _patience, deadline
+    cdef public object _timeouts, deadline
 
     cpdef ask(self, context, now)
     @cython.locals(asked=Round)

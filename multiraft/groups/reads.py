@@ -11,6 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from multiraft.backoff import pause_after
 from multiraft.errors import MultiraftError
 from multiraft.groups.proposals import Waiter, listens
 from multiraft.types import Index
@@ -35,14 +36,14 @@ class Round:
 class ReadTable:
     """The read barriers of one group on one host."""
 
-    __slots__ = ("_patience", "_rounds", "applying", "deadline", "queued")
+    __slots__ = ("_rounds", "_timeouts", "applying", "deadline", "queued")
 
     def __init__(self) -> None:
         self.queued: list[Waiter] = []
         self._rounds: dict[bytes, Round] | None = None
         self.applying: list[tuple[Index, list[Waiter]]] | None = None
         """Confirmed reads that wait until an index is applied; empty or None: there are none."""
-        self._patience = 1
+        self._timeouts = 0
         self.deadline: float | None = None
         """When waiting for a leader ends; None while one is known or nobody waits."""
 
@@ -71,7 +72,7 @@ class ReadTable:
         """Raft vouches that `index` was committed when `context` was asked."""
         if self._rounds is None or (asked := self._rounds.pop(context, None)) is None:
             return  # a round that was asked again meanwhile
-        self._patience = 1
+        self._timeouts = 0
         if index <= applied:
             for waiter in asked.waiters:
                 waiter.resolve(None)
@@ -105,9 +106,9 @@ class ReadTable:
 
     def ask_late_again(self, now: float, election_s: float) -> bool:
         """The same with those that have had no answer for so long that they may be lost."""
-        if not self.ask_again(now - self._patience * election_s):
+        if not self.ask_again(now - pause_after(self._timeouts + 1, 1, PATIENCE_MAX) * election_s):
             return False
-        self._patience = min(2 * self._patience, PATIENCE_MAX)
+        self._timeouts += 1
         return True
 
     def put_back(self) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
+from multiraft.backoff import Backoff
 from multiraft.environment import Environment
 from multiraft.errors import StorageFailed
 from multiraft.events import GroupRemoved
@@ -67,7 +68,7 @@ class Deletion:
         self._access = scheduler.machine_access
         self.group, self._machine = group, group.machine
         self._waiter, self._then = waiter, then
-        self._again_s = AGAIN_S
+        self._backoff = Backoff(AGAIN_S, AGAIN_S_MAX)
         self.failure: str | None = None
         scheduler.pending_calls[waiter] = True
 
@@ -137,8 +138,7 @@ class Deletion:
         self._scheduler.guard.note(group_id, "discard", said)
         self._registry.deletion_failed(group_id, failure)
         self._scheduler.pending_calls.fail(self._waiter, failure)
-        self._access.after(self._again_s, self._attempt)
-        self._again_s = min(2 * self._again_s, AGAIN_S_MAX)
+        self._access.after(self._backoff.failed(), self._attempt)
 
     def _discarded(self, _: None, error: BaseException | None) -> None:
         if error is not None:

@@ -8,6 +8,7 @@ from typing import Final, cast
 import cbor2
 import trio
 
+from multiraft.backoff import Backoff
 from multiraft.environment import Departed
 from multiraft.errors import ConfigError, MultiraftError
 from multiraft.groups.group import Group
@@ -66,11 +67,10 @@ class Founder:
         closed: list[MultiraftError] = []
 
         async def ask(address: str, scope: trio.CancelScope) -> None:
-            patience = ASK_AGAIN_S_MIN
+            backoff = Backoff(ASK_AGAIN_S_MIN, ASK_AGAIN_S_MAX)
             try:
                 while answers[address] is None:
-                    answers[address] = await self._ask(address, body, patience)
-                    patience = min(2 * patience, ASK_AGAIN_S_MAX)
+                    answers[address] = await self._ask(address, body, backoff.failed())
             except MultiraftError as error:  # this host ends
                 closed.append(error)
                 scope.cancel()

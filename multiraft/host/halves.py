@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
+from multiraft.backoff import pause_after
 from multiraft.environment import Environment
 from multiraft.errors import (
     NO_ROOM,
@@ -156,11 +157,11 @@ class Halves(Births):
 
     # --- blank -----------------------------------------------------------------------------------
 
-    def make_blank(self, group: Group, half: Half, again_s: float = AGAIN_S) -> None:
+    def make_blank(self, group: Group, half: Half, attempt: int = 1) -> None:
         # The factory may use the store that machines share, so no worker may be in that.
-        self.scheduler.machine_access.when_idle(partial(self._make_blank, group, half, again_s))
+        self.scheduler.machine_access.when_idle(partial(self._make_blank, group, half, attempt))
 
-    def _make_blank(self, group: Group, half: Half, again_s: float) -> None:
+    def _make_blank(self, group: Group, half: Half, attempt: int) -> None:
         new = half.group
         if new in self._making or new in self.scheduler.groups or self.has_left(new, group):
             return
@@ -169,11 +170,11 @@ class Halves(Births):
             self.registry.check_may_be_new([new])
             machine = self.registry.machine(new)
         except Exception as error:
-            self.missing(group, half, error, again_s)
+            self.missing(group, half, error, attempt)
             return
-        self._making[new] = _Blank(self, group, half, machine, again_s)
+        self._making[new] = _Blank(self, group, half, machine, attempt)
 
-    def missing(self, group: Group, half: Half, error: Exception, again_s: float) -> None:
+    def missing(self, group: Group, half: Half, error: Exception, attempt: int) -> None:
         """A blank member could not be made. After the application's errors that is tried again."""
         new, text = half.group, f"group {half.group} was split off, and has no member here: {error}"
         if group.warn(("half", new), text):
@@ -182,26 +183,26 @@ class Halves(Births):
         def again() -> None:
             self._retried.discard(new)
             if group.failed is None and half in group.membership.halves:
-                self.make_blank(group, half, min(2 * again_s, AGAIN_S_MAX))
+                self.make_blank(group, half, attempt + 1)
 
         if isinstance(error, StateMachineFailed) or not isinstance(error, MultiraftError):
             self.scheduler.guard.note(new, FACTORY, text)
             if new not in self._retried:
                 self._retried.add(new)
-                self.scheduler.machine_access.after(again_s, again)
+                self.scheduler.machine_access.after(pause_after(attempt, AGAIN_S, AGAIN_S_MAX), again)
 
 
 class _Blank:
     """Make a member without state, as this host missed the split."""
 
     def __init__(
-        self, halves: Halves, parent: Group, half: Half, machine: StateMachine, again_s: float
+        self, halves: Halves, parent: Group, half: Half, machine: StateMachine, attempt: int
     ) -> None:
         self.parent = parent
         self._halves = halves
         self._half = half
         self._machine = machine
-        self._again_s = again_s
+        self._attempt = attempt
         halves.registry.hold(
             half.group, [half.generation]
         )  # the discard would delete a joined member's state
@@ -238,7 +239,7 @@ class _Blank:
     def fail(self, error: Exception) -> None:
         self._halves.over(self._half.group)
         if self.parent.failed is None:
-            self._halves.missing(self.parent, self._half, error, self._again_s)
+            self._halves.missing(self.parent, self._half, error, self._attempt)
 
 
 class _Birth:

@@ -12,6 +12,7 @@ from typing import Final
 
 import trio
 
+from multiraft.backoff import pause_after
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
 from multiraft.host.farewell import Farewell
@@ -60,7 +61,7 @@ async def give_way(
         turn, until = tried.get(group.id, (0, 0.0))
         heir = _next_voter(group, turn, avoided) if trio.current_time() >= until else None
         if heir is not None:
-            tried[group.id] = turn + 1, trio.current_time() + min(AGAIN_S * 2 ** min(turn, 10), TURN_S)
+            tried[group.id] = turn + 1, trio.current_time() + pause_after(turn + 1, AGAIN_S, TURN_S)
         return heir
 
     while lasts() and host.failure is None:

@@ -6,7 +6,7 @@ from multiraft.groups.replica cimport Replica
 cdef class LeaderBalance:
     cdef public dict _missed, _placed
     cdef public list _round
-    cdef public object _base, _most, _pause, _ticks, _settled_at
+    cdef public object _backoff, _ticks, _settled_at
     cdef public set _by_hand, _declined, _ours
 
     cpdef leader_changed(self, Replica group, led)

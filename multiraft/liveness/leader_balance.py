@@ -30,6 +30,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from multiraft.backoff import Backoff
 from multiraft.groups.group import Group
 from multiraft.messages import FOLLOWED, NO_MEMBER, PINNED, PLACED, PLANNED, WELCOME, Message
 from multiraft.raft.core import RaftRole
@@ -52,11 +53,9 @@ class LeaderBalance:
     """Requests for leadership, of the groups of one host: those it makes, and those it grants."""
 
     def __init__(self, election_ticks: int) -> None:
-        self._base = SETTLE_TIMEOUTS * election_ticks
-        self._most = SETTLE_TIMEOUTS_MAX * election_ticks
-        self._pause = self._base
+        self._backoff = Backoff(SETTLE_TIMEOUTS * election_ticks, SETTLE_TIMEOUTS_MAX * election_ticks)
         self._ticks = 0
-        self._settled_at = self._base
+        self._settled_at = self._backoff.first
         self._missed: dict[Group, int] = {}
         """Groups that others lead, and this host should: how often they may still ask."""
         self._round: list[Group] = []
@@ -92,10 +91,11 @@ class LeaderBalance:
     def _lost(self) -> None:
         """A group that this host should lead has no leader, or another. Many at the same time count as one
         failure."""
-        if self._ticks >= self._settled_at:
-            calm = self._ticks - self._settled_at >= CALM * self._pause
-            self._pause = self._base if calm else min(2 * self._pause, self._most)
-        self._settled_at = self._ticks + self._pause
+        if self._ticks >= self._settled_at + CALM * self._backoff.upcoming:
+            self._backoff.reset()
+        elif self._ticks >= self._settled_at:
+            self._backoff.failed()
+        self._settled_at = self._ticks + self._backoff.upcoming
 
     def declined(self, group: Group) -> None:
         """It was told to step down: somebody wants this host not to lead it."""
@@ -131,7 +131,7 @@ class LeaderBalance:
             else:
                 del self._missed[group]
         if not self._round:
-            self._settled_at = self._ticks + self._base // 2  # the next round
+            self._settled_at = self._ticks + self._backoff.first // 2  # the next round
         return asking
 
     # --- giving --------------------------------------------------------------------------------

@@ -29,6 +29,7 @@ from typing import Final
 
 import attrs
 
+from multiraft.backoff import pause_after
 from multiraft.errors import ProposalDropped
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
@@ -55,8 +56,8 @@ class _Candidate:
     proof: Index = 0
     """The entry that was written when it was caught up first."""
     proof_at: int = -1
-    again_at: int = 0
-    pause: int = 0
+    again_at: float = 0
+    tries: int = 0
     proposed: bool = False
     match: Index = 0
     needed: Index = 0
@@ -175,8 +176,9 @@ class Staging:
         return ""
 
     def _promote(self, group: Group, id_: MemberId, candidate: _Candidate) -> None:
-        candidate.pause = min(2 * candidate.pause or 1, PAUSE_TIMEOUTS_MAX)
-        candidate.again_at = self._host.ticks + candidate.pause * self._election_ticks
+        candidate.tries += 1
+        timeouts = pause_after(candidate.tries, 1, PAUSE_TIMEOUTS_MAX)
+        candidate.again_at = self._host.ticks + timeouts * self._election_ticks
         change = Change((Step(Verb.PROMOTE, id_),), group.membership.version)
         payload = change.conf_change().encode()
         verdict = judge(group, payload, may_hand_over=False)

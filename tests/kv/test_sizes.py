@@ -221,7 +221,7 @@ async def test_a_host_whose_splits_take_long_makes_fewer(
         await trio.sleep(takes_s)
 
     due = [SimpleNamespace(id=number) for number in range(9)]
-    state = SimpleNamespace(_due=lambda: due, _divide=divide, _paused_until=0.0, _patience_s={0: 1.0})
+    state = SimpleNamespace(_due=lambda: due, _divide=divide, _paused_until=0.0, _refusals={0: 1})
     while len(began) <= in_a_row:
         await trio.sleep(splitter.LOOK_S)
         await Splitter._divide_some(cast("Splitter", state))

@@ -15,6 +15,7 @@ from typing import Any, Final
 import cbor2
 import trio
 
+from multiraft.backoff import Backoff, pause_after
 from multiraft.cluster.machine.machines import DIRECTORY, NOT_MINE
 from multiraft.cluster.machine.standing import TAGS, is_member, present
 from multiraft.cluster.model.settings import Settings
@@ -73,7 +74,7 @@ class Router(Routes):
         super().__init__(host, key_ranges)
         self._expected: Mapping[GroupId, KeyRange] = {}
         self.register(RELAY, self._relay)
-        self._patience_s = WHERE_S
+        self._where_timeout = Backoff(WHERE_S, WHERE_S_MAX)
         host.upper.attach_router(self._keys_taken, self._replaced, self._vacant, self._dropped_keys)
         host.answer(WHERE, self._where)
 
@@ -185,7 +186,7 @@ class Router(Routes):
     async def repeat(self, call: Callable[[], Awaitable[Any]]) -> Any:
         """Make an idempotent call. After an unknown outcome, repeat it for up to `leader_wait_s`."""
         unknown: OutcomeUnknown | None = None
-        pause, until = PAUSE_S_MIN, inf
+        failures, until = 0, inf
         while True:
             try:
                 return await call()
@@ -197,8 +198,7 @@ class Router(Routes):
                 if unknown is None:
                     raise
                 raise unknown from error  # "not applied" is true only of the last attempt
-            await trio.sleep(pause)
-            pause = min(2 * pause, PAUSE_S_MAX)
+            await trio.sleep(pause_after(failures := failures + 1, PAUSE_S_MIN, PAUSE_S_MAX))
 
     async def gap_at(self, key: bytes) -> KeyRange | None:
         """The vacant span around a key. The table here may lack a range that was just created."""
@@ -229,7 +229,7 @@ class Router(Routes):
         again: bool,
         stale: bool,
     ) -> Any:
-        pause, until = PAUSE_S_MIN, trio.current_time() + self.host.config.leader_wait_s
+        failures, until = 0, trio.current_time() + self.host.config.leader_wait_s
         tried = "no group is known that has it"
         while True:
             if key is not None and self.table.allocation.vacant and await self.gap_at(key):
@@ -243,7 +243,7 @@ class Router(Routes):
                     break
                 try:
                     asked = self._latest(row)
-                    relay = verb in self._relayed and (pause > PAUSE_S_MIN or self._has_silent_host(asked))
+                    relay = verb in self._relayed and (failures > 0 or self._has_silent_host(asked))
                     value = await self._try(asked, key, verb, arguments, again, stale, relay)
                 except _InVain as error:
                     if key is None and not again and error.row is not None and error.row.id != row.id:
@@ -258,8 +258,7 @@ class Router(Routes):
             was_dropped = key is not None and self.table.allocation.gap_at(key)  # the next round says so
             if trio.current_time() >= until and not was_dropped:
                 raise NoLeader(f"{'a group' if key is None else f'key {key!r}'} was not found: {tried}")
-            await trio.sleep(pause)
-            pause = min(2 * pause, PAUSE_S_MAX)
+            await trio.sleep(pause_after(failures := failures + 1, PAUSE_S_MIN, PAUSE_S_MAX))
 
     def expect(self, spans: Mapping[GroupId, KeyRange]) -> None:
         """Start from these ranges. Without a directory, finding each one would read all local groups."""
@@ -281,19 +280,19 @@ class Router(Routes):
         others = [each.address for each in self.table.hosts.values() if each.address != self.host.address]
         others = random.sample(others, min(len(others), WAYS_MAX))
         for address in dict.fromkeys([*near[:WAYS_MAX], *others]):
-            with trio.move_on_after(self._patience_s) as scope:
+            with trio.move_on_after(self._where_timeout.upcoming) as scope:
                 try:
                     found = cbor2.loads(await self.host.call(address, WHERE, key))
                 except (HostUnreachable, ClusterMismatch, OutcomeUnknown):
                     continue
-                self._patience_s = WHERE_S
+                self._where_timeout.reset()
                 if found is not None and found[0] != wrong:
                     self.learn(GroupRow.decoded(found))
                     if found[0] not in self._leaders:  # others may not have made their members yet
                         self._leaders[found[0]] = address
                     return self._learned[found[0]]
             if scope.cancelled_caught:
-                self._patience_s = min(2 * self._patience_s, WHERE_S_MAX)
+                self._where_timeout.failed()
         return None
 
     async def _where(self, key: bytes) -> bytes:

@@ -19,6 +19,7 @@ from typing import Final
 import attrs
 import trio
 
+from multiraft.backoff import pause_after
 from multiraft.cluster.machine.machines import Divisible
 from multiraft.cluster.machine.standing import key_range, present
 from multiraft.cluster.model.settings import Settings
@@ -85,8 +86,8 @@ class Splitter:
         self._since: dict[GroupId, float] = {}
         """Since when a group is large or busy."""
         self._not_before: dict[GroupId, float] = {}
-        self._patience_s: dict[GroupId, float] = {}
-        """How long a group waits that was refused again."""
+        self._refusals: dict[GroupId, int] = {}
+        """How many splits of a group were refused in a row."""
         self._hot: dict[GroupId, bytes] = {}
         """The key that had most requests, of groups that were left alone for that and are still busy."""
         self._trails: dict[GroupId, list[list[bytes]]] = {}
@@ -134,10 +135,10 @@ class Splitter:
         """
         due, began, worked_s = self._due(), trio.current_time(), 0.0
         if due and began >= self._paused_until:
-            for group in sorted(due, key=lambda each: each.id in self._patience_s)[:AT_ONCE]:
+            for group in sorted(due, key=lambda each: each.id in self._refusals)[:AT_ONCE]:
                 if (now := trio.current_time()) - began < LOOK_S:
                     await self._divide(group)
-                    if group.id not in self._patience_s:  # to wait for a refusal costs nobody anything
+                    if group.id not in self._refusals:  # to wait for a refusal costs nobody anything
                         took_s = trio.current_time() - now
                         worked_s += took_s
                         self._paused_until = _after_pause(trio.current_time() - worked_s)
@@ -150,7 +151,7 @@ class Splitter:
         for group in self._leading - leading:
             self._leading.discard(group)
             self.sizes.forget(group.id)
-            for table in (self.led, self._since, self._not_before, self._patience_s):
+            for table in (self.led, self._since, self._not_before, self._refusals):
                 table.pop(group.id, None)
         # A set of groups is ordered by memory address, which would make simulations unrepeatable.
         for group in sorted(leading - self._leading, key=lambda each: each.id):
@@ -233,12 +234,11 @@ class Splitter:
         except HostClosed:
             raise
         except MultiraftError as error:
-            patience_s = self._patience_s.get(group.id, LOOK_S)
-            self._patience_s[group.id] = min(2 * patience_s, AGAIN_S)
-            self._not_before[group.id] = trio.current_time() + patience_s
+            refusals = self._refusals[group.id] = self._refusals.get(group.id, 0) + 1
+            self._not_before[group.id] = trio.current_time() + pause_after(refusals, LOOK_S, AGAIN_S)
             log.info("split postponed", group=group.id, reason=str(error))
         else:
-            self._patience_s.pop(group.id, None)
+            self._refusals.pop(group.id, None)
             self.sizes.begin(*self.led[group.id])
             log.info("split a range", group=group.id, new=new.id, at=at)
 
