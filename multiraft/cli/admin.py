@@ -266,7 +266,7 @@ class Api:
     def post_for_cbor(self, path: str, body: dict[str, Any], timeout_s: float) -> bytes:
         answer = self._exchange("POST", path, timeout_s, body)
         if (answer.status, answer.kind) != (200, "application/cbor"):
-            raise self._not_done(answer)
+            raise self._not_done(answer, path)
         return answer.body
 
     def status(self) -> dict[str, Any]:
@@ -296,7 +296,7 @@ class Api:
             with self._send("GET", path, None, STREAM_S, TIMEOUT_S) as response:
                 answer = Answer(response.status, response.getheader("content-type", ""), b"")
                 if answer.status != 200 or answer.kind != NDJSON:
-                    raise self._not_done(attrs.evolve(answer, body=response.read()))
+                    raise self._not_done(attrs.evolve(answer, body=response.read()), path)
                 rest = b""
                 while data := response.read1():  # its lines would end as well where the host is lost
                     *lines, rest = (rest + data).split(b"\n")
@@ -325,7 +325,7 @@ class Api:
         answer = self._exchange(method, path, limit_s, given)
         body = answer.object()
         if answer.status >= 300 or not body.keys() >= set(expected) or not body:
-            raise self._not_done(answer)
+            raise self._not_done(answer, path)
         return body
 
     def _exchange(self, method: str, path: str, limit_s: float, given: object) -> Answer:
@@ -370,10 +370,10 @@ class Api:
         finally:
             connection.close()
 
-    def _not_done(self, answer: Answer) -> MultiraftError:
+    def _not_done(self, answer: Answer, path: str) -> MultiraftError:
         body = answer.object()
         if answer.status >= 400 and body.keys() >= {"error", "reason"}:
-            return self._refused(body)
+            return self._refused(body, path)
         return self._stranger(answer)
 
     def _broken(self, error: Exception) -> MultiraftError:
@@ -401,12 +401,12 @@ class Api:
             f"{self.place} is not a multiraft host (HTTP {answer.status}, {answer.kind}); {_WHICH_ADDRESS}"
         )
 
-    def _refused(self, body: dict[str, Any]) -> MultiraftError:
+    def _refused(self, body: dict[str, Any], path: str) -> MultiraftError:
         name, reason = body["error"], str(body["reason"])
         if name == "GroupNotFound":
             _, separator, where = reason.partition(": ")
             return NotHere(f"group {body.get('group')} is not on the host at {self.place}{separator}{where}")
-        if name in ("NoDirectory", "NoDatabase") or (name == "NotFound" and "/admin/cluster" in reason):
+        if name in ("NoDirectory", "NoDatabase") or (name == "NotFound" and path.startswith("cluster")):
             return NoCluster(
                 f"{self.place}: there is no directory group, because no host has joined with --join yet. "
                 "Run `multiraft cluster init` to create one for a store, or use `multiraft status`"

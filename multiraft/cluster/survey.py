@@ -22,7 +22,8 @@ from multiraft.cluster.machine.standing import is_blank, present
 from multiraft.cluster.model.table import GroupRow, HostRow
 from multiraft.cluster.planning.summary import BUSIEST, Account
 from multiraft.cluster.routing.router import Router
-from multiraft.errors import HostUnreachable, MultiraftError
+from multiraft.error_kinds import Kind, kind_of
+from multiraft.errors import MultiraftError
 from multiraft.groups.later import Later
 from multiraft.status import TROUBLES_MAX, GroupLoad, GroupTrouble, HostHealth, Trouble
 from multiraft.types import DIRECTORY
@@ -182,8 +183,7 @@ class Survey:
                 seen.version = (await host.call(address, VERSION, b""))[:64].decode(errors="replace")
                 answered = True
             except MultiraftError as error:
-                # An earlier release refuses the call by its name.
-                answered = isinstance(error, HostUnreachable) and VERSION in str(error)
+                answered = kind_of(error) is Kind.NO_HANDLER  # an earlier release
         if address == host.address:  # it runs, also while it closes
             answered, seen.version = True, __version__
         elif waiting.cancelled_caught and is_new and self._leader() and not host.silent_s(address):

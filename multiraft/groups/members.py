@@ -17,6 +17,7 @@ import attrs
 import cbor2
 
 from multiraft.config import dialable
+from multiraft.error_kinds import Kind
 from multiraft.errors import ConfigError, LaterVersion, MembershipRejected
 from multiraft.groups.formats import SHARED_MAX, filled, pack, unpack
 from multiraft.groups.halves import HALVES_MAX, SPLITS_SINCE, Half, Split
@@ -63,7 +64,6 @@ SEALS_SINCE: Final = 7
 
 SEALED: Final = "the range is being dropped"
 UNDER_WAY: Final = "another change is under way"
-OTHER_VERSION: Final = "the membership is at version"
 
 
 class Verb(enum.IntEnum):
@@ -240,7 +240,7 @@ class Membership:
     def changed(self, change: Change, index: Index = 0) -> Membership:
         """The members after `change`. Raises: MembershipRejected, saying why."""
         if change.expected is not None and change.expected != self.version:
-            raise MembershipRejected(f"{OTHER_VERSION} {self.version}, not {change.expected}")
+            raise MembershipRejected(Kind.OTHER_VERSION.text(f"{self.version}, not {change.expected}"))
         if self.sealed:
             raise MembershipRejected(SEALED)
         if change.merging is not None:
@@ -443,10 +443,10 @@ def _stepped(members: Mapping[MemberId, Member], step: Step, spent: MemberId) ->
     """What one step makes of its member. Raises: MembershipRejected."""
     present = members.get(step.id)
     if _is_over(step.id, members, spent):
-        raise MembershipRejected(was_removed(step.id))
+        raise MembershipRejected(Kind.WAS_REMOVED.text(step.id))
     if step.verb is Verb.ADD:
         if present is not None:
-            raise MembershipRejected(already_there(step.id))
+            raise MembershipRejected(Kind.ALREADY_MEMBER.text(step.id))
         if not is_member_id(step.id):
             raise MembershipRejected(f"member id {step.id} is not an integer in [1, 2**63)")
         if step.role is Role.REMOVED:
@@ -463,16 +463,6 @@ def _stepped(members: Mapping[MemberId, Member], step: Step, spent: MemberId) ->
     if step.verb is Verb.DEMOTE and present.role is Role.LEARNER:
         raise MembershipRejected(f"member {step.id} is not a voter")
     return attrs.evolve(present, role=_ROLES[step.verb])
-
-
-def was_removed(member: MemberId) -> str:
-    """Why nothing is done with a member that is none any more, and never will be one."""
-    return f"member {member} was removed; ids are never used twice"
-
-
-def already_there(member: MemberId) -> str:
-    """Why an addition is refused that has been carried out before."""
-    return f"member {member} is there already"
 
 
 _ROLES = {Verb.REMOVE: Role.REMOVED, Verb.PROMOTE: Role.VOTER, Verb.DEMOTE: Role.LEARNER}

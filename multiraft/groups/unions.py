@@ -29,9 +29,6 @@ LEFT_IS_BEHIND: Final = "the other group has not caught up at the leader"
 NOT_TAKEN_IN: Final = "the other group was changed first, or a host did not answer in time"
 MANY_MERGES: Final = "too many groups of this host are being merged"
 """Refusals that are over in a moment, if all goes well."""
-SILENT: Final = "does not answer: a merge needs all replicas"
-CHANGED: Final = "were changed meanwhile"
-"""Likewise, and followed by nothing: unless the caller asked for the version that the members had before."""
 
 
 @attrs.frozen

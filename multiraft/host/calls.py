@@ -20,6 +20,7 @@ import trio
 
 from multiraft import cbor
 from multiraft.config import ENTRY_BYTES_MAX, dialable
+from multiraft.error_kinds import Kind
 from multiraft.errors import (
     ClusterMismatch,
     ConfigError,
@@ -299,7 +300,7 @@ class Calls:
     async def _call_own(self, name: str, body: bytes) -> bytes:
         handler = self._handlers.get(name)
         if handler is None:
-            raise HostUnreachable(_nobody(name))
+            raise HostUnreachable(Kind.NO_HANDLER.text(repr(name)))
         kind, answer = await _work(name, _begin(handler, body))
         if kind == FAILED:
             raise OutcomeUnknown(answer.decode())
@@ -417,7 +418,7 @@ class Calls:
         handler, owner = self._handlers.get(name), self._owner(name, asked)
         place = (peer.host_id, number)
         if handler is None:
-            refusal = [number, REFUSED, _nobody(name).encode()]
+            refusal = [number, REFUSED, Kind.NO_HANDLER.text(repr(name)).encode()]
             self._nursery.start_soon(self._give, peer.address, refusal, owner)
         elif (share := self._work_places.try_take(owner)) is None:
             # This does not even take a task for each. If there is no room for the refusal, the caller finds
@@ -577,7 +578,3 @@ def _checked_name(name: str) -> str:
     if not isinstance(name, str) or not 0 < len(name) <= NAME_CHARACTERS_MAX:
         raise ConfigError("name", f"{name!r} is not a string of 1 to {NAME_CHARACTERS_MAX} characters")
     return name
-
-
-def _nobody(name: str) -> str:
-    return f"no handler is registered for {name!r}"

@@ -19,6 +19,7 @@ import trio
 from multiraft.backup import RECEIPTS_MARK
 from multiraft.config import OWN_LIMITS, HostConfig, dialable
 from multiraft.counts import count
+from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import (
     ClusterMismatch,
     ConfigError,
@@ -44,7 +45,6 @@ from multiraft.groups.members import (
     pick_id,
     predefined,
     random_id,
-    was_removed,
 )
 from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.groups.tally import TallyReader
@@ -497,7 +497,7 @@ class Host(RecoveryCalls):
                 unheard = fresh and not isinstance(error, _RefusedAgain)
                 # Or others came and went since the id was picked. It is no use any more: the next call picks
                 # another one.
-                if unheard or (error.reason == was_removed(own) and not group.membership.members):
+                if unheard or (kind_of(error) is Kind.WAS_REMOVED and not group.membership.members):
                     await self._delete(group)
                 raise
         while own not in group.members:
@@ -513,7 +513,7 @@ class Host(RecoveryCalls):
         if group is not None and group.member_id != member:
             raise MembershipRejected(f"this host has member {group.member_id} of group {group_id} already")
         if group is None and (group_id, member) in self._tombstones:
-            raise MembershipRejected(was_removed(member))
+            raise MembershipRejected(Kind.WAS_REMOVED.text(member))
         self._registry.check_may_be_new([group_id])
 
     def _agree(self, group: Group, generation: int, via: str) -> None:

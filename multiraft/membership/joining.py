@@ -14,10 +14,11 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from multiraft.config import dialable
+from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import ConfigError, MembershipRejected, NotLeader
 from multiraft.groups.group import Group
 from multiraft.groups.host_state import HostState
-from multiraft.groups.members import UNDER_WAY, Change, Membership, Step, Verb, already_there, was_removed
+from multiraft.groups.members import UNDER_WAY, Change, Membership, Step, Verb
 from multiraft.groups.proposals import QueuedChange, Waiter
 from multiraft.messages import Hello, JoinAnswer, JoinRequest, Message, MessageType
 from multiraft.peers.greetings import Greetings
@@ -111,7 +112,7 @@ class Joining:
             spent = group.membership.spent if peer.newest >= FORGETS_PROTOCOL else 0
             self._answer(peer.address, place, request, "", spent)
         elif group.membership.has_removed(request.member):
-            self._answer(peer.address, place, request, was_removed(request.member))
+            self._answer(peer.address, place, request, Kind.WAS_REMOVED.text(request.member))
         elif known is not None and known.address == request.address:
             self._answer(peer.address, place, request, "")
         elif group.meta.hosts.get(request.member, peer.host_id) != peer.host_id:
@@ -143,9 +144,9 @@ class Joining:
                 f"{self._address} forwards nothing (forward_proposals): join by way of the group's leader, "
                 f"{error.leader.address}"
             )
-        if error is not None and str(error) == already_there(request.member):
+        if kind_of(error) is Kind.ALREADY_MEMBER:
             return  # an earlier request did it, and this host will have seen it when it is asked again
-        if error is not None and str(error) == UNDER_WAY and place in self._uncertain:
+        if isinstance(error, MembershipRejected) and error.reason == UNDER_WAY and place in self._uncertain:
             # The change under way may be the addition of this very member. If the request were refused, the
             # host would delete its group, and the group would keep a dead member.
             return
@@ -209,7 +210,7 @@ def _taken(group: Group, request: JoinRequest, peer: Hello) -> str:
     """Why the host that asks cannot have the id that it was given. Empty: it can."""
     member, known = request.member, group.membership.members.get(request.member)
     if group.membership.has_removed(member):
-        return was_removed(member)
+        return Kind.WAS_REMOVED.text(member)
     if known is not None and known.address != request.address:
         return f"member {member} is at {known.address}"
     if group.meta.hosts.get(member, peer.host_id) != peer.host_id:

@@ -20,6 +20,7 @@ from abc import ABC, abstractmethod
 from math import inf
 from typing import TYPE_CHECKING, Final, cast
 
+from multiraft.error_kinds import Kind
 from multiraft.errors import GroupFailed, MembershipRejected
 from multiraft.events import MergeAborted
 from multiraft.groups.group import Group
@@ -29,10 +30,8 @@ from multiraft.groups.logged import changes_above, freezes_of, may_merge
 from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.proposals import QueuedChange
 from multiraft.groups.unions import (
-    CHANGED,
     LEFT_IS_BEHIND,
     MANY_MERGES,
-    SILENT,
     Freeze,
     Gone,
     Thaw,
@@ -208,7 +207,7 @@ class Merges:
         if before.version < step.version or left.restoring:  # its machine may have yet to take in another
             return LEFT_IS_BEHIND
         if before.version != step.version or left.generation != step.generation or left.raft.joint:
-            return f"the members of group {step.left} {CHANGED}"
+            return Kind.MEMBERS_CHANGED.text(f"the members of group {step.left}")
         waiting = {*self.frozen, *self.freezing} - {group}  # or all that are asked for at once would pass
         if before.frozen is not None or len(waiting) >= FROZEN_MAX:
             return MANY_MERGES
@@ -473,7 +472,7 @@ def _silent(group: Group) -> Verdict | str | None:
         if id_ != group.member_id and not _answers(progress):
             if raft.election_elapsed <= raft.config.heartbeat_ticks and group.hears(id_):
                 return Verdict.WAIT
-            return f"member {id_} of group {group.id} {SILENT}"
+            return Kind.REPLICA_UNREACHABLE.text(f"member {id_} of group {group.id}")
     return None
 
 

@@ -14,8 +14,8 @@ from quart import Response
 from multiraft.admin.web import HttpApp
 from multiraft.cluster import Node
 from multiraft.cluster.model.arguments import check_bytes, check_range
-from multiraft.cluster.routing.verbs import NO_RECEIPTS
 from multiraft.cluster.scans import ask_range, probable_end
+from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import HostClosed, MultiraftError, StateMachineFailed, fresh
 from multiraft.logs import get_logger
 from multiraft.ranges.remote import wire
@@ -56,7 +56,8 @@ class ClusterService(BaseService):
         except TypeError:
             raise
         except MultiraftError as error:
-            if NO_RECEIPTS in str(error) or (isinstance(error, StateMachineFailed) and error.everywhere):
+            is_everywhere = isinstance(error, StateMachineFailed) and error.everywhere
+            if is_everywhere or kind_of(error) is Kind.NO_RECEIPTS:
                 raise _final(error) from None
             raise
         except Exception as error:  # of `query` or `check_proposal`, as it would come from another host

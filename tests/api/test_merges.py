@@ -21,8 +21,9 @@ from multiraft import (
     open_host,
 )
 from multiraft.cli.ports import free_ports
+from multiraft.error_kinds import Kind
 from multiraft.groups.later import Later
-from multiraft.groups.unions import NOT_TAKEN_IN, SILENT
+from multiraft.groups.unions import NOT_TAKEN_IN
 from multiraft.types import KeyRange
 from tests.api.programs import (
     PATIENCE_S,
@@ -156,7 +157,7 @@ async def test_an_aborted_merge_is_repeated_and_callers_proceed_in_between(tmp_p
 
 
 async def test_a_merge_outlasts_a_replica_that_lags_and_then_counts_as_silent(tmp_path, monkeypatch):
-    verdicts = [None, f"member 2 {SILENT}", f"member 2 {SILENT}"]
+    verdicts = [None, *[Kind.REPLICA_UNREACHABLE.text("member 2")] * 2]
     monkeypatch.setattr(
         "multiraft.membership.merges._silent", lambda _: verdicts.pop(0) if verdicts else None
     )

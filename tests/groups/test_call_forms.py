@@ -8,9 +8,10 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from multiraft import KeyRange, Member, ReadMode, errors
+from multiraft.error_kinds import Kind, kind_of
 from multiraft.groups.group import Group
 from multiraft.groups.later import Later
-from multiraft.groups.members import OTHER_VERSION, Change, Step, Verb
+from multiraft.groups.members import Change, Step, Verb
 from multiraft.groups.unions import Freeze, Thaw, Unite
 from multiraft.messages import MessageType, Run
 from multiraft.protocols import KEYS_PROTOCOL
@@ -236,7 +237,7 @@ async def test_every_change_checks_the_expected_version(form, behind):
     version = group.membership.version
     async with calling(CHANGES[form], group, expected=0 if behind == "all" else version - behind) as answer:
         host.settle()
-    assert (group.raft.last_index, OTHER_VERSION in str(answer.error)) == (
+    assert (group.raft.last_index, kind_of(answer.error) is Kind.OTHER_VERSION) == (
         version + (not behind),
         bool(behind),
     )

@@ -8,7 +8,7 @@ import pytest
 from multiraft import KeyRange, Member, MembershipRejected
 from multiraft.groups.forced import Forced
 from multiraft.groups.halves import Half, Split
-from multiraft.groups.members import OTHER_VERSION, SEALED, Change, Membership, Step, Verb
+from multiraft.groups.members import SEALED, Change, Membership, Step, Verb
 from multiraft.groups.meta import GroupMeta, Origin
 from multiraft.groups.unions import FROZEN, NOT_DONE_WITH, Freeze, Gone, Thaw, Union, Unite
 from multiraft.messages import ConfChange
@@ -54,7 +54,7 @@ def after(change, **state):
 def test_no_change_passes_a_seal_a_freeze_or_another_version(kind):
     change = CHANGES[kind]
     for expected in (0, 4, 6):
-        with pytest.raises(MembershipRejected, match=OTHER_VERSION):
+        with pytest.raises(MembershipRejected, match="the membership is at version"):
             after(attrs.evolve(change, expected=expected))
     with pytest.raises(MembershipRejected, match=SEALED):
         after(change, sealed=True)

@@ -14,7 +14,7 @@ from multiraft.ranges import Abort, TransactionTooLarge, connect, function, open
 from multiraft.ranges.machine import evaluator, execution, loaded
 from multiraft.ranges.remote import wire
 from multiraft.ranges.requests import pacing, partial_reads, previews
-from multiraft.ranges.transactions import attempt, coordinator, transaction
+from multiraft.ranges.transactions import attempt, coordinator
 from tests.kv import hosts
 from tests.ranges.hosts import config, until
 
@@ -133,9 +133,7 @@ async def test_changes_may_be_as_large_as_max_proposal_bytes_allows(tmp_path):
         assert await db.batch([*each(retag)[:300], (retag, b"z")]) == [None] * 301
 
 
-async def test_the_first_failure_counts_also_if_another_range_returns_too_much(tmp_path, monkeypatch):
-    monkeypatch.setattr(transaction, "VALUES_TOO_LARGE", partial_reads.VALUES_TOO_LARGE.replace("64", "1"))
-
+async def test_the_first_failure_counts_also_if_another_range_returns_too_much(tmp_path):
     @function("refuse", read_only=True)
     def refuse(_):
         raise Abort("no")

@@ -16,6 +16,7 @@ import trio
 from multiraft import cbor
 from multiraft.cluster.machine.machines import DIRECTORY
 from multiraft.cluster.machine.standing import is_blank, own_groups, present
+from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import ClusterMismatch, HostClosed, HostUnreachable, MultiraftError
 from multiraft.groups.later import Later
 from multiraft.host.host import Host
@@ -85,7 +86,7 @@ async def check_alike(host: Host, runs: str, address: str) -> Label:
     try:
         other, label, hosts = await _ask_runs(host, address)
     except HostUnreachable as error:
-        if RUNS in str(error):
+        if kind_of(error) is Kind.NO_HANDLER:
             return Label()  # it knows no such call, as it has an earlier version
         raise
     if other != runs:

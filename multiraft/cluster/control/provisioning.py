@@ -33,6 +33,7 @@ from multiraft.cluster.model.table import GroupRow, HostRow, HostState, dropped_
 from multiraft.cluster.planning.placement import choose_hosts
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER
+from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import (
     GroupNotFound,
     MembershipRejected,
@@ -52,7 +53,6 @@ KEY_SHARE: Final = 4
 """A row with its two keys must fit a proposal to the directory."""
 SEAL: Final = "seal"
 DELETED: Final = "cluster-deleted"
-NO_START: Final = "no range starts at"
 AT_ONCE: Final = 64
 """Calls of `create` and `drop` in progress on one host. Further calls wait."""
 STRAYS_AT_ONCE: Final = 64
@@ -211,7 +211,7 @@ class Provisioning:
                 return await self._seal_owner(start)
             except MultiraftError as error:
                 # The table's row may predate a merge. Its keys then belong to a range that goes on.
-                if isinstance(error, MembershipRejected) and error.reason.startswith(NO_START):
+                if kind_of(error) is Kind.NO_RANGE_START:
                     raise
         return None
 
@@ -365,7 +365,8 @@ class Provisioning:
 
 def _check_start(keys: KeyRange, start: bytes) -> None:
     if keys.start != start:
-        raise MembershipRejected(f"{NO_START} {start!r}: that key is in the one from {keys.start!r}")
+        detail = f"{start!r}: that key is in the one from {keys.start!r}"
+        raise MembershipRejected(Kind.NO_RANGE_START.text(detail))
 
 
 async def _report_merges(router: Router, group: Group, keys: KeyRange) -> None:

@@ -16,7 +16,8 @@ from multiraft.cluster.machine.standing import key_range, stamp
 from multiraft.cluster.model.arguments import raw_idempotency_key
 from multiraft.cluster.routing.router import Router
 from multiraft.cluster.routing.routes import BARRIER, Verb
-from multiraft.cluster.routing.wire import UNENCODABLE, is_elsewhere
+from multiraft.cluster.routing.wire import is_elsewhere
+from multiraft.error_kinds import Kind, kind_of
 from multiraft.errors import MembershipRejected, MultiraftError, OutcomeUnknown, ProposalDropped
 from multiraft.groups.group import Group
 from multiraft.protocols import KEYED_PROTOCOL
@@ -24,7 +25,6 @@ from multiraft.protocols import KEYED_PROTOCOL
 AT_ONCE: Final = 4096
 AT_ONCE_BYTES: Final = 4 << 20
 """Proposals for one key that go together. A call between hosts has a limit, and so has a group's queue."""
-NO_RECEIPTS: Final = "must implement find_receipt to accept idempotency keys"
 DROPPED: Final = "the range was dropped while the proposal was in flight"
 
 
@@ -49,7 +49,7 @@ async def propose_one(router: Router, key: bytes, data: bytes) -> Any:
     try:
         return await router.at_key(key, "propose", [key, data], again=False)
     except TypeError as error:
-        if str(error).startswith(UNENCODABLE):
+        if kind_of(error) is Kind.UNENCODABLE:
             raise TypeError(f"the proposal was applied, but its result is lost: {error}") from None
         raise
 
@@ -68,7 +68,7 @@ async def _propose_once(group: Group, arguments: Any) -> object:
         group.check_running()  # it may have no machine
     if would_lose_receipts(machine := cast("Guarded", group.machine).machine):
         raise ProposalDropped(
-            f"{type(machine).__name__} is durable (it sets applied_index), so it {NO_RECEIPTS}"
+            Kind.NO_RECEIPTS.text(f"{type(machine).__name__} is durable (it sets applied_index), so it")
         )
     # A merge may yet bring the key, with its receipt. Readers of the log would not see that this is a repeat.
     if machine.key_range is not None and key not in machine.key_range:
@@ -130,7 +130,7 @@ async def propose_in_order(router: Router, key: bytes, data: Sequence[bytes]) ->
                 results += await router.at_key(key, "propose_many", [key, some], again=False)
                 continue
         except MultiraftError as error:
-            if str(error) != "KeyError: 'propose_many'":
+            if kind_of(error) is not Kind.NO_PROPOSE_MANY:
                 raise  # else the host there has an earlier version, and did nothing
         results.append(await propose_one(router, key, some[0]))
     return results

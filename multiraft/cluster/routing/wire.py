@@ -8,6 +8,7 @@ import cbor2
 
 from multiraft import native
 from multiraft.cluster.model.table import GroupRow
+from multiraft.error_kinds import Kind
 from multiraft.errors import (
     GroupFailed,
     GroupNotFound,
@@ -27,7 +28,6 @@ from multiraft.errors import (
 )
 
 VALUE, ELSEWHERE, ERROR = range(3)
-UNENCODABLE: Final = "it cannot be encoded for other hosts"
 
 _NULL: Final = 0xF6
 _HEAD_BYTES: Final = (0,) * 24 + (1, 2, 4, 8)
@@ -99,11 +99,7 @@ def plain(value: object) -> Any:
     try:
         return native.loads(native.dumps(value))
     except (cbor2.CBOREncodeError, UnicodeEncodeError) as error:
-        raise TypeError(_stays(error)) from None
-
-
-def _stays(error: Exception) -> str:
-    return f"{UNENCODABLE}: {error}"
+        raise TypeError(Kind.UNENCODABLE.text(error)) from None
 
 
 def encode_value(value: object, leader: str | None) -> bytes:
@@ -140,7 +136,7 @@ def encode_error(error: Exception) -> bytes:
     ):  # forwarding is off there, and on here: a moment later there is another leader
         return cbor2.dumps([ERROR, "NoLeader", [text]])
     if isinstance(error, cbor2.CBOREncodeError):  # of the answer
-        return cbor2.dumps([ERROR, "TypeError", [_stays(error)]])
+        return cbor2.dumps([ERROR, "TypeError", [Kind.UNENCODABLE.text(error)]])
     name = type(error).__name__
     if name in _KINDS and isinstance(error, MultiraftError):  # and not a TypeError of the program's
         return cbor2.dumps([ERROR, name, [text]])

@@ -50,7 +50,10 @@ def _sqlite(path: str) -> Iterator[sqlite3.Connection]:
     except Exception as error:
         if not isinstance(error, sqlite3.Error) and type(error) is not Exception:  # RocksDB's are bare
             raise
-        full = any(text in str(error) for text in ("disk is full", "No space left", "quota exceeded"))
+        if isinstance(error, sqlite3.Error):
+            full = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
+        else:
+            full = "No space left" in str(error) or "quota exceeded" in str(error)
         kind = StorageFull if full else StorageFailed
         raise kind(f"cannot convert {path or 'a snapshot'}: {error}") from error
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from multiraft import errors
-from multiraft.ranges import FunctionFailed, TransactionTooLarge, UnknownFunction, UpgradeInProgress
+from multiraft.error_kinds import Kind, kind_of
+from multiraft.ranges import FunctionFailed, TransactionTooLarge, UnknownFunction
 
 _PERMANENT: Final = (errors.ProposalTooLarge, TransactionTooLarge, FunctionFailed, UnknownFunction)
 _NOT_HERE: Final = (
@@ -31,13 +32,11 @@ def may_be_applied(error: Exception) -> bool:
 def failure_text(error: Exception, *, write: bool) -> str:
     if may_be_applied(error):
         return f"UNKNOWN it may be applied: {error}" if write else f"TRYAGAIN {error}"
-    if isinstance(error, UpgradeInProgress) and "several ranges" in str(error):
+    if kind_of(error) is Kind.SEVERAL_RANGES:
         return f"CROSSSLOT {error}"
     if isinstance(error, _PERMANENT):
         return f"ERR {error}"
     if isinstance(error, _NOT_HERE):
         return f"LOADING {error}"
-    is_overload = isinstance(error, errors.ProposalDropped) and any(
-        each in str(error) for each in ("too many", "is full")
-    )
+    is_overload = kind_of(error) is Kind.OVERLOADED
     return f"OOM {error}" if is_overload or isinstance(error, errors.StorageFull) else f"TRYAGAIN {error}"

@@ -7,6 +7,7 @@ from math import inf
 from typing import Any, Final
 
 from multiraft.database_errors import Abort
+from multiraft.error_kinds import Kind
 from multiraft.errors import StorageFailed
 from multiraft.ranges.machine.keyspace import Keyspace, ReadFailed
 from multiraft.ranges.machine.loaded import DROPPED, HELD_BYTES, Kept, restore
@@ -154,9 +155,7 @@ def run_calls(
                     changed = CHANGED_BYTES_MAX - CHANGED_BYTES_MAX // 8
         inline_fields -= len(item._touched or ())
         if len(calls) > 1 and (size := size + result_bytes(result)) > RESULT_BYTES_MAX:
-            raise Rejected(
-                TOO_LARGE, f"the result exceeds {RESULT_BYTES_MAX >> 20} MiB; request fewer values at once"
-            )
+            raise Rejected(TOO_LARGE, Kind.RESULT_TOO_LARGE.text(RESULT_BYTES_MAX >> 20))
         results.append(result)
     return results
 

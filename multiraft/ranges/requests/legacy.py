@@ -17,6 +17,7 @@ from multiraft.cluster.routing.batching import Batch
 from multiraft.cluster.routing.range_map import UNKNOWN, Range
 from multiraft.cluster.routing.router import Router
 from multiraft.database_errors import TransactionTooLarge, UpgradeInProgress, WatchConflict
+from multiraft.error_kinds import Kind
 from multiraft.errors import (
     GroupMerged,
     MultiraftError,
@@ -131,7 +132,7 @@ class LegacyClient:
         if isinstance(outcome, Exception):
             return outcome
         if outcome == TWO_GROUPS:
-            return self._peers.not_upgraded("an atomic write to several ranges")
+            return self._peers.not_upgraded(Kind.SEVERAL_RANGES.text())
         if outcome is None:
             return WatchConflict("a watched key has changed")
         return [*map(_result, request.calls, [None] if type(outcome) is int else outcome)]

@@ -13,6 +13,7 @@ import trio
 
 from multiraft.cluster.routing.batching import Waiter
 from multiraft.database_errors import TransactionTooLarge
+from multiraft.error_kinds import Kind
 from multiraft.groups.later import Later
 from multiraft.ranges.machine.execution import RESULT_BYTES_MAX, result_bytes
 from multiraft.ranges.model.commands import Call
@@ -21,7 +22,7 @@ from multiraft.ranges.model.functions import GET, AnyFunction
 TOTAL_BYTES: Final = 16 << 20
 SMALL_BYTES: Final = 64 << 10
 ELEMENT_BYTES: Final = 48
-VALUES_TOO_LARGE: Final = f"the result exceeds {RESULT_BYTES_MAX >> 20} MiB; request fewer values at once"
+VALUES_TOO_LARGE: Final = Kind.RESULT_TOO_LARGE.text(RESULT_BYTES_MAX >> 20)
 
 
 def value_bytes(functions: Mapping[str, AnyFunction], calls: Sequence[Call], results: Sequence[Any]) -> int:

@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeVar, TypeVarTuple
 import trio
 
 from multiraft.database_errors import Abort, FunctionFailed, TransactionTooLarge, WatchConflict
+from multiraft.error_kinds import Kind, kind_of
 from multiraft.ranges.machine.execution import expires_at_once, result_bytes
 from multiraft.ranges.model.commands import Call
 from multiraft.ranges.model.effects import Layer, field_bytes, unpack
@@ -24,7 +25,6 @@ from multiraft.ranges.model.spans import Span, within
 from multiraft.ranges.model.standard import ADD, INSERT, PUT_TTL, checked_amount, ttl_ms
 from multiraft.ranges.model.timing import Window
 from multiraft.ranges.reads.scans import Page, checked_span, read_page, rest_of
-from multiraft.ranges.requests.partial_reads import VALUES_TOO_LARGE
 from multiraft.ranges.requests.previews import Preview, Previewed, preview_ranges
 from multiraft.ranges.requests.request import (
     OVERHEAD_BYTES,
@@ -438,7 +438,7 @@ class HostTransaction(Transaction):
             # A failure also tells the body something about the keys, but comes without their versions, and
             # from any of the ranges. A preview has the versions, and the first failure. But it takes no turns
             # with other large reads, so it is left out if no other failure is possible.
-            is_certain = str(error) == VALUES_TOO_LARGE and not self._may_abort(calls)
+            is_certain = kind_of(error) is Kind.RESULT_TOO_LARGE and not self._may_abort(calls)
             previewed = None if is_certain else await self._preview(Preview(calls, (), b""))
             if previewed is not None and previewed.failure is not None:
                 raise error_of(*previewed.failure) from None
